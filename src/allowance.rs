@@ -16,8 +16,8 @@ const LIMIT_FILES: [(&str, &[&str]); 2] = [("cgroup2", &["memory.max", "memory.h
 /// Returns the memory limit in bytes: the smallest cgroup limit, or the host's RAM.
 /// `RUSD_TEST_MEMORY=BYTES` overrides both, so that tests can simulate a small host.
 pub fn memory_bytes() -> u64 {
-    let told = std::env::var("RUSD_TEST_MEMORY").ok().and_then(|bytes| bytes.parse().ok());
-    told.unwrap_or_else(|| memory_under_root(Path::new("/")))
+    let configured = std::env::var("RUSD_TEST_MEMORY").ok().and_then(|bytes| bytes.parse().ok());
+    configured.unwrap_or_else(|| memory_under_root(Path::new("/")))
 }
 
 /// The same for a file system tree rooted at `root`.
@@ -43,9 +43,9 @@ fn limits(root: &Path) -> Vec<u64> {
     for mount in mounts.lines().filter_map(CgroupMount::of) {
         let Some(group) = groups.lines().find_map(|line| mount.group(line)) else { continue };
         for directory in mount.directories(group) {
-            let told = mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
+            let configured = mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
             // "max" doesn't parse as a number, and means no limit.
-            found.extend(told.filter_map(|text| text.trim().parse::<u64>().ok()));
+            found.extend(configured.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
     }
     found
@@ -68,9 +68,9 @@ impl<'a> CgroupMount<'a> {
         let mut place = place.split(' ').skip(3);
         let mut kind = kind.split(' ');
         let (name, files) = LIMIT_FILES.into_iter().find(|(name, _)| kind.clone().next() == Some(name))?;
-        let second = name == "cgroup2";
-        let of_memory = second || kind.nth(2)?.split(',').any(|controller| controller == "memory");
-        Some(Self { root_group: place.next()?, point: place.next()?, is_v2: second, files }).filter(|_| of_memory)
+        let is_v2 = name == "cgroup2";
+        let has_memory_controller = is_v2 || kind.nth(2)?.split(',').any(|controller| controller == "memory");
+        Some(Self { root_group: place.next()?, point: place.next()?, is_v2, files }).filter(|_| has_memory_controller)
     }
 
     /// Returns the process's cgroup if this line of `/proc/self/cgroup` (ID, controllers, path) is
@@ -123,12 +123,12 @@ mod tests {
                 ("sys/fs/cgroup/elsewhere/memory.max", "1\n"),
             ]
         };
-        let told = |limits: [(&'static str, &'static str); 4]| memory(&[&[MEMINFO, CGROUP_V2, own], &limits[..]].concat());
-        assert_eq!(told(limits("3000000\n", "max\n", "max\n")), 3_000_000);
-        assert_eq!(told(limits("3000000\n", "2000000\n", "max\n")), 2_000_000);
-        assert_eq!(told(limits("3000000\n", "max\n", "1000000\n")), 1_000_000);
-        assert_eq!(told(limits("max\n", "max\n", "max\n")), 8000 << 10, "the machine");
-        assert_eq!(told(limits("90000000\n", "max\n", "max\n")), 8000 << 10, "more than the machine has");
+        let configured = |limits: [(&'static str, &'static str); 4]| memory(&[&[MEMINFO, CGROUP_V2, own], &limits[..]].concat());
+        assert_eq!(configured(limits("3000000\n", "max\n", "max\n")), 3_000_000);
+        assert_eq!(configured(limits("3000000\n", "2000000\n", "max\n")), 2_000_000);
+        assert_eq!(configured(limits("3000000\n", "max\n", "1000000\n")), 1_000_000);
+        assert_eq!(configured(limits("max\n", "max\n", "max\n")), 8000 << 10, "the machine");
+        assert_eq!(configured(limits("90000000\n", "max\n", "max\n")), 8000 << 10, "more than the machine has");
     }
 
     #[test]

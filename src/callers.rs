@@ -67,13 +67,13 @@ pub struct Client {
 
 impl Client {
     /// Increments a counter.
-    pub fn add(&self, cost: ClientCounter, more: u64) {
-        self.counters[cost as usize].add(more);
+    pub fn add(&self, counter: ClientCounter, delta: u64) {
+        self.counters[counter as usize].add(delta);
     }
 
     /// Reads a counter.
-    pub fn counter(&self, cost: ClientCounter) -> u64 {
-        self.counters[cost as usize].get()
+    pub fn counter(&self, counter: ClientCounter) -> u64 {
+        self.counters[counter as usize].get()
     }
 }
 
@@ -208,28 +208,28 @@ impl ClientStats {
 
     /// Returns the top clients by a counter, and the sum of all others. Every returned value is
     /// monotonic.
-    pub fn top_clients(&self, cost: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
-        self.ranked(cost, |client| (client.host.clone(), client.user.clone()))
+    pub fn top_clients(&self, counter: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
+        self.ranked(counter, |client| (client.host.clone(), client.user.clone()))
     }
 
     /// The same per host, with users merged; one client represents each host. Use only one of the
     /// two methods on a table, since both store which clients they listed.
-    pub fn top_hosts(&self, cost: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
-        self.ranked(cost, |client| client.host.clone())
+    pub fn top_hosts(&self, counter: ClientCounter) -> (Vec<(Arc<Client>, u64)>, u64) {
+        self.ranked(counter, |client| client.host.clone())
     }
 
     /// Ranks clients, merging those with the same `name`.
-    fn ranked<N: Eq + Hash>(&self, cost: ClientCounter, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
-        let (mut table, at) = (self.table.lock(), cost as usize);
-        let ClientTable { known, overflow: rest, unlisted } = &mut *table;
+    fn ranked<N: Eq + Hash>(&self, counter: ClientCounter, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
+        let (mut table, at) = (self.table.lock(), counter as usize);
+        let ClientTable { known, overflow, unlisted } = &mut *table;
         let mut groups: HashMap<N, Group<'_>> = HashMap::new();
         for known in known.values_mut() {
             let (now, share) = (known.client.counters[at].get(), &mut known.shares[at]);
-            let more = now - share.seen;
-            (share.seen, share.weight) = (now, (share.weight / 2).saturating_add(more));
+            let delta = now - share.seen;
+            (share.seen, share.weight) = (now, (share.weight / 2).saturating_add(delta));
             if now > 0 {
                 let group = groups.entry(name(&known.client)).or_default();
-                (group.now, group.delta) = (group.now + now, group.delta + more);
+                (group.now, group.delta) = (group.now + now, group.delta + delta);
                 group.weight = group.weight.saturating_add(share.weight);
                 group.is_listed |= share.is_listed;
                 group.clients.push(known);
@@ -246,7 +246,7 @@ impl ClientStats {
                 _ => unlisted[at] += group.delta,
             }
         }
-        (rows, unlisted[at] + rest.counters[at].get())
+        (rows, unlisted[at] + overflow.counters[at].get())
     }
 }
 
@@ -275,8 +275,8 @@ impl ClientTable {
         self.known.retain(|_, known| {
             let stays = Arc::strong_count(&known.client) > 1 || known.shares.iter().any(|share| share.is_listed);
             if !stays {
-                let costs = known.client.counters.iter().zip(&known.shares).map(|(cost, share)| cost.get() - share.seen);
-                unlisted.iter_mut().zip(costs).for_each(|(unlisted, more)| *unlisted += more);
+                let counters = known.client.counters.iter().zip(&known.shares).map(|(counter, share)| counter.get() - share.seen);
+                unlisted.iter_mut().zip(counters).for_each(|(unlisted, delta)| *unlisted += delta);
             }
             stays
         });
@@ -287,35 +287,35 @@ impl ClientTable {
 mod tests {
     use super::*;
 
-    fn connected(callers: &Arc<ClientStats>, host: u32, user: &str) -> Arc<ClientConn> {
+    fn connected(stats: &Arc<ClientStats>, host: u32, user: &str) -> Arc<ClientConn> {
         let address = std::net::SocketAddr::from((std::net::Ipv4Addr::from(host), 7));
-        callers.connected(Address::Tcp(address), address.to_string().into(), user)
+        stats.connected(Address::Tcp(address), address.to_string().into(), user)
     }
 
     /// The listed clients for a counter, by host and user, and the sum of the others.
-    fn listed(callers: &ClientStats, cost: ClientCounter) -> (Vec<(String, String, u64)>, u64) {
-        let (rows, others) = callers.top_clients(cost);
+    fn listed(stats: &ClientStats, counter: ClientCounter) -> (Vec<(String, String, u64)>, u64) {
+        let (rows, others) = stats.top_clients(counter);
         (rows.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
     }
 
     #[test]
     fn connections_of_a_host_and_user_count_together() {
-        let callers = Arc::new(ClientStats::default());
-        let (first, second) = (connected(&callers, 1, ""), connected(&callers, 1, ""));
+        let stats = Arc::new(ClientStats::default());
+        let (first, second) = (connected(&stats, 1, ""), connected(&stats, 1, ""));
         first.client().add(ClientCounter::Writes, 2);
         second.client().add(ClientCounter::Writes, 3);
         let row = |user: &str, count: u64| ("0.0.0.1".to_owned(), user.to_owned(), count);
-        assert_eq!(listed(&callers, ClientCounter::Writes), (vec![row("", 5)], 0));
+        assert_eq!(listed(&stats, ClientCounter::Writes), (vec![row("", 5)], 0));
         second.logged_in("ann");
         second.logged_in("bob");
         second.client().add(ClientCounter::Writes, 7);
-        let mut both = listed(&callers, ClientCounter::Writes).0;
+        let mut both = listed(&stats, ClientCounter::Writes).0;
         both.sort();
         assert_eq!(both, [row("", 5), row("ann", 7)]);
-        let named = connected(&callers, 1, "certificate");
+        let named = connected(&stats, 1, "certificate");
         named.logged_in("ann");
         assert_eq!(named.client().user, "certificate");
-        assert_eq!(listed(&callers, ClientCounter::LateEvents), (Vec::new(), 0));
+        assert_eq!(listed(&stats, ClientCounter::LateEvents), (Vec::new(), 0));
     }
 
     #[test]
@@ -329,47 +329,47 @@ mod tests {
 
     #[test]
     fn users_of_a_host_are_merged_when_names_are_hidden() {
-        let callers = Arc::new(ClientStats::default());
+        let stats = Arc::new(ClientStats::default());
         for (host, user, count) in [(1, "ann", 2), (1, "bob", 3), (2, "ann", 7)] {
-            connected(&callers, host, user).client().add(ClientCounter::Writes, count);
+            connected(&stats, host, user).client().add(ClientCounter::Writes, count);
         }
-        let (rows, others) = callers.top_hosts(ClientCounter::Writes);
+        let (rows, others) = stats.top_hosts(ClientCounter::Writes);
         let rows: Vec<_> = rows.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
         assert_eq!((rows, others), (vec![("0.0.0.2", 7), ("0.0.0.1", 5)], 0));
     }
 
     #[test]
     fn recent_top_writers_are_listed_and_counters_are_monotonic() {
-        let callers = Arc::new(ClientStats::default());
-        let clients: Vec<_> = (0..2 * MAX_LISTED as u32).map(|host| connected(&callers, host, "")).collect();
+        let stats = Arc::new(ClientStats::default());
+        let clients: Vec<_> = (0..2 * MAX_LISTED as u32).map(|host| connected(&stats, host, "")).collect();
         let (mut seen, mut others) = (HashMap::new(), 0);
         for round in 0..8 {
             // First one half of the clients is busy, then the other.
             let busy = if round < 3 { &clients[..MAX_LISTED] } else { &clients[MAX_LISTED..] };
-            busy.iter().for_each(|caller| caller.client().add(ClientCounter::Writes, 100));
-            clients.iter().for_each(|caller| caller.client().add(ClientCounter::Writes, 1));
-            let (rows, rest) = listed(&callers, ClientCounter::Writes);
+            busy.iter().for_each(|connection| connection.client().add(ClientCounter::Writes, 100));
+            clients.iter().for_each(|connection| connection.client().add(ClientCounter::Writes, 1));
+            let (rows, overflow) = listed(&stats, ClientCounter::Writes);
             assert_eq!(rows.len(), MAX_LISTED);
-            assert!(rest >= others);
-            others = rest;
+            assert!(overflow >= others);
+            others = overflow;
             for (host, _, count) in rows {
                 assert!(seen.insert(host, count).is_none_or(|before| before <= count));
             }
         }
-        let last: Vec<String> = listed(&callers, ClientCounter::Writes).0.into_iter().map(|(host, ..)| host).collect();
-        assert!(clients[MAX_LISTED..].iter().all(|caller| last.contains(&caller.client().host)), "{last:?}");
+        let last: Vec<String> = listed(&stats, ClientCounter::Writes).0.into_iter().map(|(host, ..)| host).collect();
+        assert!(clients[MAX_LISTED..].iter().all(|connection| last.contains(&connection.client().host)), "{last:?}");
     }
 
     #[test]
     fn the_table_is_bounded() {
-        let callers = Arc::new(ClientStats::default());
+        let stats = Arc::new(ClientStats::default());
         for host in 0..2 * MAX_TRACKED as u32 {
-            connected(&callers, host, "").client().add(ClientCounter::WrittenBytes, 1);
+            connected(&stats, host, "").client().add(ClientCounter::WrittenBytes, 1);
         }
-        let (rows, others) = listed(&callers, ClientCounter::WrittenBytes);
+        let (rows, others) = listed(&stats, ClientCounter::WrittenBytes);
         assert_eq!(rows.len() as u64 + others, 2 * MAX_TRACKED as u64);
-        let all: Vec<_> = (0..2 * MAX_TRACKED as u32).map(|host| connected(&callers, host, &"x".repeat(10_000))).collect();
-        assert!(callers.table.lock().known.len() <= MAX_TRACKED);
-        assert!(all.iter().all(|caller| caller.client().user.len() <= MAX_USER_CHARS));
+        let all: Vec<_> = (0..2 * MAX_TRACKED as u32).map(|host| connected(&stats, host, &"x".repeat(10_000))).collect();
+        assert!(stats.table.lock().known.len() <= MAX_TRACKED);
+        assert!(all.iter().all(|connection| connection.client().user.len() <= MAX_USER_CHARS));
     }
 }

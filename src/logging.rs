@@ -107,8 +107,8 @@ impl Logging {
         };
         let sinks = outputs.into_iter().map(|output| Sink::open(output, rotation)).collect::<Result<_, _>>()?;
         let name = flags.text("name");
-        let whose = (Some(name) != flags::find("name").map(|flag| flag.default)).then(|| name.to_owned());
-        Ok(Self { level, only_fatal, json, member_name: whose, sinks })
+        let member_name = (Some(name) != flags::find("name").map(|flag| flag.default)).then(|| name.to_owned());
+        Ok(Self { level, only_fatal, json, member_name, sinks })
     }
 
     /// Installs it as the global subscriber. Only the first call has an effect.
@@ -119,9 +119,9 @@ impl Logging {
         // At debug level, openraft's repetitive lines are logged too.
         let repetitive = REPETITIVE.iter().map(|target| (*target, if debug { noise } else { LevelFilter::ERROR }));
         let parting = NOISY_AT_SHUTDOWN.iter().map(|target| (*target, LevelFilter::OFF));
-        let left_out = if self.json { Some(HUMAN_LOG_TARGET) } else { Some(STRUCTURED_LOG_TARGET).filter(|_| !debug) };
-        let left_out = left_out.map(|target| (target, LevelFilter::OFF));
-        let noise = noisy.chain(repetitive).chain(parting).chain(left_out);
+        let excluded = if self.json { Some(HUMAN_LOG_TARGET) } else { Some(STRUCTURED_LOG_TARGET).filter(|_| !debug) };
+        let excluded = excluded.map(|target| (target, LevelFilter::OFF));
+        let noise = noisy.chain(repetitive).chain(parting).chain(excluded);
         let filter = Targets::new().with_default(self.level).with_targets(noise);
         let output = self.output();
         let subscriber = tracing_subscriber::registry().with(filter).with(OutputLayer(output.clone()));
@@ -131,10 +131,10 @@ impl Logging {
     }
 
     fn output(self) -> Arc<Output> {
-        let Self { level, only_fatal, json, member_name: whose, sinks } = self;
+        let Self { level, only_fatal, json, member_name, sinks } = self;
         // No rate limiting at debug level.
         let repeats = (level < LevelFilter::DEBUG).then(Mutex::default);
-        Arc::new(Output { json, only_fatal, member_name: whose, sinks, repeats })
+        Arc::new(Output { json, only_fatal, member_name, sinks, repeats })
     }
 }
 
@@ -213,18 +213,18 @@ impl Output {
             return self.write(&line);
         };
         let digest = repeats::digest(&line);
-        let mut known = repeats.lock();
-        let passed = known.admit(digest, line, Instant::now());
-        let is_unwatched = passed.is_none() && !std::mem::replace(&mut known.has_flusher, true);
-        drop(known);
-        if let Some(line) = passed {
+        let mut limiter = repeats.lock();
+        let admitted = limiter.admit(digest, line, Instant::now());
+        let needs_flusher = admitted.is_none() && !std::mem::replace(&mut limiter.has_flusher, true);
+        drop(limiter);
+        if let Some(line) = admitted {
             self.write(&line);
         }
-        if is_unwatched {
+        if needs_flusher {
             let output = self.clone();
             // If the spawn fails, the next suppressed line retries.
-            let watched = std::thread::Builder::new().name("log".into()).spawn(move || output.write_due_summaries());
-            repeats.lock().has_flusher &= watched.is_ok();
+            let spawned = std::thread::Builder::new().name("log".into()).spawn(move || output.write_due_summaries());
+            repeats.lock().has_flusher &= spawned.is_ok();
         }
     }
 
@@ -233,13 +233,13 @@ impl Output {
     fn write_due_summaries(&self) {
         let Some(repeats) = &self.repeats else { return };
         loop {
-            let mut known = repeats.lock();
-            let (lines, next) = known.due(Instant::now());
-            known.has_flusher = next.is_some();
-            drop(known);
+            let mut limiter = repeats.lock();
+            let (lines, next) = limiter.due(Instant::now());
+            limiter.has_flusher = next.is_some();
+            drop(limiter);
             lines.iter().for_each(|line| self.write(line));
-            let Some(pause) = next else { return };
-            std::thread::sleep(pause);
+            let Some(delay) = next else { return };
+            std::thread::sleep(delay);
         }
     }
 

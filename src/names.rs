@@ -22,8 +22,8 @@ static COMMIT: OnceLock<Commit> = OnceLock::new();
 impl Commit {
     /// Sets the commit. Only `main.rs` knows it, so that a new commit doesn't recompile anything
     /// else.
-    pub fn set(hash: &'static str, date: &'static str, is_changed: bool) {
-        let _ = COMMIT.set(Self { hash, date, is_dirty: is_changed });
+    pub fn set(hash: &'static str, date: &'static str, is_dirty: bool) {
+        let _ = COMMIT.set(Self { hash, date, is_dirty });
     }
 
     /// Returns the commit of this binary.

@@ -27,6 +27,6 @@ pub enum Exit {
 pub type Outcome<T = ()> = Result<T, Exit>;
 
 /// Fails a command with an exit code and a message.
-pub fn fail<T>(code: u8, sentence: impl ToString) -> Outcome<T> {
-    Err(Exit::Error(code, sentence.to_string()))
+pub fn fail<T>(code: u8, message: impl ToString) -> Outcome<T> {
+    Err(Exit::Error(code, message.to_string()))
 }

@@ -80,8 +80,8 @@ pub fn args(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterat
     let name = arguments.next().unwrap_or_default();
     let is_named = std::path::Path::new(&name).file_name().is_some_and(|name| name == tree::PROGRAM.name());
     let mut arguments = arguments.peekable();
-    let is_asked = is_named || arguments.next_if(|first| first == "ctl").is_some();
-    is_asked.then_some(arguments)
+    let is_ctl = is_named || arguments.next_if(|first| first == "ctl").is_some();
+    is_ctl.then_some(arguments)
 }
 
 /// Entry point of etcdctl. `arguments` exclude the binary name.
@@ -96,30 +96,30 @@ fn start(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
-    let typed: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
+    let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    if let Some((b"__complete", words)) = typed.split_first().map(|(first, words)| (&first[..], words)) {
-        print::stdout(line::complete(program, words).as_bytes());
+    if let Some((b"__complete", args)) = raw_args.split_first().map(|(first, args)| (&first[..], args)) {
+        print::stdout(line::complete(program, args).as_bytes());
         return ExitCode::SUCCESS;
     }
-    let (path, words) = match line::find(program, &typed) {
+    let (path, args) = match line::find(program, &raw_args) {
         Ok(found) => found,
-        Err(sentence) => {
-            stderr_line(format_args!("Error: {sentence}\nRun '{} --help' for usage.", program.name()));
-            repeat_error(program, &sentence);
+        Err(message) => {
+            stderr_line(format_args!("Error: {message}\nRun '{} --help' for usage.", program.name()));
+            repeat_error(program, &message);
             return ExitCode::from(exit::FAILED);
         }
     };
     let mut flags = path.flags();
-    let words = match flags.parse(&words) {
-        Ok(words) => words,
-        Err(sentence) => return usage_error(&path, &sentence),
+    let args = match flags.parse(&args) {
+        Ok(args) => args,
+        Err(message) => return usage_error(&path, &message),
     };
     let Some(run) = path.command().run.filter(|_| !flags.bool("help")) else {
         print::stdout(line::help(&path).as_bytes());
         return ExitCode::SUCCESS;
     };
-    execute(Invocation { path, flags, args: words, raw_args: typed, environment }, run)
+    execute(Invocation { path, flags, args, raw_args, environment }, run)
 }
 
 /// Runs a command on a new runtime, reports its error if any, and returns the exit code.
@@ -137,31 +137,31 @@ fn execute(call: Invocation, run: impl FnOnce(Invocation) -> LocalBoxFuture<'sta
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Exit::Usage(sentence)) => usage_error(&path, &sentence),
+        Err(Exit::Usage(message)) => usage_error(&path, &message),
         Err(Exit::Reported(code)) => ExitCode::from(code),
-        Err(Exit::Error(code, sentence)) => {
-            stderr_line(format_args!("Error: {sentence}"));
+        Err(Exit::Error(code, message)) => {
+            stderr_line(format_args!("Error: {message}"));
             ExitCode::from(code)
         }
     }
 }
 
-fn usage_error(path: &CommandPath, sentence: &str) -> ExitCode {
-    stderr_line(format_args!("Error: {sentence}\n{}", line::usage(path)));
-    repeat_error(path.0[0], sentence);
+fn usage_error(path: &CommandPath, message: &str) -> ExitCode {
+    stderr_line(format_args!("Error: {message}\n{}", line::usage(path)));
+    repeat_error(path.0[0], message);
     ExitCode::from(exit::FAILED)
 }
 
 /// etcdutl repeats the error below its usage; etcdctl does not.
-fn repeat_error(program: &Command, sentence: &str) {
+fn repeat_error(program: &Command, message: &str) {
     if program.name() == utl::NAME {
-        stderr_line(format_args!("Error: {sentence}"));
+        stderr_line(format_args!("Error: {message}"));
     }
 }
 
 #[test]
 fn ctl_is_selected_by_binary_name_or_subcommand() {
-    let called = |typed: &[&str]| args(typed.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>());
+    let called = |raw_args: &[&str]| args(raw_args.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>());
     assert_eq!(called(&["/usr/bin/etcdctl", "ctl"]), Some(vec!["ctl".into()]));
     assert_eq!(called(&["rusd", "ctl", "get"]), Some(vec!["get".into()]));
     assert_eq!((called(&["rusd", "get"]), called(&[])), (None, None));

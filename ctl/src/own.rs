@@ -40,8 +40,8 @@ pub struct FlagInfo {
 
 /// The flags of a command, followed by the global ones.
 pub fn flag_infos(command: &'static Command) -> impl Iterator<Item = FlagInfo> {
-    command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.persistent_flags.iter().map(|flag| (flag, true))).map(|(flag, is_common)| {
-        let takes = match flag.kind {
+    command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.persistent_flags.iter().map(|flag| (flag, true))).map(|(flag, is_global)| {
+        let value_name = match flag.kind {
             FlagKind::Bool => None,
             FlagKind::Int | FlagKind::Uint => Some("N"),
             FlagKind::Duration => Some("DURATION"),
@@ -49,7 +49,7 @@ pub fn flag_infos(command: &'static Command) -> impl Iterator<Item = FlagInfo> {
             FlagKind::List => Some("URL,..."),
         };
         let default = if matches!(flag.default, "0" | "0s" | "false") { "" } else { flag.default };
-        FlagInfo { name: flag.name, shorthand: flag.shorthand, value_name: takes, default, help: flag.help, is_global: is_common }
+        FlagInfo { name: flag.name, shorthand: flag.shorthand, value_name, default, help: flag.help, is_global }
     })
 }
 
@@ -61,22 +61,22 @@ pub fn start(
     run: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome>,
 ) -> ExitCode {
     let path = CommandPath(vec![&PROGRAM, command]);
-    let typed: Vec<Arg> = arguments.into_iter().map(OsStringExt::into_vec).collect();
+    let raw_args: Vec<Arg> = arguments.into_iter().map(OsStringExt::into_vec).collect();
     let mut flags = path.flags();
-    match flags.parse(&typed) {
-        Ok(words) => {
+    match flags.parse(&raw_args) {
+        Ok(args) => {
             let environment = environment.into_iter().map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-            execute(Invocation { path, flags, args: words, raw_args: typed, environment }, run)
+            execute(Invocation { path, flags, args, raw_args, environment }, run)
         }
-        Err(sentence) => {
-            stderr_line(format_args!("Error: {}", with_duration_hint(&sentence)));
+        Err(message) => {
+            stderr_line(format_args!("Error: {}", with_duration_hint(&message)));
             ExitCode::from(USAGE_ERROR)
         }
     }
 }
 
 /// Appends a syntax hint to Go's error for an invalid duration.
-pub fn with_duration_hint(sentence: &str) -> String {
-    let spelling = if sentence.contains(" flag: time: ") { ". Use a duration such as 90s, 5m or 24h; hours are the largest unit" } else { "" };
-    format!("{sentence}{spelling}")
+pub fn with_duration_hint(message: &str) -> String {
+    let hint = if message.contains(" flag: time: ") { ". Use a duration such as 90s, 5m or 24h; hours are the largest unit" } else { "" };
+    format!("{message}{hint}")
 }

@@ -68,11 +68,11 @@ impl Invocation {
         let flags = &self.flags;
         let size = |name| usize::try_from(flags.int(name)).ok().filter(|size| *size > 0);
         let sizes = (size("max-request-bytes"), size("max-recv-bytes"));
-        if let (Some(request), Some(answer)) = sizes
-            && request > answer
+        if let (Some(request), Some(response)) = sizes
+            && request > response
         {
-            let sentence = format!("gRPC message recv limit ({answer} bytes) must be greater than send limit ({request} bytes)");
-            return fail(exit::NO_CONNECTION, sentence);
+            let message = format!("gRPC message recv limit ({response} bytes) must be greater than send limit ({request} bytes)");
+            return fail(exit::NO_CONNECTION, message);
         }
         let endpoints = self.endpoints().await?;
         let secure = self.secure()?;

@@ -40,19 +40,19 @@ impl PeerLinks {
         &self,
         id: u64,
         purpose: TrafficClass,
-        limit: Option<Duration>,
-        question: Q,
+        timeout: Option<Duration>,
+        message: Q,
         call: impl FnOnce(Client, Request<Q>) -> F,
     ) -> Result<A, CallError>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let asked = call(self.client(id, purpose)?, self.request(id, question));
-        let answer = match limit {
-            Some(limit) => tokio::time::timeout(limit, asked).await.map_err(|_| CallError::Timeout(limit))?,
-            None => asked.await,
+        let pending = call(self.client(id, purpose)?, self.request(id, message));
+        let response = match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, pending).await.map_err(|_| CallError::Timeout(timeout))?,
+            None => pending.await,
         };
-        answer.map(Response::into_inner).map_err(|status| {
+        response.map(Response::into_inner).map_err(|status| {
             self.record_failure(id, &status);
             CallError::Failed(Box::new(status))
         })

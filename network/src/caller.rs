@@ -62,7 +62,7 @@ impl DataDirBindings {
     /// Whether the two bind the same member to different data dirs, which two states of one log
     /// never do.
     pub fn contradict(&self, other: &Self) -> bool {
-        self.0.iter().any(|own| *own != 0 && other.0.iter().any(|its| *its != 0 && own >> 32 == its >> 32 && own != its))
+        self.0.iter().any(|own| *own != 0 && other.0.iter().any(|theirs| *theirs != 0 && own >> 32 == theirs >> 32 && own != theirs))
     }
 }
 
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn caller_survives_the_wire() {
         for membership in [None, Some(LogPosition { term: 3, index: 0 })] {
-            let told = Caller { membership, target_id: 7, target_data_dir_id: 70, ..Caller::new(u64::MAX, 2, 9) };
+            let legacy = Caller { membership, target_id: 7, target_data_dir_id: 70, ..Caller::new(u64::MAX, 2, 9) };
             let caller = Caller {
                 origin: Origin::of_snapshot(u64::MAX),
                 incarnation: 5,
                 serving_voters: 3,
                 bindings: DataDirBindings([9, 8, 0, 0, 0, 0, 0]),
-                ..told
+                ..legacy
             };
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, caller.to_value());
@@ -173,15 +173,15 @@ mod tests {
             let text = caller.to_value().to_str().expect("ASCII").rsplitn(6, '-').last().expect("fields").to_owned();
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, MetadataValue::try_from(text).expect("ASCII"));
-            assert_eq!(Caller::from_metadata(&metadata), Some(told));
+            assert_eq!(Caller::from_metadata(&metadata), Some(legacy));
         }
     }
 
     #[test]
     fn versions_overlap_or_not() {
-        let speaks = |oldest_version, version| Caller { oldest_version, version, ..Caller::new(1, 2, 3) };
-        assert!(speaks(1, 1).is_compatible_with(&speaks(1, 2)) && speaks(1, 2).is_compatible_with(&speaks(2, 3)));
-        assert!(!speaks(1, 1).is_compatible_with(&speaks(2, 3)) && !speaks(2, 3).is_compatible_with(&speaks(1, 1)));
+        let with_versions = |oldest_version, version| Caller { oldest_version, version, ..Caller::new(1, 2, 3) };
+        assert!(with_versions(1, 1).is_compatible_with(&with_versions(1, 2)) && with_versions(1, 2).is_compatible_with(&with_versions(2, 3)));
+        assert!(!with_versions(1, 1).is_compatible_with(&with_versions(2, 3)) && !with_versions(2, 3).is_compatible_with(&with_versions(1, 1)));
     }
 
     #[test]

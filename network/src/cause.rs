@@ -23,13 +23,13 @@ fn of_status(status: &Status) -> String {
 /// Returns the root cause's message in Go's style: `Connection refused (os error 111)` becomes
 /// `connection refused`.
 pub fn innermost(error: &(dyn Error + 'static)) -> String {
-    let mut first = error;
-    while let Some(source) = first.source() {
-        first = source;
+    let mut root = error;
+    while let Some(source) = root.source() {
+        root = source;
     }
-    let text = first.to_string();
+    let text = root.to_string();
     match text.split_once(" (os error") {
-        Some((words, _)) => words.to_lowercase(),
+        Some((message, _)) => message.to_lowercase(),
         None => text,
     }
 }

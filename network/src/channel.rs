@@ -111,8 +111,8 @@ impl PeerTable {
         // one.
         let is_safe = urls.iter().all(|url| !url.starts_with("https:"));
         if !urls.is_empty() {
-            let before = peers.previous.get(&id).into_iter().flatten();
-            urls.extend(before.filter(|url| is_safe || url.starts_with("https:")).cloned());
+            let previous = peers.previous.get(&id).into_iter().flatten();
+            urls.extend(previous.filter(|url| is_safe || url.starts_with("https:")).cloned());
         }
         urls
     }
@@ -184,7 +184,7 @@ impl PeerLinks {
         roster: Arc<dyn MembershipView>,
         timeouts: Timeouts,
         vote: Arc<VoteCell>,
-        front: Handle,
+        client_runtime: Handle,
     ) -> Arc<Self> {
         Arc::new(Self {
             table,
@@ -201,7 +201,7 @@ impl PeerLinks {
             interrupted: InterruptedSends::default(),
             receiving: ProgressTracker::default(),
             appends_ended: watch::Sender::new(0),
-            client_runtime: front,
+            client_runtime,
             open: Mutex::default(),
             closers: Mutex::default(),
             headers: Mutex::default(),
@@ -271,14 +271,14 @@ impl PeerLinks {
     fn header(&self, target: u64) -> MetadataValue<Ascii> {
         let generation = self.roster.generation();
         let me = self.me();
-        let made_of = (generation, me);
+        let cache_key = (generation, me);
         let mut headers = self.headers.lock();
         match headers.get(&target) {
-            Some((known, value)) if *known == made_of => value.clone(),
+            Some((known, value)) if *known == cache_key => value.clone(),
             _ => {
                 let target_data_dir_id = if let MemberBinding::Member(bound) = self.roster.record(target) { bound } else { 0 };
                 let value = Caller { target_id: target, target_data_dir_id, ..me }.to_value();
-                headers.insert(target, (made_of, value.clone()));
+                headers.insert(target, (cache_key, value.clone()));
                 value
             }
         }
@@ -328,7 +328,7 @@ impl PeerLinks {
 
     /// Handles a failed RPC. A rejection is logged and recorded.
     pub fn record_failure(&self, peer: u64, status: &tonic::Status) {
-        let Some(word) = roster::parse_rejection(status) else {
+        let Some(rejection) = roster::parse_rejection(status) else {
             // A rejection expires when its peer becomes unreachable.
             self.set_rejection(peer, None);
             if let Some(error) = tls_failure(status).filter(|_| self.log_limiter.allow(peer, "tls")) {
@@ -336,9 +336,9 @@ impl PeerLinks {
             }
             return;
         };
-        self.set_rejection(peer, Some(word));
-        if self.log_limiter.allow(peer, roster::name_and_message(word.verdict).0) {
-            tracing::warn!(peer = format!("{peer:x}"), verdict = ?word.verdict, "peer rejects this member: {}", status.message());
+        self.set_rejection(peer, Some(rejection));
+        if self.log_limiter.allow(peer, roster::name_and_message(rejection.verdict).0) {
+            tracing::warn!(peer = format!("{peer:x}"), verdict = ?rejection.verdict, "peer rejects this member: {}", status.message());
         }
     }
 }

@@ -142,9 +142,9 @@ fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
 }
 
 /// Encodes a response of the append stream.
-pub fn stream_response_to(answer: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub fn stream_response_to(response: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
-    let (outcome, position, vote) = match answer {
+    let (outcome, position, vote) = match response {
         Ok(last) => (Outcome::Success, last.as_ref().map(log_id_to), None),
         Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(log_id_to(&at)), None),
         Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to(&vote))),
@@ -166,9 +166,9 @@ pub fn stream_response_from(message: pb::AppendResponse) -> Result<StreamAppendR
 }
 
 /// Encodes the response to a unary append.
-pub fn append_response_to(answer: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
+pub fn append_response_to(response: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
-    let (outcome, position, vote) = match answer {
+    let (outcome, position, vote) = match response {
         AppendEntriesResponse::Success => (Outcome::Success, None, None),
         AppendEntriesResponse::PartialSuccess(last) => (Outcome::Partial, last.as_ref().map(log_id_to), None),
         AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
@@ -206,8 +206,8 @@ pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeCon
 }
 
 /// Encodes a (pre-)vote response.
-pub fn vote_response_to(answer: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
-    pb::VoteResponse { vote: Some(vote_to(&answer.vote)), granted: answer.vote_granted, last: answer.last_log_id.as_ref().map(log_id_to) }
+pub fn vote_response_to(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
+    pb::VoteResponse { vote: Some(vote_to(&response.vote)), granted: response.vote_granted, last: response.last_log_id.as_ref().map(log_id_to) }
 }
 
 /// Decodes a (pre-)vote response.
@@ -230,10 +230,10 @@ pub fn transfer_from(message: pb::TransferRequest) -> Result<TransferLeaderReque
 }
 
 /// Encodes a leader transfer response.
-pub fn transfer_response_to(answer: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
+pub fn transfer_response_to(response: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
     use pb::transfer_response::Outcome;
     let mut message = pb::TransferResponse { outcome: Outcome::Accepted as i32, ..Default::default() };
-    match answer {
+    match response {
         Ok(()) => {}
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             message.outcome = Outcome::VoteChanged as i32;
@@ -345,24 +345,24 @@ mod tests {
 
     #[test]
     fn responses_survive_the_wire() {
-        for answer in
+        for response in
             [Ok(None), Ok(Some(id(1, 2))), Err(StreamAppendError::Conflict(id(1, 2))), Err(StreamAppendError::HigherVote(Vote::new(2, 1)))]
         {
-            assert_eq!(stream_response_from(stream_response_to(answer.clone())), Ok(answer));
+            assert_eq!(stream_response_from(stream_response_to(response.clone())), Ok(response));
         }
-        for answer in [
+        for response in [
             AppendEntriesResponse::Success,
             AppendEntriesResponse::PartialSuccess(Some(id(1, 1))),
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(Vote::new_committed(2, 1)),
         ] {
-            assert_eq!(append_response_from(append_response_to(answer.clone())), Ok(answer));
+            assert_eq!(append_response_from(append_response_to(response.clone())), Ok(response));
         }
-        let mut ask = VoteRequest::new(Vote::new(4, 2), Some(id(3, 9)));
-        ask.leadership_transfer = true;
-        assert_eq!(vote_request_from(vote_request_to(&ask)), Ok(ask));
-        let answer = VoteResponse::new(Vote::new(4, 2), Some(id(3, 9)), true);
-        assert_eq!(vote_response_from(vote_response_to(&answer)), Ok(answer));
+        let mut vote_request = VoteRequest::new(Vote::new(4, 2), Some(id(3, 9)));
+        vote_request.leadership_transfer = true;
+        assert_eq!(vote_request_from(vote_request_to(&vote_request)), Ok(vote_request));
+        let response = VoteResponse::new(Vote::new(4, 2), Some(id(3, 9)), true);
+        assert_eq!(vote_response_from(vote_response_to(&response)), Ok(response));
         let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None);
         assert_eq!(transfer_from(transfer_to(&transfer)), Ok(transfer));
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(id(1, 2)), actual: None });
@@ -372,20 +372,20 @@ mod tests {
     #[test]
     fn garbage_is_refused() {
         assert!(append_from(pb::AppendRequest::default()).is_err());
-        let break_it = |damage: fn(&mut pb::AppendRequest)| {
+        let corrupt = |damage: fn(&mut pb::AppendRequest)| {
             let mut message = append_to(request(), None);
             damage(&mut message);
             append_from(message)
         };
-        assert!(break_it(|message| message.previous = None).is_err(), "a gap");
-        assert!(break_it(|message| message.entries[1].position = None).is_err());
-        assert!(break_it(|message| message.entries.swap(0, 1)).is_err());
-        assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new_committed(1, 1)))).is_err(), "newer than its leader");
-        assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(), "the sender is not a leader");
-        assert!(break_it(|message| message.vote = Some(vote_to(&Vote::new_committed(u64::MAX, 1)))).is_err(), "no term could follow");
-        assert!(break_it(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed in a later term");
-        assert!(break_it(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "term 1 after entry 7 of term 2");
-        assert!(break_it(|message| message.entries[0].membership.as_mut().expect("is there").nodes.clear()).is_err());
+        assert!(corrupt(|message| message.previous = None).is_err(), "a gap");
+        assert!(corrupt(|message| message.entries[1].position = None).is_err());
+        assert!(corrupt(|message| message.entries.swap(0, 1)).is_err());
+        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(1, 1)))).is_err(), "newer than its leader");
+        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(), "the sender is not a leader");
+        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(u64::MAX, 1)))).is_err(), "no term could follow");
+        assert!(corrupt(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed in a later term");
+        assert!(corrupt(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "term 1 after entry 7 of term 2");
+        assert!(corrupt(|message| message.entries[0].membership.as_mut().expect("is there").nodes.clear()).is_err());
         assert!(stream_response_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err());
         assert!(transfer_response_from(pb::TransferResponse { outcome: 2, ..Default::default() }).is_err());
         assert!(head_from(pb::SnapshotHead { vote: Some(vote_to(&Vote::new(1, 1))), ..Default::default() }).is_err());

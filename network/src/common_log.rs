@@ -23,16 +23,16 @@ pub enum CommonLog {
 impl CommonLog {
     /// The guess of a candidate in `term` whose log ends at `own`, for a voter whose log ends at
     /// `voter_last`, if known. An earlier entry of the same term is in this log too.
-    pub fn guess(term: u64, own: Option<LogId>, voters: Option<LogId>) -> Self {
+    pub fn guess(term: u64, own: Option<LogId>, voter_last: Option<LogId>) -> Self {
         let Some(own) = own else { return Self::Unknown };
-        Self::Guessed(term, voters.filter(|voters| voters.leader_id == own.leader_id && *voters < own).unwrap_or(own))
+        Self::Guessed(term, voter_last.filter(|voter_last| voter_last.leader_id == own.leader_id && *voter_last < own).unwrap_or(own))
     }
 
     /// Returns the empty append that verifies the guess, if that could save entries of `request`.
     pub fn test(self, request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendEntriesRequest<TypeConfig>> {
         let Self::Guessed(term, last) = self else { return None };
-        let spares = term == request.vote.leader_id.term && request.entries.first().is_some_and(|first| first.log_id <= last);
-        spares.then(|| AppendEntriesRequest {
+        let saves_entries = term == request.vote.leader_id.term && request.entries.first().is_some_and(|first| first.log_id <= last);
+        saves_entries.then(|| AppendEntriesRequest {
             vote: request.vote,
             prev_log_id: Some(last),
             entries: Vec::new(),
@@ -68,10 +68,10 @@ mod tests {
 
     #[test]
     fn a_guess_is_always_an_entry_of_the_own_log() {
-        let guess = |voters| CommonLog::guess(3, Some(at(2, 50)), voters);
+        let guess = |voter_last| CommonLog::guess(3, Some(at(2, 50)), voter_last);
         assert_eq!(guess(Some(at(2, 40))), CommonLog::Guessed(3, at(2, 40)));
-        for voters in [None, Some(at(1, 40)), Some(at(2, 60))] {
-            assert_eq!(guess(voters), CommonLog::Guessed(3, at(2, 50)), "{voters:?}");
+        for voter_last in [None, Some(at(1, 40)), Some(at(2, 60))] {
+            assert_eq!(guess(voter_last), CommonLog::Guessed(3, at(2, 50)), "{voter_last:?}");
         }
         assert_eq!(guess(None).test(&append(3, 10, 20)).and_then(|test| test.prev_log_id), Some(at(2, 50)));
         assert!(guess(None).test(&append(4, 10, 20)).is_none() && guess(None).test(&append(3, 51, 60)).is_none());

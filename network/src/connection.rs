@@ -36,8 +36,8 @@ pub struct Connection {
     acknowledged: Arc<Mutex<Acknowledged>>,
 }
 
-fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::from_string(what))
+fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
 impl Connection {
@@ -51,30 +51,30 @@ impl Connection {
     /// heartbeat channel, where it doesn't queue behind entries.
     async fn call<Q, A, F>(
         &self,
-        limit: Option<Duration>,
-        question: Q,
+        timeout: Option<Duration>,
+        message: Q,
         call: impl FnOnce(Client, Request<Q>) -> F,
     ) -> Result<A, RPCError<TypeConfig>>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let purpose = if limit.is_some() { TrafficClass::Heartbeat } else { self.purpose };
-        let answer = self.links.call(self.target, purpose, limit, question, call).await;
-        self.metrics.outcome(answer.is_ok());
-        answer.map_err(unreachable)
+        let purpose = if timeout.is_some() { TrafficClass::Heartbeat } else { self.purpose };
+        let response = self.links.call(self.target, purpose, timeout, message, call).await;
+        self.metrics.outcome(response.is_ok());
+        response.map_err(unreachable)
     }
 
     /// Decodes and checks a vote response. A fenced member must not be elected.
-    fn check_vote_response(&self, rpc: &VoteRequest<TypeConfig>, answer: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = codec::vote_response_from(answer)?;
-        self.links.check_vote(&answer.vote)?;
+    fn check_vote_response(&self, rpc: &VoteRequest<TypeConfig>, response: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let response = codec::vote_response_from(response)?;
+        self.links.check_vote(&response.vote)?;
         if self.links.fenced.is_set() {
             return Err(unreachable("this member is leaving"));
         }
-        if answer.last_log_id > rpc.last_log_id {
+        if response.last_log_id > rpc.last_log_id {
             self.links.contact.is_behind.store(true, Relaxed);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns how much of the log the peer is known to have. Verifies a guess first, if that may
@@ -139,20 +139,20 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.metrics.heartbeat_sent.touch();
-        let beat = |mut client: Client, request| async move { client.heartbeat(request).await };
+        let send = |mut client: Client, request| async move { client.heartbeat(request).await };
         let acknowledged = self.acknowledged.lock().in_term(rpc.vote.leader_id.term);
         let is_first = rpc.prev_log_id.is_none();
-        let answer = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), beat).await?;
-        match codec::append_response_from(answer)? {
+        let response = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), send).await?;
+        match codec::append_response_from(response)? {
             // openraft assumes that an append from the start of the log never conflicts.
             AppendEntriesResponse::Conflict if is_first => Err(Malformed("conflict without a previous entry").into()),
             AppendEntriesResponse::HigherVote(vote) => {
                 self.links.check_vote(&vote)?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
-            answer => {
+            response => {
                 self.metrics.followed.touch();
-                Ok(answer)
+                Ok(response)
             }
         }
     }
@@ -186,15 +186,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let sent = Arc::new(AtomicU64::new(0));
             let acknowledged = self.acknowledged.lock().in_term(term);
             let outgoing = self.outgoing(urls.clone(), acknowledged, sent.clone(), input);
-            let answers = tokio::select! {
-                answers = self.call(None, outgoing, open) => answers?,
+            let responses = tokio::select! {
+                responses = self.call(None, outgoing, open) => responses?,
                 () = self.urls_changed(urls) => return Err(unreachable("the member's peer URLs changed")),
             };
             let (links, target, metrics, acknowledged) = (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
-            let answers = answers.map(move |answer| match answer {
+            let responses = responses.map(move |response| match response {
                 Ok(message) => {
-                    let answer = codec::stream_response_from(message)?;
-                    match &answer {
+                    let response = codec::stream_response_from(message)?;
+                    match &response {
                         // Every acknowledgement counts towards the quorum.
                         Ok(Some(last)) if last.index > sent.load(Relaxed) => {
                             return Err(Malformed("acknowledgement of entries that were not sent").into());
@@ -206,7 +206,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                         Err(StreamAppendError::HigherVote(vote)) => links.check_vote(vote)?,
                         _ => {}
                     }
-                    Ok(answer)
+                    Ok(response)
                 }
                 Err(status) => {
                     metrics.outcome(false);
@@ -214,18 +214,18 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     Err(unreachable(status))
                 }
             });
-            Ok(Box::pin(answers) as BoxStream<'s, _>)
+            Ok(Box::pin(responses) as BoxStream<'s, _>)
         })
     }
 
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ask = |mut client: Client, request| async move { client.request_vote(request).await };
+        let send = |mut client: Client, request| async move { client.request_vote(request).await };
         let guess =
             |voters| self.links.common_logs.lock().insert(self.target, CommonLog::guess(rpc.vote.leader_id.term, rpc.last_log_id, voters));
         guess(None);
-        let answer = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), ask).await?)?;
-        guess(answer.last_log_id);
-        Ok(answer)
+        let response = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?)?;
+        guess(response.last_log_id);
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -233,18 +233,18 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ask = |mut client: Client, request| async move { client.pre_vote(request).await };
-        let answer = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), ask).await?)?;
-        if answer.vote_granted && !answer.vote.committed && answer.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
+        let send = |mut client: Client, request| async move { client.pre_vote(request).await };
+        let response = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?)?;
+        if response.vote_granted && !response.vote.committed && response.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
             // The peer has voted for this member, and both responses may have waited for the same
             // sync. Let the vote count first, or an election that is already won would be
             // restarted.
             tokio::time::sleep(self.links.timeouts.heartbeat).await;
         }
-        if answer.vote_granted && self.links.contact.has_yielded.load(Relaxed) {
+        if response.vote_granted && self.links.contact.has_yielded.load(Relaxed) {
             return Err(unreachable("this member has yielded to another candidate"));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -254,7 +254,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let unreachable = |what: String| StreamingError::Unreachable(Unreachable::from_string(what));
+        let unreachable = |reason: String| StreamingError::Unreachable(Unreachable::from_string(reason));
         let client = self.links.client(self.target, self.purpose).map_err(|error| unreachable(error.to_string()))?;
         let sending = self.metrics.sent_snapshots.measured(transfer::send(&self.links, self.target, client, vote, snapshot));
         let result = tokio::select! {
@@ -281,11 +281,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let tell = |mut client: Client, request| async move { client.transfer_leader(request).await };
-        let answer = codec::transfer_response_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), tell).await?)?;
-        if let Err(TransferLeaderError::VoteChanged { actual, .. }) = &answer {
+        let send = |mut client: Client, request| async move { client.transfer_leader(request).await };
+        let response = codec::transfer_response_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), send).await?)?;
+        if let Err(TransferLeaderError::VoteChanged { actual, .. }) = &response {
             self.links.check_vote(actual)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -96,8 +96,8 @@ impl Forwarder {
     /// # Errors
     /// The forwarder is closed, because this member is stopping.
     pub async fn send(&self, sequence: u64, term: u64, proposal: bytes::Bytes) -> Result<(), Closed> {
-        let wanted = proposal.len().min(MAX_QUEUED_BYTES) >> 10;
-        let reserved = Arc::clone(&self.space).acquire_many_owned(wanted as u32).await.expect("never closed");
+        let permits = proposal.len().min(MAX_QUEUED_BYTES) >> 10;
+        let reserved = Arc::clone(&self.space).acquire_many_owned(permits as u32).await.expect("never closed");
         self.queue
             .send(Queued { proposal: pb::ForwardedProposal { sequence, proposal, term }, _reserved: reserved })
             .await
@@ -154,18 +154,18 @@ impl ForwardTask {
     /// Keeps a stream open to `leader`. Returns false when it breaks, and true when the leader or
     /// its URLs change.
     async fn serve(&mut self, leader: u64) -> bool {
-        let (mut moved, urls) = (self.links.table.watch(), self.links.table.urls(leader));
+        let (mut urls_changed, urls) = (self.links.table.watch(), self.links.table.urls(leader));
         let Ok(mut client) = self.links.client(leader, TrafficClass::Forward) else { return false };
         let end = CancellationToken::new();
-        let ending = end.clone().drop_guard();
-        let (stands, gate) = oneshot::channel();
+        let close_guard = end.clone().drop_guard();
+        let (open_gate, gate) = oneshot::channel();
         let request = self.links.request(leader, batches(self.queue.clone(), gate, end));
         // Opening may queue behind an earlier stream's data, and fails with the connection.
         let opened = client.forward(request);
-        let mut answers = match tokio::select! {
+        let mut responses = match tokio::select! {
             opened = opened => opened,
             () = leader_changed(&mut self.leader, leader) => return true,
-            _ = moved.changed() => return true,
+            _ = urls_changed.changed() => return true,
         } {
             Ok(response) => response.into_inner(),
             Err(status) => {
@@ -173,16 +173,16 @@ impl ForwardTask {
                 return false;
             }
         };
-        let _ = stands.send(());
-        let mut ending = Some(ending);
+        let _ = open_gate.send(());
+        let mut close_guard = Some(close_guard);
         loop {
             let answer = tokio::select! {
-                answer = answers.next() => answer,
+                answer = responses.next() => answer,
                 () = leader_changed(&mut self.leader, leader) => return true,
-                _ = moved.changed() => {
+                _ = urls_changed.changed() => {
                     // At its old address the leader still handles all that was sent, and then
                     // closes the stream.
-                    ending = ending.filter(|_| self.links.table.urls(leader) == urls);
+                    close_guard = close_guard.filter(|_| self.links.table.urls(leader) == urls);
                     continue;
                 }
             };
@@ -192,7 +192,7 @@ impl ForwardTask {
                         self.refusals.refused(refusal.sequence, refusal.refusal(), refusal.leader);
                     }
                 }
-                None if ending.is_none() => return true,
+                None if close_guard.is_none() => return true,
                 Some(Err(_)) | None => {
                     self.refusals.broken();
                     return false;

@@ -47,8 +47,8 @@ where
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = self.caller(request.headers());
         let received = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::received };
-        let answer = self.service.call(request.map(received));
-        Box::pin(async move { Ok(answer.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::sent })) })
+        let response = self.service.call(request.map(received));
+        Box::pin(async move { Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::sent })) })
     }
 }
 

@@ -116,8 +116,8 @@ impl Liveness {
                 known.into_iter().filter(|id| *id != me && !peers.contains_key(id)).collect()
             };
             for id in new {
-                let hurry = self.peers.lock().entry(id).or_default().ping_now.clone();
-                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, hurry)));
+                let ping_now = self.peers.lock().entry(id).or_default().ping_now.clone();
+                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, ping_now)));
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
@@ -126,13 +126,13 @@ impl Liveness {
         }
     }
 
-    async fn ping_loop(self: Arc<Self>, id: u64, hurry: Arc<Notify>) {
+    async fn ping_loop(self: Arc<Self>, id: u64, ping_now: Arc<Notify>) {
         let mut prober = Prober::default();
         loop {
             let (sent, begin) = (SystemTime::now(), Instant::now());
             let answer = self.ping(id).await;
             let probe = Probe { sent, rtt: begin.elapsed(), answer };
-            if !self.record_ping(id, &hurry, probe.answer.as_ref(), probe.rtt) {
+            if !self.record_ping(id, &ping_now, probe.answer.as_ref(), probe.rtt) {
                 return;
             }
             prober.observe(id, &probe);
@@ -140,8 +140,8 @@ impl Liveness {
             if matches!(probe.answer, Err(CallError::Timeout(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
                 self.links.disconnect(id);
             }
-            let pause = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY_DELAY };
-            let _ = tokio::time::timeout(pause, hurry.notified()).await;
+            let delay = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY_DELAY };
+            let _ = tokio::time::timeout(delay, ping_now.notified()).await;
         }
     }
 
@@ -159,9 +159,9 @@ impl Liveness {
 
     /// Records the outcome of a ping. Returns false once the member has left the peer table. It may
     /// have been added again by then, with another task.
-    fn record_ping(&self, id: u64, hurry: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
+    fn record_ping(&self, id: u64, ping_now: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
         let mut peers = self.peers.lock();
-        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, hurry)) else { return false };
+        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, ping_now)) else { return false };
         let before = peer.seen;
         peer.seen = answer.ok().map(|answer| {
             let since = before.map_or_else(Instant::now, |before| before.since);
@@ -173,9 +173,9 @@ impl Liveness {
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
         peer.gone = answer.err().map(|error| UnreachablePeer { since, cause: cause(error) });
-        let moved = before.is_some() != peer.seen.is_some();
+        let state_changed = before.is_some() != peer.seen.is_some();
         drop(peers);
-        if moved {
+        if state_changed {
             let peer_id = format!("{id:x}");
             match answer {
                 Ok(_) => tracing::info!(peer_id, "peer became active"),

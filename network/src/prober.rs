@@ -68,14 +68,14 @@ impl Prober {
 
 /// The lower bound of the clock drift that one ping gives: the peer read its clock between send and
 /// receipt. Older releases don't report their time.
-fn drift(probe: &Probe, there_millis: u64) -> Duration {
+fn drift(probe: &Probe, remote_millis: u64) -> Duration {
     let sent = probe.sent.duration_since(UNIX_EPOCH).unwrap_or_default();
-    if there_millis == 0 {
+    if remote_millis == 0 {
         return Duration::ZERO;
     }
-    let there = Duration::from_millis(there_millis);
+    let remote = Duration::from_millis(remote_millis);
     let (first, last) = (sent, sent + probe.rtt);
-    if there < first { first - there } else { there.saturating_sub(last) }
+    if remote < first { first - remote } else { remote.saturating_sub(last) }
 }
 
 /// This member's clock, for ping responses.
@@ -92,7 +92,7 @@ mod tests {
     fn drift_excludes_the_round_trip_time() {
         let at = |secs| UNIX_EPOCH + Duration::from_secs(secs);
         let probe = |rtt| Probe { sent: at(100), rtt: Duration::from_secs(rtt), answer: Err(CallError::Timeout(Duration::ZERO)) };
-        let secs = |rtt, there: u64| drift(&probe(rtt), there * 1000).as_secs();
+        let secs = |rtt, remote: u64| drift(&probe(rtt), remote * 1000).as_secs();
         assert_eq!([secs(0, 100), secs(5, 103), secs(5, 105), secs(5, 107), secs(5, 90), secs(0, 0)], [0, 0, 0, 2, 10, 0]);
         assert!(drift(&probe(0), u64::MAX) > MAX_CLOCK_DRIFT, "any value from a peer is handled");
     }

@@ -53,8 +53,8 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
     let (name, message) = name_and_message(verdict);
     let mut status = Status::new(Code::FailedPrecondition, message);
     status.metadata_mut().insert(REJECTION_KEY, name.parse().expect("a name is ASCII"));
-    let refuser = format!("{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}", origin.number());
-    status.metadata_mut().insert(REJECTING_PEER_KEY, refuser.parse().expect("hexadecimal digits are ASCII"));
+    let rejecting_peer = format!("{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}", origin.number());
+    status.metadata_mut().insert(REJECTING_PEER_KEY, rejecting_peer.parse().expect("hexadecimal digits are ASCII"));
     status
 }
 
@@ -62,8 +62,8 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
 pub fn parse_rejection(status: &Status) -> Option<Rejection> {
     let name = status.metadata().get(REJECTION_KEY)?.to_str().ok()?;
     let (verdict, ..) = REJECTIONS.into_iter().find(|(_, known, _)| *known == name)?;
-    let refuser = status.metadata().get(REJECTING_PEER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let mut fields = refuser.split('-').map(|field| u64::from_str_radix(field, 16).unwrap_or(0));
+    let rejecting_peer = status.metadata().get(REJECTING_PEER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let mut fields = rejecting_peer.split('-').map(|field| u64::from_str_radix(field, 16).unwrap_or(0));
     let mut next = || fields.next().unwrap_or(0);
     let (data_dir_id, membership) = (next(), LogPosition { term: next(), index: next() });
     Some(Rejection { verdict, data_dir_id, membership, origin: Origin::from_number(next()), incarnation: next(), serving_voters: next() })
@@ -82,8 +82,8 @@ impl Default for Fenced {
 
 impl Fenced {
     /// Sets the reason, unless there is one already.
-    pub fn set(&self, why: FencingReason) {
-        self.0.send_if_modified(|known| known.is_none() && known.replace(why).is_none());
+    pub fn set(&self, reason: FencingReason) {
+        self.0.send_if_modified(|known| known.is_none() && known.replace(reason).is_none());
     }
     /// Returns a watch for the code that stops the process.
     pub fn watch(&self) -> watch::Receiver<Option<FencingReason>> {
@@ -102,7 +102,7 @@ pub struct LogRateLimiter(parking_lot::Mutex<HashMap<(u64, &'static str), Instan
 impl LogRateLimiter {
     /// Whether to log this topic for this caller now. The table is cleared when it grows large,
     /// because a caller can claim any id.
-    pub fn allow(&self, id: u64, what: &'static str) -> bool {
+    pub fn allow(&self, id: u64, topic: &'static str) -> bool {
         const PERIOD: Duration = Duration::from_secs(10);
         const MAX_KEYS: usize = 1024;
         let now = Instant::now();
@@ -110,10 +110,10 @@ impl LogRateLimiter {
         if last.len() >= MAX_KEYS {
             last.clear();
         }
-        match last.get(&(id, what)) {
+        match last.get(&(id, topic)) {
             Some(at) if now.duration_since(*at) < PERIOD => false,
             _ => {
-                last.insert((id, what), now);
+                last.insert((id, topic), now);
                 true
             }
         }

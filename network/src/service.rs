@@ -48,7 +48,7 @@ pub trait LocalMember: Send + Sync + 'static {
     /// Makes a membership change, if this member is the leader.
     async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse;
     /// Returns the hash of this member's history.
-    async fn hash(&self, question: pb::HashQuestion) -> pb::HashAnswer;
+    async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer;
     /// Returns this member's log indexes and store size.
     fn describe(&self) -> pb::DescribeResponse;
     /// Renews leases and returns their remaining TTLs, if this member is the leader.
@@ -139,8 +139,8 @@ impl ServiceState {
         let Some(state::LogPosition { term, index }) = acknowledged else { return Ok(()) };
         let (bounds, floor) = self.log.bounds();
         let lost = Acknowledged::fence(LogPosition { term, index }, bounds.map(|(_, last)| last).max(floor));
-        let Some(why) = lost.filter(|_| is_current(vote, self.local.vote())) else { return Ok(()) };
-        self.links.fenced.set(why);
+        let Some(reason) = lost.filter(|_| is_current(vote, self.local.vote())) else { return Ok(()) };
+        self.links.fenced.set(reason);
         Err(Status::unavailable("this member has lost entries that it had acknowledged"))
     }
 
@@ -160,12 +160,12 @@ impl ServiceState {
     /// Validates a vote request before it reaches openraft. An empty member that waits for existing
     /// data must not help members that are unaware of it to bootstrap an empty cluster.
     fn vote_request_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
-        let ask = codec::vote_request_from(message)?;
-        check_sender(caller, &ask.vote, &*self.local)?;
-        if !membership::votes_for(self.links.roster.follows(), ask.last_log_id.map(|last| last.index)) {
+        let vote_request = codec::vote_request_from(message)?;
+        check_sender(caller, &vote_request.vote, &*self.local)?;
+        if !membership::votes_for(self.links.roster.follows(), vote_request.last_log_id.map(|last| last.index)) {
             return Err(Status::unavailable("this member is waiting for another member's data"));
         }
-        Ok(ask)
+        Ok(vote_request)
     }
 
     /// Validates an append before it reaches openraft.
@@ -191,14 +191,14 @@ impl ServiceState {
     async fn receive_snapshot(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
         let metrics = self.links.metrics(caller.member_id);
         let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG_TIMEOUT));
-        let taking = ReceiveContext { from, progress: headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle_timeout: idle };
+        let context = ReceiveContext { from, progress: headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle_timeout: idle };
         let offered = Mutex::new(None);
         let accept = |vote: &Vote, last| {
             *offered.lock() = Some(*vote);
             let agrees = || self.check_not_diverged(vote, LeaderLogClaim { previous: last, ..LeaderLogClaim::default() }).is_ok();
             check_sender(caller, vote, &*self.local).is_ok() && is_current(vote, self.local.vote()) && agrees()
         };
-        let receiving = transfer::receive(parts, taking, accept);
+        let receiving = transfer::receive(parts, context, accept);
         let received =
             metrics.received_snapshots.measured(receiving).await.inspect_err(|status| self.log_rejected(caller, "a snapshot", status))?;
         match (received, self.local.vote()) {
@@ -307,11 +307,11 @@ impl RaftInternal for Service {
                     future::ready(request.ok())
                 }
             });
-        let answers = self.0.raft.stream_append(input).map(|answer| match answer {
-            Ok(answer) => Ok(codec::stream_response_to(answer)),
+        let responses = self.0.raft.stream_append(input).map(|response| match response {
+            Ok(response) => Ok(codec::stream_response_to(response)),
             Err(error) => Err(fatal(error)),
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
@@ -319,35 +319,35 @@ impl RaftInternal for Service {
         let request = self.0.append_from(&caller, request.into_inner());
         let request = request.inspect_err(|status| self.0.log_rejected(&caller, "a heartbeat", status))?;
         self.0.contact(&request.vote);
-        let answer = self.0.raft.append_entries(request).await.map_err(fatal)?;
-        Ok(Response::new(codec::append_response_to(answer)))
+        let response = self.0.raft.append_entries(request).await.map_err(fatal)?;
+        Ok(Response::new(codec::append_response_to(response)))
     }
 
     async fn request_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let ask = self.0.vote_request_from(&caller, request.into_inner())?;
-        let answer = voting::vote(&self.0.raft, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&answer)))
+        let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
+        let response = voting::vote(&self.0.raft, vote_request, self.0.local.has_live_leader()).await.map_err(fatal)?;
+        Ok(Response::new(codec::vote_response_to(&response)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let ask = self.0.vote_request_from(&caller, request.into_inner())?;
-        let answer = voting::pre_vote(&self.0.raft, &self.0.links, ask, self.0.local.has_live_leader()).await.map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&answer)))
+        let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
+        let response = voting::pre_vote(&self.0.raft, &self.0.links, vote_request, self.0.local.has_live_leader()).await.map_err(fatal)?;
+        Ok(Response::new(codec::vote_response_to(&response)))
     }
 
     async fn install_snapshot(&self, request: Request<Streaming<pb::SnapshotPart>>) -> Result<Response<pb::SnapshotResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let one = self.0.installing.clone().try_acquire_owned().map_err(|_| busy())?;
+        let permit = self.0.installing.clone().try_acquire_owned().map_err(|_| busy())?;
         let parts = self.0.clone();
         // This handler is cancelled when its connection closes, but the received part must be kept.
         // So a separate task receives it, and exits when the stream closes.
-        let taking_in = tokio::spawn(async move {
-            let _one = one;
+        let receive_task = tokio::spawn(async move {
+            let _one = permit;
             parts.receive_snapshot(&caller, request.into_inner()).await
         });
-        let vote = taking_in.await.map_err(|_| Status::internal("failed to receive the snapshot"))??;
+        let vote = receive_task.await.map_err(|_| Status::internal("failed to receive the snapshot"))??;
         Ok(Response::new(pb::SnapshotResponse { vote: Some(codec::vote_to(&vote)) }))
     }
 
@@ -373,8 +373,8 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let request = codec::transfer_from(request.into_inner())?;
         check_sender(&caller, request.from_leader(), &*self.0.local)?;
-        let answer = self.0.raft.handle_transfer_leader(request).await.map_err(fatal)?;
-        Ok(Response::new(codec::transfer_response_to(answer)))
+        let response = self.0.raft.handle_transfer_leader(request).await.map_err(fatal)?;
+        Ok(Response::new(codec::transfer_response_to(response)))
     }
 
     async fn confirm_leader(&self, request: Request<pb::ConfirmRequest>) -> Result<Response<pb::ConfirmResponse>, Status> {
@@ -400,7 +400,7 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
-        let answers = request
+        let responses = request
             .into_inner()
             .scan((), |(), message| future::ready(message.ok()))
             .take_while(move |_| future::ready(admission.is_admitted()))
@@ -410,7 +410,7 @@ impl RaftInternal for Service {
             })
             .buffer_unordered(MAX_PENDING_FORWARD_BATCHES)
             .filter_map(|refusals| future::ready((!refusals.is_empty()).then_some(Ok(pb::ForwardResponse { refusals }))));
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {

@@ -68,7 +68,7 @@ impl Service<Request<tonic::body::Body>> for OutboundMeter {
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = Some(self.peer.clone());
         let sent = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::sent };
-        let answer = self.channel.call(request.map(|body| tonic::body::Body::new(sent(body))));
-        Box::pin(async move { Ok(answer.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received })) })
+        let response = self.channel.call(request.map(|body| tonic::body::Body::new(sent(body))));
+        Box::pin(async move { Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received })) })
     }
 }

@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn a_token_takes_precedence_over_a_certificate() {
         let name = CertificateName("alice".into());
-        let shown = |fields: &[(&'static str, &'static str)]| {
+        let parse = |fields: &[(&'static str, &'static str)]| {
             let mut metadata = MetadataMap::new();
             for (key, value) in fields {
                 metadata.append(*key, MetadataValue::from_static(value));
@@ -78,9 +78,9 @@ mod tests {
             let Credentials { token, name } = Credentials::from_parts(&metadata, Some(&name));
             (token.map(|token| text(&token).to_owned()), name.map(|name| name.to_string()))
         };
-        assert_eq!(shown(&[]), (None, Some("alice".into())));
-        assert_eq!(shown(&[("authorization", "Bearer x")]), (Some("x".into()), None));
-        assert_eq!(shown(&[("authorization", "x"), ("token", "y"), ("token", "z")]), (Some("y".into()), None));
-        assert_eq!(shown(&[("grpcgateway-accept", "*/*")]), (None, None));
+        assert_eq!(parse(&[]), (None, Some("alice".into())));
+        assert_eq!(parse(&[("authorization", "Bearer x")]), (Some("x".into()), None));
+        assert_eq!(parse(&[("authorization", "x"), ("token", "y"), ("token", "z")]), (Some("y".into()), None));
+        assert_eq!(parse(&[("grpcgateway-accept", "*/*")]), (None, None));
     }
 }

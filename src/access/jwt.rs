@@ -106,7 +106,7 @@ impl Jwt {
     pub fn new(method: &str, private: Option<&Path>, public: Option<&Path>, ttl: Duration) -> Result<Self, JwtError> {
         let method = METHODS.iter().find(|known| known.name == method).ok_or(JwtError::Method)?;
         let read = |path: &Path| std::fs::read(path).map_err(|error| JwtError::Open { path: path.into(), error });
-        let unfit = |path: &Path| JwtError::Key { path: path.into(), method: method.name.into() };
+        let bad_key = |path: &Path| JwtError::Key { path: path.into(), method: method.name.into() };
         let (signer, verifier) = match method.kind {
             // The secret is the whole file, including a trailing newline.
             Kind::Hmac(algorithm) => {
@@ -119,9 +119,9 @@ impl Jwt {
                 (Some(Signer::Hmac(key.clone())), Verifier::Hmac(key))
             }
             _ => {
-                let signer = private.map(|path| method.signer(&read(path)?).ok_or_else(|| unfit(path))).transpose()?;
-                let fitting = |path: &Path| pem::public_key(&read(path)?).filter(|key| method.accepts_key(key)).ok_or_else(|| unfit(path));
-                let given = public.map(fitting).transpose()?;
+                let signer = private.map(|path| method.signer(&read(path)?).ok_or_else(|| bad_key(path))).transpose()?;
+                let read_public_key = |path: &Path| pem::public_key(&read(path)?).filter(|key| method.accepts_key(key)).ok_or_else(|| bad_key(path));
+                let given = public.map(read_public_key).transpose()?;
                 let own = signer.as_ref().and_then(|signer| signer.public_key(method));
                 if own.is_some() && given.is_some() && own != given {
                     return Err(JwtError::Mismatch);
@@ -331,10 +331,10 @@ mod tests {
     #[test]
     fn etcd_keys_and_tokens_are_accepted() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rules/certificates-tokens.json");
-        let answers: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("the fixture exists")).expect("valid JSON");
+        let samples: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("the fixture exists")).expect("valid JSON");
         let directory = tempfile::tempdir().expect("a directory");
-        for answer in answers {
-            let text = |name: &str| answer["value"][name].as_str().expect("a string");
+        for sample in samples {
+            let text = |name: &str| sample["value"][name].as_str().expect("a string");
             let file = |name: &str| {
                 let path = directory.path().join(name);
                 std::fs::write(&path, text(name)).expect("write succeeds");
@@ -343,12 +343,12 @@ mod tests {
             let (private, public) = (file("private"), file("public"));
             for (private, public) in [(Some(&*private), Some(&*public)), (None, Some(&*public)), (Some(&*private), None)] {
                 let jwt =
-                    Jwt::new(text("method"), private, public, Duration::from_secs(60)).unwrap_or_else(|error| panic!("{error}: {answer}"));
+                    Jwt::new(text("method"), private, public, Duration::from_secs(60)).unwrap_or_else(|error| panic!("{error}: {sample}"));
                 // A salted SHA-512 doesn't fit into 1024 bits, so Go can't sign either.
-                let can_sign = answer["error"].is_null();
-                assert_eq!(jwt.verify(text("token")), can_sign.then(|| Principal::new("alice", 7)), "{answer}");
+                let can_sign = sample["error"].is_null();
+                assert_eq!(jwt.verify(text("token")), can_sign.then(|| Principal::new("alice", 7)), "{sample}");
                 let own = jwt.sign("bob", 8).map(|token| jwt.verify(&token));
-                assert_eq!(own, (can_sign && private.is_some()).then(|| Some(Principal::new("bob", 8))), "{answer}");
+                assert_eq!(own, (can_sign && private.is_some()).then(|| Some(Principal::new("bob", 8))), "{sample}");
             }
         }
     }

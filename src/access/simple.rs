@@ -62,11 +62,11 @@ impl SimpleTokens {
     }
 
     fn add_at(&self, now: u64, user: &str, prefix: &str, index: u64) {
-        let mut part = self.shard(prefix).write();
-        if part.tokens.len() >= part.gc_threshold.max(MIN_TOKENS_FOR_GC) {
-            part.evict(now.saturating_sub(self.ttl()));
+        let mut shard = self.shard(prefix).write();
+        if shard.tokens.len() >= shard.gc_threshold.max(MIN_TOKENS_FOR_GC) {
+            shard.evict(now.saturating_sub(self.ttl()));
         }
-        part.tokens.insert(prefix.into(), Session { user: user.into(), index, last_use: AtomicU64::new(now) });
+        shard.tokens.insert(prefix.into(), Session { user: user.into(), index, last_use: AtomicU64::new(now) });
     }
 
     /// Returns the token's user and resets the token's TTL.
@@ -76,8 +76,8 @@ impl SimpleTokens {
 
     fn user_at(&self, now: u64, token: &str) -> Option<Arc<str>> {
         let (prefix, index) = token.split_once('.')?;
-        let part = self.shard(prefix).read();
-        let session = part.tokens.get(prefix).filter(|session| index.parse() == Ok(session.index))?;
+        let shard = self.shard(prefix).read();
+        let session = shard.tokens.get(prefix).filter(|session| index.parse() == Ok(session.index))?;
         if session.last_use.load(Ordering::Relaxed).saturating_add(self.ttl()) < now {
             return None;
         }
@@ -87,8 +87,8 @@ impl SimpleTokens {
 
     /// Revokes one user's tokens, or all tokens.
     pub(super) fn revoke(&self, user: Option<&str>) {
-        for part in &self.shards {
-            part.write().tokens.retain(|_, session| user.is_some_and(|user| *session.user != *user));
+        for shard in &self.shards {
+            shard.write().tokens.retain(|_, session| user.is_some_and(|user| *session.user != *user));
         }
     }
 }
@@ -121,12 +121,12 @@ mod tests {
         assert_eq!(tokens.user_at(31, "x.1"), None);
         (0..100_000).for_each(|number| tokens.add_at(40, "a", &format!("t{number}"), number));
         (0..100_000).for_each(|number| tokens.add_at(51, "a", &format!("u{number}"), number));
-        let count = || tokens.shards.iter().map(|part| part.read().tokens.len()).sum::<usize>();
+        let count = || tokens.shards.iter().map(|shard| shard.read().tokens.len()).sum::<usize>();
         assert!(count() < 150_000, "{}", count());
 
         let tokens = SimpleTokens::new(Duration::from_secs(3600));
         (0..2_000_000).for_each(|number| tokens.add("a", &number.to_string(), number));
-        let count = tokens.shards.iter().map(|part| part.read().tokens.len()).sum::<usize>();
+        let count = tokens.shards.iter().map(|shard| shard.read().tokens.len()).sum::<usize>();
         assert!(count <= MAX_TOKENS_PER_SHARD * SHARDS, "{count}");
         assert_eq!(tokens.user("1999999.1999999").as_deref(), Some("a"), "the newest token is valid");
     }

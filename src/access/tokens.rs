@@ -150,15 +150,15 @@ mod tests {
     fn a_simple_token_is_valid_until_an_entry_revokes_it() {
         let tokens = Tokens::new("simple", JWT_TTL).expect("simple tokens");
         let at = |index| LogPosition { term: 1, index };
-        let shown = |text: String| Token::try_from(text).expect("letters");
+        let token_of = |text: String| Token::try_from(text).expect("letters");
         let prefixes = [tokens.prefix(), tokens.prefix()];
         assert!(prefixes[0] != prefixes[1] && prefixes[0].len() == PREFIX_LEN);
         tokens.apply_change(at(7), TokenChange::Issued { user: "a", token: &prefixes[0] });
         tokens.apply_change(at(8), TokenChange::Issued { user: "b", token: &prefixes[1] });
-        let [a, b] = [0, 1].map(|of: usize| shown(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens")));
+        let [a, b] = [0, 1].map(|of: usize| token_of(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens")));
         let user = |token: &Token| tokens.principal(token, 3).map(|principal| principal.name().to_owned());
         assert_eq!((tokens.issued_at(&a), user(&a), user(&b)), (Some(7), Some("a".into()), Some("b".into())));
-        assert_eq!((user(&shown(format!("{}.8", prefixes[0]))), user(&shown("x".into()))), (None, None));
+        assert_eq!((user(&token_of(format!("{}.8", prefixes[0]))), user(&token_of("x".into()))), (None, None));
         tokens.apply_change(at(9), TokenChange::UserRevoked("a"));
         assert_eq!((user(&a), user(&b)), (None, Some("b".into())));
         tokens.apply_change(at(10), TokenChange::AllRevoked);

@@ -174,9 +174,9 @@ pub fn put_reader(database: &Database) -> Result<impl Fn(rusd_storage::Revision)
 /// Converts an element to a record. `etcdutl snapshot restore --bump-revision` leaves an empty put
 /// as a placeholder for the revision. In snapshots of early builds its `mod_revision` is set, too.
 fn record(at: Revision, kv: mvccpb::KeyValue) -> Result<Record, ContentsError> {
-    let is_nothing = |kv: &mvccpb::KeyValue| mvccpb::KeyValue { mod_revision: 0, ..kv.clone() } == mvccpb::KeyValue::default();
-    let nameless = kv.key.is_empty() && !at.is_tombstone && is_nothing(&kv);
-    if !nameless && kv.key.is_empty() || !nameless && !at.is_tombstone && kv.mod_revision != at.main {
+    let is_empty_kv = |kv: &mvccpb::KeyValue| mvccpb::KeyValue { mod_revision: 0, ..kv.clone() } == mvccpb::KeyValue::default();
+    let is_placeholder = kv.key.is_empty() && !at.is_tombstone && is_empty_kv(&kv);
+    if !is_placeholder && kv.key.is_empty() || !is_placeholder && !at.is_tombstone && kv.mod_revision != at.main {
         return Err(damaged(schema::KEY, "a value's revision does not match its key"));
     }
     if at.main < 1 || at.sub > SUB_MAX || kv.version > i64::MAX / 2 {

@@ -37,16 +37,16 @@ impl Export {
     ///
     /// # Errors
     /// History can't be read, or the export was cancelled.
-    pub fn measure(mut moment: PinnedState, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
-        buckets::order(&mut moment.image);
+    pub fn measure(mut state: PinnedState, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
+        buckets::order(&mut state.image);
         let mut plan = Plan::new();
-        each_element(&moment, &mut |element| match element {
+        each_element(&state, &mut |element| match element {
             Element::Bucket(name) => plan.bucket(name),
             Element::Small(key, value) => plan.element(key, value.len() as u64),
             Element::Record(..) if !is_wanted() => Err(WriteError::Io(std::io::ErrorKind::BrokenPipe.into())),
             Element::Record(key, record) => plan.element(key, etcd_form::value_len(record) as u64),
         })?;
-        Ok(Self { layout: plan.finish()?, state: moment })
+        Ok(Self { layout: plan.finish()?, state })
     }
 
     /// Returns the size of the database in bytes.
@@ -98,22 +98,22 @@ pub enum Element<'a> {
 }
 
 /// Visits every element. Both passes see the same data, since the pin holds back compaction.
-fn each_element(moment: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_element(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
     for bucket in schema::BUCKETS {
         visit(Element::Bucket(bucket))?;
         if bucket == schema::KEY {
-            each_record(moment, visit)?;
+            each_record(state, visit)?;
         } else {
-            buckets::fill(bucket, moment, &mut |key, value| visit(Element::Small(key, value)))?;
+            buckets::fill(bucket, state, &mut |key, value| visit(Element::Small(key, value)))?;
         }
     }
     Ok(())
 }
 
-fn each_record(moment: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_record(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
     let (mut from, mut key) = (1, Vec::new());
-    while from <= moment.revision() {
-        let (records, next) = moment.records(from, CHUNK_BYTES)?;
+    while from <= state.revision() {
+        let (records, next) = state.records(from, CHUNK_BYTES)?;
         for record in &records {
             key.clear();
             etcd_form::put_key(record, &mut key);

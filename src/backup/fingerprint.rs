@@ -75,8 +75,8 @@ mod tests {
             with(Image { auth: Some(Auth { revision: 2, ..Auth::default() }), ..Image::default() }),
             with(Image { compact_revision: 5, ..Image::default() }),
         ];
-        for (place, one) in all.iter().enumerate() {
-            assert!(all[..place].iter().all(|other| other != one), "{place}");
+        for (position, one) in all.iter().enumerate() {
+            assert!(all[..position].iter().all(|other| other != one), "{position}");
         }
         assert_eq!(with(Image { leases: vec![lease(7, 30)], ..Image::default() }), all[1], "the remaining TTL is ignored");
         let members = Image { removed_members: vec![9], cluster_version: "3.7.0".into(), ..Image::default() };

@@ -39,17 +39,17 @@ const FUTURE: &str = "mvcc: required revision is a future revision";
 ///
 /// # Errors
 /// The file can't be read, or doesn't have that revision.
-pub fn of(path: &Path, revision: i64, patience: LockTimeout) -> Result<(u32, i64, i64), HashError> {
+pub fn of(path: &Path, revision: i64, lock_timeout: LockTimeout) -> Result<(u32, i64, i64), HashError> {
     let member = path.join("member");
     match path.is_dir() {
-        true if identity::exists(&member) => of_rusd(&member, revision, patience),
-        true => of_database(&locked(&member.join("snap/db"), Lock::Shared, patience)?, revision),
-        false => of_database(&locked(path, Lock::Shared, patience)?, revision),
+        true if identity::exists(&member) => of_rusd(&member, revision, lock_timeout),
+        true => of_database(&locked(&member.join("snap/db"), Lock::Shared, lock_timeout)?, revision),
+        false => of_database(&locked(path, Lock::Shared, lock_timeout)?, revision),
     }
 }
 
-fn of_rusd(member: &Path, revision: i64, patience: LockTimeout) -> Result<(u32, i64, i64), HashError> {
-    let opened = when_unlocked(member, patience, || open_rusd(member))?;
+fn of_rusd(member: &Path, revision: i64, lock_timeout: LockTimeout) -> Result<(u32, i64, i64), HashError> {
+    let opened = when_unlocked(member, lock_timeout, || open_rusd(member))?;
     let hashed = opened.state.store().hash_kv(revision);
     opened.engine.close()?;
     match hashed {

@@ -24,8 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub type Entry = (LogPosition, Option<EncodedProposal>);
 
 /// Maps an etcd log position to rusd's log, which counts from 0.
-pub fn position(etcds: LogPosition) -> LogPosition {
-    LogPosition { term: etcds.term, index: etcds.index + IMPORTS_BEGIN - 1 }
+pub fn position(etcd_position: LogPosition) -> LogPosition {
+    LogPosition { term: etcd_position.term, index: etcd_position.index + IMPORTS_BEGIN - 1 }
 }
 
 /// Returns the options for a store that is closed right after its import.
@@ -57,13 +57,13 @@ pub fn add_records(import: &mut Import, database: &Database) -> Result<(), AddEr
     if !contents::has_revisions_left(database, 0)? {
         return Err(ContentsError::NoRevisionLeft.into());
     }
-    let (mut told, mut count) = (Instant::now(), 0u64);
+    let (mut last_logged, mut count) = (Instant::now(), 0u64);
     for record in contents::records_from(database, import.revision() + 1)? {
         import.record(&record?)?;
         count += 1;
-        if told.elapsed() > PROGRESS_INTERVAL {
+        if last_logged.elapsed() > PROGRESS_INTERVAL {
             tracing::info!(records = count, revision = import.revision(), "importing");
-            told = Instant::now();
+            last_logged = Instant::now();
         }
     }
     Ok(())

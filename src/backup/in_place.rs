@@ -37,22 +37,22 @@ impl Restore {
     /// # Errors
     /// The member is running, the flags are another member's or list other members, or the backup
     /// is unusable. Nothing has changed.
-    pub fn in_place(&self, place: &TakeOver, others: bool) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+    pub fn in_place(&self, takeover: &TakeOver, other_members: bool) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
-        if place.holds_etcd() {
+        if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
         }
         let owner = owner(&member).map_err(failed("stat", &member))?;
         let existed = self.data_dir.exists();
         // While this directory exists, `begin` locks out other processes.
         DirBuilder::new().recursive(true).mode(0o700).create(&new).map_err(failed("create", &new))?;
-        let restored = match place.begin() {
+        let restored = match takeover.begin() {
             // Another process holds the lock and uses the same directory.
             Err(error) => Err(error.into()),
             Ok(()) => {
                 let had_data = member.exists();
-                let restored = self.build(&member, &new, (if existed { &new } else { &self.data_dir }, owner), others);
+                let restored = self.build(&member, &new, (if existed { &new } else { &self.data_dir }, owner), other_members);
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
                 if restored.is_err() && (member.exists() || !had_data) {
@@ -74,23 +74,23 @@ impl Restore {
         &self,
         member: &Path,
         new: &Path,
-        made: (&Path, (u32, u32)),
-        others: bool,
+        created: (&Path, (u32, u32)),
+        other_members: bool,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         // Held to the end, so that no member starts on the data being replaced.
-        let lock_what_is_there = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
-        let locked = lock_what_is_there()?;
+        let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
+        let locked = lock_existing()?;
         self.check_member_name(member)?;
         let (stored, database) = self.read()?;
-        if !others && let Some(difference) = difference(&contents::read(&database)?.image.members, &self.cluster) {
+        if !other_members && let Some(difference) = difference(&contents::read(&database)?.image.members, &self.cluster) {
             return Err(BootstrapError::InitialCluster(Diagnostic::from(difference)).into());
         }
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
         let restored = self.fill(new, &database, &stored)?;
-        chown_recursive(made.0, made.1)?;
+        chown_recursive(created.0, created.1)?;
         // A member without data may have started meanwhile and created its directory.
-        let _newcomer = if locked.is_none() { lock_what_is_there()? } else { None };
+        let _newcomer = if locked.is_none() { lock_existing()? } else { None };
         let aside = member.exists().then(|| free_name(&self.data_dir));
         if let Some(aside) = &aside {
             fs::rename(member, aside).map_err(failed("rename", member))?;
@@ -130,22 +130,22 @@ fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Opt
     fn has_urls(member: &MemberRecord, _: &str, urls: &[String]) -> bool {
         member.peer_urls.len() == urls.len() && urls.iter().all(|url| member.peer_urls.contains(url))
     }
-    let mut lacking: Vec<&MemberRecord> = backup.iter().collect();
+    let mut missing: Vec<&MemberRecord> = backup.iter().collect();
     let mut new: Vec<&(String, Vec<String>)> = cluster.iter().collect();
     for is_same in [has_name as fn(&MemberRecord, &str, &[String]) -> bool, has_urls] {
-        lacking.retain(|member| {
+        missing.retain(|member| {
             let at = new.iter().position(|(name, urls)| is_same(member, name, urls));
             at.map(|at| new.remove(at)).is_none()
         });
     }
-    let told = |member: &&MemberRecord| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() };
-    let lacking: Vec<String> = lacking.iter().map(told).collect();
+    let label = |member: &&MemberRecord| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() };
+    let missing: Vec<String> = missing.iter().map(label).collect();
     let new: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
-    let what = match (lacking.is_empty(), new.is_empty()) {
+    let what = match (missing.is_empty(), new.is_empty()) {
         (true, true) => return None,
-        (false, true) => format!("it omits {}", lacking.join(", ")),
+        (false, true) => format!("it omits {}", missing.join(", ")),
         (true, false) => format!("the backup has no member {}", new.join(", ")),
-        (false, false) => format!("it omits {}, and the backup has no member {}", lacking.join(", "), new.join(", ")),
+        (false, false) => format!("it omits {}, and the backup has no member {}", missing.join(", "), new.join(", ")),
     };
     Some(format!(
         "--initial-cluster does not match the backup's members: {what}. List the same members on all hosts, or they may bootstrap two clusters; if the change is intended, pass --other-members before the file"
@@ -161,17 +161,17 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Restor
 /// as root, but the member does not.
 fn owner(path: &Path) -> io::Result<(u32, u32)> {
     let path = std::path::absolute(path)?;
-    let there = path.ancestors().find_map(|above| fs::metadata(above).ok());
-    there.map(|there| (there.uid(), there.gid())).ok_or_else(|| io::ErrorKind::NotFound.into())
+    let metadata = path.ancestors().find_map(|above| fs::metadata(above).ok());
+    metadata.map(|metadata| (metadata.uid(), metadata.gid())).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// Changes the owner of a path recursively.
 fn chown_recursive(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
-    let there = fs::symlink_metadata(path).map_err(failed("stat", path))?;
-    if (there.uid(), there.gid()) != owner {
+    let metadata = fs::symlink_metadata(path).map_err(failed("stat", path))?;
+    if (metadata.uid(), metadata.gid()) != owner {
         lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("chown", path))?;
     }
-    if there.is_dir() {
+    if metadata.is_dir() {
         for entry in fs::read_dir(path).map_err(failed("list", path))? {
             chown_recursive(&entry.map_err(failed("list", path))?.path(), owner)?;
         }
@@ -210,12 +210,12 @@ mod tests {
     fn members_are_the_same_by_name_or_by_urls() {
         let member = |name: &str, url: &str| MemberRecord { name: name.into(), peer_urls: vec![url.into()], ..MemberRecord::default() };
         let backup = [member("a", "http://a:1"), member("b", "http://b:1"), member("", "http://c:1")];
-        let said = |cluster: &[(&str, &str)]| {
+        let message = |cluster: &[(&str, &str)]| {
             let cluster: Vec<_> = cluster.iter().map(|(name, url)| ((*name).to_owned(), vec![(*url).to_owned()])).collect();
             difference(&backup, &cluster).unwrap_or_default()
         };
-        assert_eq!(said(&[("c", "http://c:1"), ("b", "https://b:1"), ("a", "http://a:1")]), "");
-        assert_eq!(said(&[("c", "http://c:1"), ("x", "http://b:1"), ("a", "http://a:1")]), "");
+        assert_eq!(message(&[("c", "http://c:1"), ("b", "https://b:1"), ("a", "http://a:1")]), "");
+        assert_eq!(message(&[("c", "http://c:1"), ("x", "http://b:1"), ("a", "http://a:1")]), "");
         for (cluster, part) in [
             (&[("a", "http://a:1"), ("c", "http://c:1")][..], ": it omits b. "),
             (&[("a", "http://a:1"), ("b", "http://b:1")], ": it omits http://c:1. "),
@@ -224,16 +224,16 @@ mod tests {
             // One entry can't match two members.
             (&[("a", "http://b:1"), ("c", "http://c:1")], ": it omits b. "),
         ] {
-            assert!(said(cluster).contains(part), "{cluster:?}: {}", said(cluster));
+            assert!(message(cluster).contains(part), "{cluster:?}: {}", message(cluster));
         }
     }
 
     #[test]
     fn new_files_get_the_owner_of_the_nearest_ancestor() {
         let directory = tempfile::tempdir().expect("a directory");
-        let there = fs::metadata(directory.path()).expect("it is there");
+        let metadata = fs::metadata(directory.path()).expect("it is there");
         let found = owner(&directory.path().join("data/member")).expect("it has an owner");
-        assert_eq!(found, (there.uid(), there.gid()));
+        assert_eq!(found, (metadata.uid(), metadata.gid()));
         fs::create_dir_all(directory.path().join("data/member")).expect("it is new");
         chown_recursive(&directory.path().join("data"), found).expect("the owner is unchanged");
     }

@@ -49,18 +49,18 @@ pub struct Inspected {
 ///
 /// # Errors
 /// The data is unreadable or corrupt.
-pub fn inspect(path: &Path, depth: Option<usize>, whole: bool) -> Result<Inspected, InspectError> {
+pub fn inspect(path: &Path, depth: Option<usize>, verify_checksums: bool) -> Result<Inspected, InspectError> {
     let database = match locate(path)? {
         DataSource::File => {
             check_file_type(path)?;
-            if whole {
+            if verify_checksums {
                 check_digest(path)?;
             }
             Database::open(path, Lock::Shared)?
         }
         DataSource::Etcd(member) => {
             let database = Database::open(&member.join("snap/db"), Lock::Shared)?;
-            if whole {
+            if verify_checksums {
                 Log::open(&member.join("wal"))?;
             }
             database

@@ -76,16 +76,16 @@ pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundK
     }
 }
 
-fn in_database(database: Database, key: &[u8], end: &[u8], asked: i64) -> Result<FoundKeys, KeysError> {
+fn in_database(database: Database, key: &[u8], end: &[u8], requested: i64) -> Result<FoundKeys, KeysError> {
     let oldest = contents::read(&database)?.image.compact_revision;
-    if asked > 0 && asked < oldest {
-        return Err(KeysError::Compacted { requested: asked, oldest });
+    if requested > 0 && requested < oldest {
+        return Err(KeysError::Compacted { requested, oldest });
     }
-    let (mut newest, mut places) = (oldest.max(1), BTreeMap::<Box<[u8]>, Revision>::new());
+    let (mut newest, mut revisions) = (oldest.max(1), BTreeMap::<Box<[u8]>, Revision>::new());
     for record in contents::records(&database)? {
         let record = record?;
         newest = newest.max(record.revision.main);
-        if asked > 0 && record.revision.main > asked {
+        if requested > 0 && record.revision.main > requested {
             break;
         }
         // A restored cluster may have a placeholder record with an empty key.
@@ -93,22 +93,22 @@ fn in_database(database: Database, key: &[u8], end: &[u8], asked: i64) -> Result
             continue;
         }
         if record.tombstone {
-            places.remove(&record.kv.key[..]);
+            revisions.remove(&record.kv.key[..]);
         } else {
-            places.insert(record.kv.key[..].into(), record.revision);
+            revisions.insert(record.kv.key[..].into(), record.revision);
         }
     }
-    if asked > newest {
-        return Err(KeysError::Future { requested: asked, newest });
+    if requested > newest {
+        return Err(KeysError::Future { requested, newest });
     }
     let read = contents::put_reader(&database)?;
-    let keys = places.into_values().map(move |place| read(place).map(|record| record.kv).map_err(KeysError::from));
-    Ok(FoundKeys { revision: if asked > 0 { asked } else { newest }, to_apply: 0, keys: Box::new(keys) })
+    let keys = revisions.into_values().map(move |revision_of_key| read(revision_of_key).map(|record| record.kv).map_err(KeysError::from));
+    Ok(FoundKeys { revision: if requested > 0 { requested } else { newest }, to_apply: 0, keys: Box::new(keys) })
 }
 
-fn in_store(opened: OpenedStore, key: &[u8], end: &[u8], asked: i64) -> Result<FoundKeys, KeysError> {
+fn in_store(opened: OpenedStore, key: &[u8], end: &[u8], requested: i64) -> Result<FoundKeys, KeysError> {
     let (newest, to_apply) = (opened.state.store().revision(), to_apply(&opened));
-    let revision = if asked > 0 { asked } else { newest };
+    let revision = if requested > 0 { requested } else { newest };
     let range = Range { key: key.to_vec().into(), range_end: end.to_vec().into(), revision, limit: PAGE_KEYS, ..Range::default() };
     let mut pages = Pages { opened, next: Some(range), page: VecDeque::new() };
     // Reading the first page validates the revision.
@@ -127,10 +127,10 @@ struct Pages {
 impl Pages {
     fn next_page(&mut self) -> Result<(), KeysError> {
         let Some(range) = self.next.take() else { return Ok(()) };
-        let (store, asked) = (self.opened.state.store(), range.revision);
+        let (store, requested) = (self.opened.state.store(), range.revision);
         let found = store.range(&range).map_err(|error| match error {
-            mvcc::ReadError::Rejected(Rejection::FutureRevision) => KeysError::Future { requested: asked, newest: store.revision() },
-            mvcc::ReadError::Rejected(_) => KeysError::Compacted { requested: asked, oldest: store.compact_revision() },
+            mvcc::ReadError::Rejected(Rejection::FutureRevision) => KeysError::Future { requested, newest: store.revision() },
+            mvcc::ReadError::Rejected(_) => KeysError::Compacted { requested, oldest: store.compact_revision() },
             mvcc::ReadError::Storage(error) => error.into(),
         })?;
         if let Some(last) = found.kvs.last().filter(|_| found.more) {

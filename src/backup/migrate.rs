@@ -52,13 +52,13 @@ impl From<ReadError> for MigrateError {
 ///
 /// # Errors
 /// There is no migration path, the data is in use, or the disk fails.
-pub fn run(data_dir: &Path, target: Version, forced: bool, patience: LockTimeout) -> Result<(), MigrateError> {
+pub fn run(data_dir: &Path, target: Version, forced: bool, lock_timeout: LockTimeout) -> Result<(), MigrateError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
     if identity::exists(&member) && !path.exists() {
         return Err(MigrateError::OfRusd);
     }
-    let database = lock(&path, patience)?;
+    let database = lock(&path, lock_timeout)?;
     let current = current(&database)?;
     if current == target {
         tracing::info!(storage_version = format!("{}.{}", target.0, target.1), "storage version up-to-date");
@@ -66,7 +66,7 @@ pub fn run(data_dir: &Path, target: Version, forced: bool, patience: LockTimeout
     }
     Log::open(&member.join("wal"))?;
     match check(current, target) {
-        Err(sentence) if !forced => return Err(MigrateError::Plan(sentence)),
+        Err(message) if !forced => return Err(MigrateError::Plan(message)),
         Err(error) => tracing::warn!(%error, "normal migrate failed, trying with force"),
         Ok(()) => {}
     }
@@ -103,13 +103,13 @@ fn check(current: Version, target: Version) -> Result<(), String> {
 
 #[test]
 fn known_versions_can_be_migrated() {
-    for (current, target, sentence) in [
+    for (current, target, message) in [
         ((3, 5), (3, 7), None),
         ((3, 7), (3, 5), None),
         ((3, 7), (3, 9), Some("version \"3.8.0\" is not supported")),
         ((3, 8), (3, 7), Some("version \"3.8.0\" is not supported")),
         ((3, 7), (4, 0), Some("changing major storage version is not supported")),
     ] {
-        assert_eq!(check(current, target).err().as_deref(), sentence, "{current:?} to {target:?}");
+        assert_eq!(check(current, target).err().as_deref(), message, "{current:?} to {target:?}");
     }
 }

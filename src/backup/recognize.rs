@@ -50,14 +50,14 @@ const HEAD_BYTES: u64 = 512;
 pub fn check_file_type(path: &Path) -> Result<(), InvalidBackup> {
     let failed = |error| InvalidBackup::Open { path: path.into(), error };
     let file = File::open(path).map_err(failed)?;
-    let about = file.metadata().map_err(failed)?;
+    let metadata = file.metadata().map_err(failed)?;
     let other = |what| Err(InvalidBackup::Other { path: path.into(), what });
-    if about.is_dir() {
+    if metadata.is_dir() {
         return other("is a directory, and a backup is a file");
     }
     let mut head = Vec::new();
     file.take(HEAD_BYTES).read_to_end(&mut head).map_err(failed)?;
-    if let Some((_, command)) = ARCHIVE_SIGNATURES.iter().find(|(begin, _)| head.starts_with(begin)) {
+    if let Some((_, command)) = ARCHIVE_SIGNATURES.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Err(InvalidBackup::Packed { path: path.into(), command });
     }
     if head.get(TAR_MAGIC) == Some(&b"ustar"[..]) {
@@ -70,7 +70,7 @@ pub fn check_file_type(path: &Path) -> Result<(), InvalidBackup> {
         Some(b'{') => return other("is JSON, not a backup: `etcdctl snapshot save` writes one"),
         _ => {}
     }
-    check_truncation(path, about.len())
+    check_truncation(path, metadata.len())
 }
 
 /// Rejects a truncated database. The meta pages give the page count; only a digest may follow.
@@ -109,8 +109,8 @@ mod tests {
             (b"{\"error\": 1}", "is JSON"),
         ] {
             std::fs::write(&path, content).expect("it writes");
-            let said = check_file_type(&path).expect_err(part).to_string();
-            assert!(said.contains(part) && said.contains(&path.display().to_string()), "{said}");
+            let message = check_file_type(&path).expect_err(part).to_string();
+            assert!(message.contains(part) && message.contains(&path.display().to_string()), "{message}");
         }
         assert!(check_file_type(directory.path()).expect_err("a directory").to_string().ends_with("a backup is a file"));
         assert!(check_file_type(&path.join("x")).expect_err("nothing").to_string().starts_with("open "));

@@ -139,13 +139,13 @@ impl Restore {
     /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
         InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
-        let there = std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
-        match there {
+        let has_entries = std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
+        match has_entries {
             Ok(false) => {}
             Err(ref error) if error.kind() == std::io::ErrorKind::NotFound => {}
             _ => return Err(RestoreError::NotEmpty(self.data_dir.clone())),
         }
-        let existed = there.is_ok();
+        let existed = has_entries.is_ok();
         let (stored, database) = self.read()?;
         let restored = self.fill(&self.data_dir.join("member"), &database, &stored);
         if restored.is_err() {

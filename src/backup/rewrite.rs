@@ -48,15 +48,15 @@ pub enum RewriteError {
 ///
 /// # Errors
 /// The store is missing or in use, or the disk fails.
-pub fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), RewriteError> {
+pub fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), RewriteError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
     if identity::exists(&member) && !path.exists() {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };
-        let opened = when_unlocked(&member, patience, || raft::open(&member, options.clone(), Arc::new(NullSink)))?;
+        let opened = when_unlocked(&member, lock_timeout, || raft::open(&member, options.clone(), Arc::new(NullSink)))?;
         return Ok(opened.engine.close()?);
     }
-    let database = lock(&path, patience)?;
+    let database = lock(&path, lock_timeout)?;
     let before = database.bytes();
     let after = rewrite(&path, &database, None)?;
     tracing::info!(path = %path.display(), db_size_before_bytes = before, db_size_after_bytes = after, "finished defragmenting directory");
@@ -64,11 +64,11 @@ pub fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), RewriteE
 }
 
 /// Opens a rusd store as soon as its lock is free.
-pub fn when_unlocked<T>(member: &Path, patience: LockTimeout, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
+pub fn when_unlocked<T>(member: &Path, lock_timeout: LockTimeout, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
     let begin = Instant::now();
     loop {
         match open() {
-            Err(StorageError::Locked(_)) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
+            Err(StorageError::Locked(_)) if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) => {
                 tracing::debug!(path = %member.display(), "waiting for the data dir lock");
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
@@ -78,17 +78,17 @@ pub fn when_unlocked<T>(member: &Path, patience: LockTimeout, open: impl Fn() ->
 }
 
 /// Opens a stopped etcd's database with an exclusive lock.
-pub fn lock(path: &Path, patience: LockTimeout) -> Result<Database, RewriteError> {
+pub fn lock(path: &Path, lock_timeout: LockTimeout) -> Result<Database, RewriteError> {
     path.metadata().map_err(|error| RewriteError::Missing { path: path.to_owned(), error })?;
-    Ok(locked(path, Lock::Exclusive, patience)?)
+    Ok(locked(path, Lock::Exclusive, lock_timeout)?)
 }
 
 /// Opens a database as soon as its lock is free.
-pub fn locked(path: &Path, lock: Lock, patience: LockTimeout) -> Result<Database, ReadError> {
+pub fn locked(path: &Path, lock: Lock, lock_timeout: LockTimeout) -> Result<Database, ReadError> {
     let begin = Instant::now();
     loop {
         match Database::open(path, lock) {
-            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) if patience.is_none_or(|patience| begin.elapsed() < patience) => {
+            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) => {
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             opened => return opened,
@@ -106,8 +106,8 @@ pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) 
     })?;
     let layout = plan.finish()?;
     // etcd's own defragmentation uses this name, so etcd removes any leftover.
-    let part = path.with_file_name(format!("db.tmp.{}", std::process::id()));
-    let written = write(path, &part, &mut |file| {
+    let temp_path = path.with_file_name(format!("db.tmp.{}", std::process::id()));
+    let written = write(path, &temp_path, &mut |file| {
         let mut writer = Writer::new(layout, BufWriter::with_capacity(BUFFER_BYTES, file))?;
         each_element(database, version, &mut |name, element| match element {
             None => writer.bucket(name),
@@ -117,22 +117,22 @@ pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) 
         Ok(())
     });
     if written.is_err() {
-        let _ = std::fs::remove_file(&part);
+        let _ = std::fs::remove_file(&temp_path);
     }
     written.map(|()| layout.bytes())
 }
 
-fn write(path: &Path, part: &Path, fill: &mut dyn FnMut(&File) -> Result<(), RewriteError>) -> Result<(), RewriteError> {
+fn write(path: &Path, temp_path: &Path, fill: &mut dyn FnMut(&File) -> Result<(), RewriteError>) -> Result<(), RewriteError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |error| RewriteError::Io { path, error }
     };
     let old = OpenOptions::new().read(true).write(true).open(path).map_err(failed(path))?;
     let mode = old.metadata().map_err(failed(path))?.mode() & 0o777;
-    let new = OpenOptions::new().write(true).create_new(true).mode(mode).open(part).map_err(failed(part))?;
+    let new = OpenOptions::new().write(true).create_new(true).mode(mode).open(temp_path).map_err(failed(temp_path))?;
     fill(&new)?;
-    new.sync_all().map_err(failed(part))?;
-    std::fs::rename(part, path).map_err(failed(path))?;
+    new.sync_all().map_err(failed(temp_path))?;
+    std::fs::rename(temp_path, path).map_err(failed(path))?;
     invalidate(&old);
     let directory = path.parent().unwrap_or(Path::new("."));
     sync_directory(directory).map_err(failed(directory))

@@ -118,7 +118,7 @@ impl BackupDir {
             all.push(BackupFile { path: entry.path(), time, revision, bytes });
         }
         let now = Utc::now();
-        all.sort_by_key(|kept| (kept.time <= now, kept.time));
+        all.sort_by_key(|backup| (backup.time <= now, backup.time));
         Ok(all)
     }
 
@@ -157,10 +157,10 @@ impl BackupDir {
         let (sender, blocks) = mpsc::channel(QUEUED_BLOCKS);
         let writer = std::thread::Builder::new().name("backup".into()).spawn(move || write_all(file, blocks));
         let writer = writer.map_err(failed("start a thread for", partial))?;
-        let passed = export.write(DigestWriter::new(BlockSender { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
+        let sent = export.write(DigestWriter::new(BlockSender { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
         // Release the pin, so that compaction resumes even if the disk hangs.
         drop(export);
-        let sealed = passed.map(|sealing| sealing.seal().map(drop));
+        let sealed = sent.map(|sealing| sealing.seal().map(drop));
         let on_disk = writer.join().map_err(|_| BackupDirError::WriterExited)?;
         // A disk error is the root cause of a failed send, so it is reported first.
         let bytes = on_disk.map_err(failed("write", partial))?;
@@ -183,9 +183,9 @@ impl BackupDir {
     /// who lost all members and bootstrapped again under the same names still needs those.
     fn remove_old(&self, revision: i64) -> Result<(), BackupDirError> {
         let mut all = self.all()?;
-        all.retain(|kept| kept.revision <= revision);
+        all.retain(|backup| backup.revision <= revision);
         let too_many = all.len().saturating_sub(self.keep.max(1));
-        all[..too_many].iter().try_for_each(|kept| fs::remove_file(&kept.path).map_err(failed("remove", &kept.path)))
+        all[..too_many].iter().try_for_each(|backup| fs::remove_file(&backup.path).map_err(failed("remove", &backup.path)))
     }
 }
 

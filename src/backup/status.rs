@@ -51,19 +51,19 @@ impl Status {
     /// The database is corrupt.
     pub fn of(database: &Database, depth: Option<usize>) -> Result<Self, ContentsError> {
         let version = contents::read(database)?.storage_version;
-        let mut tally = StatusBuilder::new(database.bytes(), version, depth);
+        let mut builder = StatusBuilder::new(database.bytes(), version, depth);
         for name in database.buckets() {
             let name = name?;
-            tally.hash(&[&name]);
+            builder.hash(&[&name]);
             for element in database.bucket(&name)?.into_iter().flat_map(|bucket| bucket.records()) {
                 let (key, value) = element?;
-                tally.hash(&[&key, &value]);
+                builder.hash(&[&key, &value]);
             }
         }
         for record in contents::records(database)? {
-            tally.record(&record?);
+            builder.record(&record?);
         }
-        Ok(tally.finish())
+        Ok(builder.finish())
     }
 
     /// Returns the statistics of the snapshot that this rusd state would export.
@@ -72,22 +72,22 @@ impl Status {
     /// The state can't be read.
     pub fn of_moment(moment: PinnedState, depth: Option<usize>) -> Result<Self, ExportError> {
         let export = Export::measure(moment, &|| true)?;
-        let mut tally = StatusBuilder::new(export.bytes(), export.storage_version(), depth);
+        let mut builder = StatusBuilder::new(export.bytes(), export.storage_version(), depth);
         let mut value = Vec::new();
         export.each_element(&mut |element| {
             match element {
-                Element::Bucket(name) => tally.hash(&[name]),
-                Element::Small(key, value) => tally.hash(&[key, value]),
+                Element::Bucket(name) => builder.hash(&[name]),
+                Element::Small(key, value) => builder.hash(&[key, value]),
                 Element::Record(key, record) => {
                     value.clear();
                     etcd_form::put_value(record, &mut value);
-                    tally.hash(&[key, &value]);
-                    tally.record(record);
+                    builder.hash(&[key, &value]);
+                    builder.record(record);
                 }
             }
             Ok(())
         })?;
-        Ok(tally.finish())
+        Ok(builder.finish())
     }
 }
 
@@ -133,16 +133,16 @@ impl StatusBuilder {
 }
 
 /// Aggregates by prefix, largest history first.
-fn by_prefix(alive: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u64, u64)>, depth: usize) -> Vec<Prefix> {
-    let mut living: HashMap<&[u8], (u64, u64)> = HashMap::new();
-    for (key, bytes) in alive {
-        let (keys, sum) = living.entry(prefix_of(key, depth)).or_default();
+fn by_prefix(live_keys: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u64, u64)>, depth: usize) -> Vec<Prefix> {
+    let mut live: HashMap<&[u8], (u64, u64)> = HashMap::new();
+    for (key, bytes) in live_keys {
+        let (keys, sum) = live.entry(prefix_of(key, depth)).or_default();
         (*keys, *sum) = (*keys + 1, *sum + bytes);
     }
     let mut sorted: Vec<Prefix> = history
         .into_iter()
         .map(|(prefix, (revisions, history))| {
-            let (keys, bytes) = living.get(&prefix[..]).copied().unwrap_or_default();
+            let (keys, bytes) = live.get(&prefix[..]).copied().unwrap_or_default();
             Prefix { prefix: prefix.escape_ascii().to_string(), keys, bytes, revisions, history }
         })
         .collect();
@@ -179,10 +179,10 @@ fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
 /// Returns the segment ends of a key without slashes: after common separators, and before numbers.
 /// So `user:7` and `user:8` share a prefix, as do `job1` and `job2`.
 fn separator_ends(key: &[u8]) -> impl Iterator<Item = usize> {
-    let is_mark = |byte: u8| b":.-_|#@,;=+ ".contains(&byte);
+    let is_separator = |byte: u8| b":.-_|#@,;=+ ".contains(&byte);
     key.windows(2).enumerate().filter_map(move |(at, pair)| match *pair {
-        [mark, _] if is_mark(mark) => Some(at + 1),
-        [letter, digit] if digit.is_ascii_digit() && !letter.is_ascii_digit() => Some(at + 1),
+        [separator, _] if is_separator(separator) => Some(at + 1),
+        [previous, digit] if digit.is_ascii_digit() && !previous.is_ascii_digit() => Some(at + 1),
         _ => None,
     })
 }
@@ -216,17 +216,17 @@ mod tests {
 
     #[test]
     fn history_counts_and_the_largest_comes_first() {
-        let mut tally = StatusBuilder::new(0, String::new(), Some(1));
+        let mut builder = StatusBuilder::new(0, String::new(), Some(1));
         let mut write = |main, key: &'static str, value: &'static [u8], tombstone| {
             let kv = rusd_storage::KeyValue { key: key.into(), value: value.into(), ..Default::default() };
-            tally.record(&Record { revision: rusd_storage::Revision::new(main, 0), tombstone, kv });
+            builder.record(&Record { revision: rusd_storage::Revision::new(main, 0), tombstone, kv });
         };
         write(2, "/config/a", &[0; 100], false);
         (3..13).for_each(|main| write(main, "/locks/a", &[0; 32], false));
         write(13, "/gone/a", &[0; 10], false);
         write(14, "/gone/a", b"", true);
-        let prefixes = tally.finish().prefixes.expect("prefixes were requested");
-        let figures: Vec<_> = prefixes.iter().map(|one| (&one.prefix[..], one.keys, one.bytes, one.revisions, one.history)).collect();
-        assert_eq!(figures, [("/locks/", 1, 40, 10, 400), ("/config/", 1, 109, 1, 109), ("/gone/", 0, 0, 2, 24)]);
+        let prefixes = builder.finish().prefixes.expect("prefixes were requested");
+        let stats: Vec<_> = prefixes.iter().map(|one| (&one.prefix[..], one.keys, one.bytes, one.revisions, one.history)).collect();
+        assert_eq!(stats, [("/locks/", 1, 40, 10, 400), ("/config/", 1, 109, 1, 109), ("/gone/", 0, 0, 2, 24)]);
     }
 }

@@ -30,8 +30,8 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, op
         return Err(BootstrapError::NothingToForce(member_dir(config)).into());
     }
     if !membership.voter_ids().any(|id| id == me) {
-        let learns = membership.get_node(&me).is_some();
-        return Err(if learns { BootstrapError::ForcedLearner(me) } else { BootstrapError::Removed(config.data_dir.clone()) }.into());
+        let is_learner = membership.get_node(&me).is_some();
+        return Err(if is_learner { BootstrapError::ForcedLearner(me) } else { BootstrapError::Removed(config.data_dir.clone()) }.into());
     }
     if membership.nodes().count() == 1 {
         // The process that forced it may have been killed before it updated the marker files.
@@ -48,13 +48,13 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, op
         tracing::warn!("{ALREADY_FORCED}");
         return Ok(());
     }
-    let gone: Vec<String> = membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
+    let removed: Vec<String> = membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
     let at = opened.force_new_cluster(me).await?;
     bootstrap::mark_forced(&directory);
     bootstrap::clear_rolled_back(&directory);
     tracing::warn!(
         member = format!("{me:x}"),
-        removed = gone.join(","),
+        removed = removed.join(","),
         term = at.term,
         index = at.index,
         "forced a new cluster of this member alone; the others are permanently removed"
@@ -67,13 +67,13 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, op
 async fn reject_if_quorum_alive(dialer: &Dialer, stored: &StoredIdentity, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
-    let asked = others.map(|(id, node)| async move {
-        let answer = remote::first(dialer, &node.peer_urls, timeout).await;
-        let remote = answer.filter(|remote| remote.cluster_id == stored.cluster_id)?;
+    let probes = others.map(|(id, node)| async move {
+        let response = remote::first(dialer, &node.peer_urls, timeout).await;
+        let remote = response.filter(|remote| remote.cluster_id == stored.cluster_id)?;
         let name = remote.members.into_iter().find(|member| member.id == *id).map(|member| member.name).unwrap_or_default();
         Some(format!("{name} ({id:x})"))
     });
-    let alive: Vec<String> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+    let alive: Vec<String> = futures::future::join_all(probes).await.into_iter().flatten().collect();
     if alive.len() + 1 > voters.len() / 2 && !alive.is_empty() {
         return Err(BootstrapError::QuorumAlive { alive: alive.join(", "), voters: voters.len() });
     }

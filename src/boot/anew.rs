@@ -30,12 +30,12 @@ pub async fn is_untouched(server: &Server) -> bool {
 /// Adopts the id of the unstarted member with these peer URLs. Returns whether there is one.
 pub async fn adopt_replacement_id(server: &Server) -> bool {
     let directory = server.engine.directory();
-    let Some(founder) = identity::load(&directory).ok().flatten() else { return false };
-    let (dialer, began) = (&server.consensus.links().dialer, Instant::now());
+    let Some(stored) = identity::load(&directory).ok().flatten() else { return false };
+    let (dialer, started) = (&server.consensus.links().dialer, Instant::now());
     let joining = loop {
-        match bootstrap::look_for_cluster(dialer, &founder, &server.config.initial_cluster_token).await {
+        match bootstrap::look_for_cluster(dialer, &stored, &server.config.initial_cluster_token).await {
             Ok(Some(joining)) => break joining,
-            _ if began.elapsed() >= LOOKUP_TIMEOUT => return false,
+            _ if started.elapsed() >= LOOKUP_TIMEOUT => return false,
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };

@@ -83,7 +83,7 @@ impl StoreSource {
     /// `forced` is this member's id if `--force-new-cluster` is set.
     fn open(self, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<OpenedStore, BootError> {
         let chosen = options.engine.journal_dir.clone();
-        let (opened, is_taken) = match self {
+        let (opened, is_taken_over) = match self {
             Self::Directory(directory) => (open_in(&directory, options, results, forced)?, false),
             Self::TakenOver(ready) => (ready.open(results)?, true),
         };
@@ -96,7 +96,7 @@ impl StoreSource {
         let directory = chosen.unwrap_or_else(|| opened.engine.directory());
         match opened.engine.enable_journal(&directory, rand::rng().next_u64()) {
             // The takeover may have moved the directory aside.
-            Err(error) if is_taken && is_chosen => tracing::warn!(%error, "--wal-dir is used from the next start on"),
+            Err(error) if is_taken_over && is_chosen => tracing::warn!(%error, "--wal-dir is used from the next start on"),
             // A full disk, for example. The Db works without a journal.
             Err(error) if !is_chosen && opened.engine.failure().borrow().is_none() => {
                 tracing::warn!(%error, "failed to create the journal; single writes are slower until the next start");
@@ -148,30 +148,30 @@ pub fn store_options(config: &Config) -> raft::Options {
 /// still need on `end`.
 pub async fn assemble(
     config: Arc<Config>,
-    beginning: InitialState,
+    initial_state: InitialState,
     peer: Vec<Port>,
     secured: TlsSetup,
-    front: &Handle,
+    client_runtime: &Handle,
     (stop, end): (&CancellationToken, &CancellationToken),
-    patience: &Arc<StartupProgress>,
+    progress: &Arc<StartupProgress>,
 ) -> Result<(Api, Option<LogPosition>), BootError> {
     // Use the names from the flags until the members have published theirs.
-    let founders = beginning.stored.founders.iter().map(|founder| (founder.id, founder.name.clone()));
-    logging::register_members(founders.chain([(beginning.stored.member_id, config.name.clone())]));
-    let secured = TlsSetup { dialer: secured.dialer.with_server_name(beginning.stored.peers_server_name.as_deref()), ..secured };
+    let initial_members = initial_state.stored.founders.iter().map(|member| (member.id, member.name.clone()));
+    logging::register_members(initial_members.chain([(initial_state.stored.member_id, config.name.clone())]));
+    let secured = TlsSetup { dialer: secured.dialer.with_server_name(initial_state.stored.peers_server_name.as_deref()), ..secured };
     let tokens = Arc::new(Tokens::new(&config.auth_token, config.auth_token_ttl)?);
     let results = ResultDispatcher::new(Waiters::new(rand::rng().next_u64().max(1)), tokens);
 
-    let (stored, opened) = open(&config, beginning, &secured.dialer, &results, stop, patience).await?;
-    let (committed, goes_on_alone) = (opened.committed, opened.pending_single_member_index(stored.member_id)?);
+    let (stored, opened) = open(&config, initial_state, &secured.dialer, &results, stop, progress).await?;
+    let (committed, forced_index) = (opened.committed, opened.pending_single_member_index(stored.member_id)?);
     let is_new = is_untouched(&opened) && !stored.joins;
 
-    let (api, service) = start_consensus(config, &stored, opened, &results, &secured, front).await?;
+    let (api, service) = start_consensus(config, &stored, opened, &results, &secured, client_runtime).await?;
     let server = &api.server;
-    patience.set_server(server.clone());
+    progress.set_server(server.clone());
 
     // (2) Nothing else starts meanwhile.
-    if let Some(index) = goes_on_alone {
+    if let Some(index) = forced_index {
         let mut failed = server.engine.failure();
         tokio::select! {
             // The index is counted as in etcd.
@@ -182,11 +182,11 @@ pub async fn assemble(
     }
     // (3) Whatever needs a quorum waits for it in a task, or later in `super::serve_clients`.
     serve_peers(server, service, peer)?;
-    tasks::for_clients(&api, front, end);
-    let founders = if stored.joins { Vec::new() } else { stored.founders };
-    tasks::for_background_work(server, founders.clone(), stop);
+    tasks::for_clients(&api, client_runtime, end);
+    let initial_members = if stored.joins { Vec::new() } else { stored.founders };
+    tasks::for_background_work(server, initial_members.clone(), stop);
     if is_new {
-        tasks::for_bootstrap(server, founders, patience);
+        tasks::for_bootstrap(server, initial_members, progress);
     }
     Ok((api, committed))
 }
@@ -198,10 +198,10 @@ async fn open(
     dialer: &Dialer,
     results: &Arc<ResultDispatcher>,
     stop: &CancellationToken,
-    patience: &StartupProgress,
+    progress: &StartupProgress,
 ) -> Result<(StoredIdentity, OpenedStore), BootError> {
     let (mut options, results) = (store_options(config), results.clone());
-    options.engine.progress = patience.opening.clone();
+    options.engine.progress = progress.opening.clone();
     let forced = config.force_new_cluster.then_some(stored.member_id);
     let opening = tokio::task::spawn_blocking(move || store.open(options, results, forced));
     // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
@@ -239,7 +239,7 @@ pub async fn start_consensus(
     opened: OpenedStore,
     results: &ResultDispatcher,
     secured: &TlsSetup,
-    front: &Handle,
+    client_runtime: &Handle,
 ) -> Result<(Api, Service), StartError> {
     let OpenedStore { engine, state, log_store, state_machine, .. } = opened;
     let (identity, waiters) = (stored.identity(), &results.waiters);
@@ -250,7 +250,7 @@ pub async fn start_consensus(
     waiters.recovered(state.applied());
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);
-    let links = PeerLinks::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), front.clone());
+    let links = PeerLinks::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), client_runtime.clone());
     let presence = Liveness::new(links.clone());
     let log = log_store.clone();
     let consensus = Consensus::start(&config, &identity, log_store, state_machine, waiters.clone(), links.clone()).await?;
@@ -281,10 +281,10 @@ pub async fn start_consensus(
     });
     leadership.set_server(&server);
     tasks::for_consensus(&server, forwarding);
-    let answers = PeerHandler::new(server.clone(), leases.clone());
+    let handlers = PeerHandler::new(server.clone(), leases.clone());
     let raft = server.consensus.raft().clone();
-    let service = Service::new(links, raft, answers, server.engine.clone(), log);
-    Ok((api(server, leases, results, front), service))
+    let service = Service::new(links, raft, handlers, server.engine.clone(), log);
+    Ok((api(server, leases, results, client_runtime), service))
 }
 
 /// Builds the peer table. The applied membership takes precedence over the flags of the first
@@ -300,13 +300,13 @@ fn peer_table(stored: &StoredIdentity, state: &State) -> Arc<PeerTable> {
 }
 
 /// Adds the components that only clients use.
-fn api(server: Arc<Server>, leases: Arc<Leases>, results: &ResultDispatcher, front: &Handle) -> Api {
-    let there = RemoteLeases::new(server.consensus.clone());
-    let routing = LeaseRouter::new(leases.clone(), there, server.consensus.leader_change().clone(), server.config.request_timeout());
+fn api(server: Arc<Server>, leases: Arc<Leases>, results: &ResultDispatcher, client_runtime: &Handle) -> Api {
+    let remote_leases = RemoteLeases::new(server.consensus.clone());
+    let routing = LeaseRouter::new(leases.clone(), remote_leases, server.consensus.leader_change().clone(), server.config.request_timeout());
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
     Api {
         access: Access::new(&server.config, server.state.clone(), waiters, server.read.clone(), tokens),
-        metrics: Arc::new(Metrics::new(server.config.extensive_metrics, vec![front.clone(), Handle::current()])),
+        metrics: Arc::new(Metrics::new(server.config.extensive_metrics, vec![client_runtime.clone(), Handle::current()])),
         response_budget: ResponseBudget::new(allowance::memory_bytes()),
         hub: Hub::new(Arc::new(StateHistory(server.state.clone()))),
         leases,

@@ -22,16 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Bootstraps the cluster, unless another initial member has data. `progress` logs what this member
 /// waits for.
-pub async fn bootstrap_cluster(server: Arc<Server>, founders: Vec<identity::InitialMember>, patience: Arc<StartupProgress>) {
-    let founders: BTreeMap<u64, Vec<String>> = founders.into_iter().map(|founder| (founder.id, founder.peer_urls)).collect();
-    let others: Vec<u64> = founders.keys().copied().filter(|id| *id != server.identity.member_id).collect();
+pub async fn bootstrap_cluster(server: Arc<Server>, initial_members: Vec<identity::InitialMember>, progress: Arc<StartupProgress>) {
+    let initial_members: BTreeMap<u64, Vec<String>> = initial_members.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
+    let others: Vec<u64> = initial_members.keys().copied().filter(|id| *id != server.identity.member_id).collect();
     if others.is_empty() {
         tokio::time::sleep(SINGLE_MEMBER_DELAY).await;
     }
-    let first = decide(&server, &others, &patience).await;
-    patience.bootstrap_wait(None);
+    let first = decide(&server, &others, &progress).await;
+    progress.bootstrap_wait(None);
     if let Some(first) = first.filter(|_| !server.consensus.links().fenced.is_set())
-        && let Err(error) = server.consensus.initialize(founders, first).await
+        && let Err(error) = server.consensus.initialize(initial_members, first).await
     {
         tracing::error!(%error, "failed to bootstrap the cluster");
     }
@@ -39,27 +39,27 @@ pub async fn bootstrap_cluster(server: Arc<Server>, founders: Vec<identity::Init
 
 /// Waits for a decision. Returns `None` if this member doesn't bootstrap, else whether it campaigns
 /// first.
-async fn decide(server: &Server, others: &[u64], patience: &StartupProgress) -> Option<bool> {
-    let (links, presence, began) = (server.consensus.links(), server.members.presence(), Instant::now());
+async fn decide(server: &Server, others: &[u64], progress: &StartupProgress) -> Option<bool> {
+    let (links, liveness, started) = (server.consensus.links(), server.members.presence(), Instant::now());
     let me = server.identity.member_id;
     loop {
-        let founder = |id: u64| match presence.seen(id) {
+        let peer = |id: u64| match liveness.seen(id) {
             Some(seen) => InitialPeer::Accepts(seen.origin),
             None if links.rejections.borrow().verdict_of(id).is_some() => InitialPeer::Rejects,
             None => InitialPeer::Absent,
         };
-        let founders = || others.iter().map(|id| (*id, founder(*id))).collect::<Vec<_>>();
-        let mut decision = decide_bootstrap(me, &founders(), if server.config.is_orchestrated { GracePeriod::Unlimited } else { GracePeriod::Running });
+        let initial_members = || others.iter().map(|id| (*id, peer(*id))).collect::<Vec<_>>();
+        let mut decision = decide_bootstrap(me, &initial_members(), if server.config.is_orchestrated { GracePeriod::Unlimited } else { GracePeriod::Running });
         if let BootstrapAction::Wait(missing) = &decision
             && !missing.is_empty()
             && !server.config.is_orchestrated
-            && began.elapsed() >= links.timeouts.round_trip.max(Duration::from_secs(2))
-            && (began.elapsed() >= PEER_STARTUP_TIMEOUT || !any_is_starting(links, missing).await)
+            && started.elapsed() >= links.timeouts.round_trip.max(Duration::from_secs(2))
+            && (started.elapsed() >= PEER_STARTUP_TIMEOUT || !any_is_starting(links, missing).await)
         {
             tracing::info!(missing = list(server, missing), "bootstrapping the cluster without the unreachable members");
-            decision = decide_bootstrap(me, &founders(), GracePeriod::Elapsed);
+            decision = decide_bootstrap(me, &initial_members(), GracePeriod::Elapsed);
         }
-        patience.bootstrap_wait(match decision {
+        progress.bootstrap_wait(match decision {
             BootstrapAction::Bootstrap { first } => return Some(first),
             BootstrapAction::Follow(from, origin) => {
                 server.roster.belong_to(origin);

@@ -22,10 +22,10 @@ pub fn wait(config: &Config) {
     // Without the file there is no other process. Other errors are reported when the store is
     // opened.
     let Ok(lock) = File::options().read(true).write(true).open(member_dir(config).join("LOCK")) else { return };
-    let (mut told, mut reminder): (Option<Instant>, _) = (None, LogBackoff::after(0));
+    let (mut notified, mut reminder): (Option<Instant>, _) = (None, LogBackoff::after(0));
     while let Err(TryLockError::WouldBlock) = lock.try_lock() {
-        if told.is_none_or(|told| told.elapsed() >= NOTIFY_INTERVAL) {
-            told = Some(Instant::now());
+        if notified.is_none_or(|notified| notified.elapsed() >= NOTIFY_INTERVAL) {
+            notified = Some(Instant::now());
             notify::waiting("waiting for the process that has locked the data directory to exit");
         }
         if reminder.is_due() {
@@ -42,8 +42,8 @@ mod tests {
 
     #[test]
     fn the_second_process_waits_for_the_lock() {
-        let place = tempfile::tempdir().expect("a directory");
-        let flags = Flags::read(&[format!("--data-dir={}", place.path().display())], &[]).expect("they parse");
+        let directory = tempfile::tempdir().expect("a directory");
+        let flags = Flags::read(&[format!("--data-dir={}", directory.path().display())], &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
         wait(&config);
         let member = member_dir(&config);

@@ -63,31 +63,31 @@ const CLIENTS: &str = "client requests to finish";
 
 /// Shuts the member down. A `healthy` one transfers leadership first. Requests may continue for
 /// `drain_timeout`.
-pub async fn shut_down(listening: &Listeners, healthy: bool, drain: Duration, signals: &Signals) {
+pub async fn shut_down(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals) {
     let step = ShutdownStep::default();
     tokio::select! {
-        () = steps(listening, healthy, drain, signals, &step) => {}
+        () = steps(listeners, healthy, drain_timeout, signals, &step) => {}
         () = step.report() => unreachable!("it never returns"),
     }
 }
 
-async fn steps(listening: &Listeners, healthy: bool, drain: Duration, signals: &Signals, step: &ShutdownStep) {
-    let server = &listening.api.server;
+async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals, step: &ShutdownStep) {
+    let server = &listeners.api.server;
     notify::stopping("shutting down");
-    listening.shutdown.cancel();
-    listening.tasks.close();
+    listeners.shutdown.cancel();
+    listeners.tasks.close();
     if healthy {
         step.set("another member to take over leadership");
         signals.force.run_until_cancelled(transfer_leadership(server)).await;
     }
     step.set(CLIENTS);
-    let _ = signals.force.run_until_cancelled(tokio::time::timeout(drain, listening.tasks.wait())).await;
+    let _ = signals.force.run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait())).await;
     step.set("the disk");
     if healthy {
         // A single member is still the leader here, and no client can renew a lease any more.
-        signals.force.run_until_cancelled(listening.api.leases.checkpoint_all()).await;
+        signals.force.run_until_cancelled(listeners.api.leases.checkpoint_all()).await;
     }
-    listening.end.cancel();
+    listeners.end.cancel();
     server.consensus.shutdown().await;
     let (engine, state) = (server.engine.clone(), server.state.clone());
     let close = move || {
@@ -103,9 +103,9 @@ async fn steps(listening: &Listeners, healthy: bool, drain: Duration, signals: &
 
 /// Transfers leadership, so that the other members don't have to wait for an election.
 async fn transfer_leadership(server: &Server) {
-    let leads = server.consensus.believed_leader() == server.identity.member_id;
+    let is_leader = server.consensus.believed_leader() == server.identity.member_id;
     let others = server.state.members().iter().any(|member| member.id != server.identity.member_id && !member.is_learner);
-    if !leads || !others {
+    if !is_leader || !others {
         return;
     }
     match server.members.leader_transfer().to_best(LEADER_TRANSFER_TIMEOUT).await {

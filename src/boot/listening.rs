@@ -44,10 +44,10 @@ impl Listeners {
         let _entered = self.front.enter();
         let front = Middleware::new(self.api.clone());
         let pages = http::client_router(self.api.clone(), &front);
-        let apart = self.api.server.config.keep_alive.min_ping_interval;
+        let min_ping_interval = self.api.server.config.keep_alive.min_ping_interval;
         let (front, traffic, pings) = match client_http.is_empty() {
-            true => (front.with_http_routes(pages.clone()), "grpc+http", PingPolicy::WithoutTls(apart)),
-            false => (front, "grpc", PingPolicy::Always(apart)),
+            true => (front.with_http_routes(pages.clone()), "grpc+http", PingPolicy::WithoutTls(min_ping_interval)),
+            false => (front, "grpc", PingPolicy::Always(min_ping_interval)),
         };
         for port in client {
             log_serving(&port, traffic);

@@ -167,10 +167,10 @@ pub fn run(config: Config) -> Result<(), BootError> {
 
 /// Binds all ports, retrying for `timeout`.
 fn bind(config: &Config, secured: &TlsSetup, timeout: Duration) -> Result<Ports, PortError> {
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     loop {
         match Ports::bind(config, secured) {
-            Err(_) if began.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
+            Err(_) if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
             bound => return bound,
         }
     }
@@ -225,35 +225,35 @@ async fn run_member(
     let Ports { peer, client, client_http, metrics } = ports;
     config.log_effective(ETCD_VERSION);
     let spans = init_tracing(&config, &front)?;
-    let patience = StartupProgress::new(config.clone(), secured.dialer.clone());
+    let progress = StartupProgress::new(config.clone(), secured.dialer.clone());
     let begin = async {
         if let Some(ready) = ready {
             return Ok(InitialState { stored: ready.stored.clone(), store: StoreSource::TakenOver(Box::new(ready)) });
         }
-        patience.during(StartupPhase::TakingOver, take_over(&config)).await?;
+        progress.during(StartupPhase::TakingOver, take_over(&config)).await?;
         let store = StoreSource::Directory(bootstrap::member_dir(&config));
-        let stored = patience.during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer)).await?;
+        let stored = progress.during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer)).await?;
         Ok::<_, BootError>(InitialState { stored, store })
     };
-    let Some(beginning) = stop.run_until_cancelled(begin).await.transpose()? else { return Ok(()) };
+    let Some(initial_state) = stop.run_until_cancelled(begin).await.transpose()? else { return Ok(()) };
     let end = CancellationToken::new();
     let (api, committed) =
-        match patience.during(StartupPhase::Opening, assemble(config, beginning, peer, secured, &front, (stop, &end), &patience)).await {
+        match progress.during(StartupPhase::Opening, assemble(config, initial_state, peer, secured, &front, (stop, &end), &progress)).await {
             Err(BootError::Stopped) => return Ok(()),
             assembled => assembled?,
         };
     let server = api.server.clone();
-    let listening = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
-    listening.serve_metrics(metrics)?;
+    let listeners = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
+    listeners.serve_metrics(metrics)?;
     let ended = tokio::select! {
-        result = serve_clients(&listening, committed, (client, client_http), stop, &patience) => result,
+        result = serve_clients(&listeners, committed, (client, client_http), stop, &progress) => result,
         error = failure(&server) => Err(error),
     };
     let result = match ended {
         Err(BootError::Removed) => {
             let is_untouched = anew::is_untouched(&server).await;
-            let begins_anew = is_untouched && anew::adopt_replacement_id(&server).await;
-            if !begins_anew {
+            let rejoins = is_untouched && anew::adopt_replacement_id(&server).await;
+            if !rejoins {
                 // The messages are etcd's. Removal is not a failure, so the exit code is 0.
                 tracing::warn!(error = %BootError::Removed, "server error");
                 tracing::warn!(advice = bootstrap::REJOIN_ADVICE, "data-dir used by this member must be removed");
@@ -261,8 +261,8 @@ async fn run_member(
             if !is_untouched {
                 bootstrap::mark_removed(&server.engine.directory());
             }
-            shut_down(&listening, false, REMOVED_DRAIN_TIMEOUT, signals).await;
-            if begins_anew { Err(BootError::Rejoin(String::new())) } else { Ok(()) }
+            shut_down(&listeners, false, REMOVED_DRAIN_TIMEOUT, signals).await;
+            if rejoins { Err(BootError::Rejoin(String::new())) } else { Ok(()) }
         }
         Err(error) => {
             tracing::error!(%error, "this member leaves service");
@@ -276,11 +276,11 @@ async fn run_member(
             if matches!(error, BootError::SplitBrain { .. }) {
                 fenced::mark(&server.engine.directory(), &error.to_string());
             }
-            shut_down(&listening, false, DRAIN_TIMEOUT, signals).await;
+            shut_down(&listeners, false, DRAIN_TIMEOUT, signals).await;
             Err(error)
         }
         Ok(()) => {
-            shut_down(&listening, true, DRAIN_TIMEOUT * 2, signals).await;
+            shut_down(&listeners, true, DRAIN_TIMEOUT * 2, signals).await;
             Ok(())
         }
     };
@@ -311,15 +311,15 @@ async fn take_over(config: &Config) -> Result<(), BootError> {
 /// Serves clients until `stop`, once this member has applied what was `committed` before it
 /// started, and is published.
 async fn serve_clients(
-    listening: &Listeners,
+    listeners: &Listeners,
     committed: Option<LogPosition>,
     (client, client_http): (Vec<Port>, Vec<Port>),
     stop: &CancellationToken,
-    patience: &StartupProgress,
+    progress: &StartupProgress,
 ) -> Result<(), BootError> {
-    let server = &listening.api.server;
+    let server = &listeners.api.server;
     let mut ports = Some((client, client_http));
-    let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listening.serve_clients(client, client_http));
+    let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listeners.serve_clients(client, client_http));
     // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
     // serializable reads and `snapshot save` can get without a quorum.
     let without_quorum = async {
@@ -331,7 +331,7 @@ async fn serve_clients(
         std::future::pending().await
     };
     let is_ready = tokio::select! {
-        is_ready = get_ready(server, committed, stop, patience) => is_ready,
+        is_ready = get_ready(server, committed, stop, progress) => is_ready,
         failed = without_quorum => failed,
     };
     if is_ready? {
@@ -349,14 +349,14 @@ async fn get_ready(
     server: &Arc<Server>,
     committed: Option<LogPosition>,
     stop: &CancellationToken,
-    patience: &StartupProgress,
+    progress: &StartupProgress,
 ) -> Result<bool, BootError> {
     let caught_up = async {
         // No client may see a state older than a write that this member has acknowledged.
         wait_for(|| server.state.applied() >= committed).await;
         wait_for(|| server.consensus.status().leader != 0).await;
     };
-    if stop.run_until_cancelled(patience.during(StartupPhase::CatchingUp, caught_up)).await.is_none() {
+    if stop.run_until_cancelled(progress.during(StartupPhase::CatchingUp, caught_up)).await.is_none() {
         return Ok(false);
     }
     // Only a restart has anything to compare.
@@ -367,7 +367,7 @@ async fn get_ready(
             Some(true) => {}
         }
     }
-    match patience.during(StartupPhase::Publishing, publish::publish(server, stop)).await {
+    match progress.during(StartupPhase::Publishing, publish::publish(server, stop)).await {
         Err(PublishError::Stopped) => return Ok(false),
         Err(PublishError::Wiped) => return Err(BootError::Wiped(server.identity.member_id)),
         published => published?,
@@ -387,20 +387,20 @@ async fn wait_for(condition: impl Fn() -> bool) {
 
 /// Resolves when this member must stop serving: its store or openraft has failed, or it is fenced.
 async fn failure(server: &Server) -> BootError {
-    let (mut store, mut raft, mut expelled) =
+    let (mut store, mut raft, mut fencing) =
         (server.engine.failure(), server.consensus.failure(), server.consensus.links().fenced.watch());
     tokio::select! {
         Ok(error) = store.wait_for(Option::is_some) => error.clone().map_or(BootError::ConsensusStopped(String::new()), BootError::Storage),
         Ok(error) = raft.wait_for(Option::is_some) => BootError::ConsensusStopped(error.clone().unwrap_or_default()),
-        Ok(why) = expelled.wait_for(Option::is_some) => fencing_error(server, why.as_ref()),
+        Ok(reason) = fencing.wait_for(Option::is_some) => fencing_error(server, reason.as_ref()),
         else => BootError::ConsensusStopped("its tasks are gone".into()),
     }
 }
 
 /// Converts the reason for fencing to an error.
-fn fencing_error(server: &Server, why: Option<&FencingReason>) -> BootError {
+fn fencing_error(server: &Server, reason: Option<&FencingReason>) -> BootError {
     let member = server.identity.member_id;
-    match why {
+    match reason {
         Some(FencingReason::Wiped) => BootError::Wiped(member),
         Some(FencingReason::OtherIncarnation(others)) => {
             let members = server.state.members();
@@ -410,7 +410,7 @@ fn fencing_error(server: &Server, why: Option<&FencingReason>) -> BootError {
         }
         Some(FencingReason::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
         Some(FencingReason::ClusterExists(peer)) => BootError::ClusterExists(reach::name(server, *peer)),
-        Some(FencingReason::RolledBack(known)) => BootError::RolledBack { member, evidence: known.clone() },
+        Some(FencingReason::RolledBack(evidence)) => BootError::RolledBack { member, evidence: evidence.clone() },
         // Counted as in etcd.
         Some(FencingReason::Diverged(committed)) => BootError::Diverged { member, index: committed.index + 1 },
         Some(FencingReason::Removed) | None => BootError::Removed,

@@ -15,13 +15,13 @@ pub fn ready() {
 
 /// Reports why clients aren't served yet, and extends the start timeout. Must be repeated well
 /// within `TIMEOUT_EXTENSION`.
-pub fn waiting(why: &str) {
-    send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", TIMEOUT_EXTENSION.as_micros(), why.replace('\n', " ")));
+pub fn waiting(status: &str) {
+    send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", TIMEOUT_EXTENSION.as_micros(), status.replace('\n', " ")));
 }
 
 /// Reports that the member is stopping, and what it waits for.
-pub fn stopping(why: &str) {
-    send(&format!("STOPPING=1\nSTATUS={}\n", why.replace('\n', " ")));
+pub fn stopping(status: &str) {
+    send(&format!("STOPPING=1\nSTATUS={}\n", status.replace('\n', " ")));
 }
 
 /// Whether a service manager wants notifications.
@@ -31,17 +31,17 @@ pub fn is_enabled() -> bool {
 
 fn send(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let told = match path.as_bytes() {
+    let result = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(&path),
     };
-    let told = told.and_then(|address| {
+    let result = result.and_then(|address| {
         let socket = UnixDatagram::unbound()?;
         // A full socket that isn't read must not block startup.
         socket.set_nonblocking(true)?;
         socket.send_to_addr(message.as_bytes(), &address)
     });
-    if let Err(error) = told {
+    if let Err(error) = result {
         tracing::warn!(%error, "failed to notify systemd for readiness");
     }
 }

@@ -71,8 +71,8 @@ pub struct StartupProgress {
 impl StartupProgress {
     /// Starts the clock.
     pub fn new(config: Arc<Config>, dialer: Dialer) -> Arc<Self> {
-        let (headway, server, founding, applied, applying) = Default::default();
-        Arc::new(Self { config, dialer, opening: headway, server, bootstrap_wait: founding, applied, applying, reminder: Mutex::default() })
+        let (opening, server, bootstrap_wait, applied, applying) = Default::default();
+        Arc::new(Self { config, dialer, opening, server, bootstrap_wait, applied, applying, reminder: Mutex::default() })
     }
 
     /// Sets the server. Only the first call has an effect.
@@ -82,48 +82,48 @@ impl StartupProgress {
 
     /// Sets why an empty member doesn't bootstrap the cluster yet, unless the reason is a missing
     /// quorum.
-    pub fn bootstrap_wait(&self, why: Option<String>) {
-        *self.bootstrap_wait.lock() = why;
+    pub fn bootstrap_wait(&self, reason: Option<String>) {
+        *self.bootstrap_wait.lock() = reason;
     }
 
     /// Runs a phase of startup, and meanwhile reports why it is slow.
-    pub async fn during<T>(&self, part: StartupPhase, work: impl Future<Output = T>) -> T {
+    pub async fn during<T>(&self, phase: StartupPhase, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            () = self.report(part) => unreachable!("it never returns"),
+            () = self.report(phase) => unreachable!("it never returns"),
         }
     }
 
-    async fn report(&self, part: StartupPhase) {
-        let (mut before, mut asked) = (ResourceUsage::so_far(), Instant::now());
+    async fn report(&self, phase: StartupPhase) {
+        let (mut before, mut notified) = (ResourceUsage::so_far(), Instant::now());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let is_due = self.reminder.lock().is_due();
-            let asks = notify::is_enabled() && asked.elapsed() >= NOTIFY_INTERVAL;
-            if !is_due && !asks {
+            let must_notify = notify::is_enabled() && notified.elapsed() >= NOTIFY_INTERVAL;
+            if !is_due && !must_notify {
                 continue;
             }
-            let Some(why) = self.reason(part).await else { continue };
+            let Some(reason) = self.reason(phase).await else { continue };
             if is_due {
-                self.log(&why);
+                self.log(&reason);
             }
-            if asks {
+            if must_notify {
                 let now = ResourceUsage::so_far();
-                let gets_on = now.since(&before).shows_progress();
-                (before, asked) = (now, Instant::now());
-                match why {
-                    WaitReason::Peers(why) => notify::waiting(&why),
-                    WaitReason::Working(what) if gets_on => notify::waiting(&what),
+                let is_progressing = now.since(&before).shows_progress();
+                (before, notified) = (now, Instant::now());
+                match reason {
+                    WaitReason::Peers(reason) => notify::waiting(&reason),
+                    WaitReason::Working(what) if is_progressing => notify::waiting(&what),
                     WaitReason::Working(_) => {}
                 }
             }
         }
     }
 
-    fn log(&self, why: &WaitReason) {
+    fn log(&self, reason: &WaitReason) {
         let so_far = format_duration(self.reminder.lock().elapsed());
-        match why {
-            WaitReason::Peers(why) => tracing::warn!(so_far, "{why}"),
+        match reason {
+            WaitReason::Peers(reason) => tracing::warn!(so_far, "{reason}"),
             // The snapshot receiver logs its own progress.
             WaitReason::Working(_) if self.receiving().is_some() => {}
             WaitReason::Working(what) => tracing::info!(so_far, "{what}"),
@@ -134,15 +134,15 @@ impl StartupProgress {
         self.server.get()?.consensus.links().receiving.describe()
     }
 
-    async fn reason(&self, part: StartupPhase) -> Option<WaitReason> {
-        if let Some(why) = self.bootstrap_wait.lock().clone() {
-            return Some(WaitReason::Peers(why));
+    async fn reason(&self, phase: StartupPhase) -> Option<WaitReason> {
+        if let Some(reason) = self.bootstrap_wait.lock().clone() {
+            return Some(WaitReason::Peers(reason));
         }
-        if let Some(told) = self.receiving().or_else(|| self.opening.describe()) {
-            return Some(WaitReason::Working(told));
+        if let Some(description) = self.receiving().or_else(|| self.opening.describe()) {
+            return Some(WaitReason::Working(description));
         }
-        match (part, self.server.get()) {
-            (StartupPhase::CatchingUp | StartupPhase::Publishing, Some(server)) => Some(self.catch_up_wait_reason(part, server).await),
+        match (phase, self.server.get()) {
+            (StartupPhase::CatchingUp | StartupPhase::Publishing, Some(server)) => Some(self.catch_up_wait_reason(phase, server).await),
             (StartupPhase::TakingOver, _) => Some(WaitReason::Working("taking over the data of an etcd".into())),
             (StartupPhase::Identity, _) => Some(self.identity_wait_reason().await),
             _ => Some(WaitReason::Working("preparing the data".into())),
@@ -158,11 +158,11 @@ impl StartupProgress {
         }
         let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
         let each = others.map(|(name, urls)| async move { format!("{name} {}", reach::diagnose_urls(&self.dialer, urls, 0).await) });
-        let answers = futures::future::join_all(each).await.join("; ");
-        WaitReason::Working(format!("requesting this member's identity from its peers. {answers}"))
+        let responses = futures::future::join_all(each).await.join("; ");
+        WaitReason::Working(format!("requesting this member's identity from its peers. {responses}"))
     }
 
-    async fn catch_up_wait_reason(&self, part: StartupPhase, server: &Server) -> WaitReason {
+    async fn catch_up_wait_reason(&self, phase: StartupPhase, server: &Server) -> WaitReason {
         let status = server.consensus.status();
         if status.leader == 0 {
             return leader_wait_reason(server).await;
@@ -174,11 +174,11 @@ impl StartupProgress {
                 self.applying.begin("applying the log", done, total);
             }
             self.applying.reached(done, 0);
-            let told = self.applying.describe().unwrap_or_default();
-            return WaitReason::Working(format!("{told}; {done} of {total} entries"));
+            let description = self.applying.describe().unwrap_or_default();
+            return WaitReason::Working(format!("{description}; {done} of {total} entries"));
         }
         let leader = reach::name(server, status.leader);
-        WaitReason::Working(match part {
+        WaitReason::Working(match phase {
             StartupPhase::Publishing => format!("waiting for this member's name and URLs to be published; the leader is {leader}"),
             _ => format!("waiting for the log of the leader {leader}"),
         })
@@ -194,17 +194,17 @@ async fn leader_wait_reason(server: &Server) -> WaitReason {
     others.sort_unstable();
     let missing: Vec<u64> = others.iter().copied().filter(|id| server.members.presence().seen(*id).is_none()).collect();
     let voters = others.len() + usize::from(record(me).is_none_or(|member| !member.is_learner));
-    let (there, needed) = (voters - missing.len(), voters / 2 + 1);
-    let who = if missing.is_empty() { String::new() } else { format!(". {}", reach::describe(server, &missing).await) };
-    if there < needed {
+    let (reachable, needed) = (voters - missing.len(), voters / 2 + 1);
+    let details = if missing.is_empty() { String::new() } else { format!(". {}", reach::describe(server, &missing).await) };
+    if reachable < needed {
         return WaitReason::Peers(format!(
-            "waiting for a quorum: {there} of {voters} voters reachable, {needed} needed{who}"
+            "waiting for a quorum: {reachable} of {voters} voters reachable, {needed} needed{details}"
         ));
     }
     let is_new = members.is_empty();
     WaitReason::Working(match is_new {
-        true => format!("waiting for a leader to replicate to this member; {there} of {voters} voters reachable{who}"),
-        false => format!("waiting for a leader election; {there} of {voters} voters reachable{who}"),
+        true => format!("waiting for a leader to replicate to this member; {reachable} of {voters} voters reachable{details}"),
+        false => format!("waiting for a leader election; {reachable} of {voters} voters reachable{details}"),
     })
 }
 
@@ -252,14 +252,14 @@ mod tests {
         };
         let before = ResourceUsage::read(&stat(100, 10), &io(5, 6));
         assert_eq!(before, ResourceUsage { ticks: 110, disk_bytes: 11 });
-        for (stat, io, gets_on) in [
+        for (stat, io, is_progressing) in [
             (stat(101, 11), io(5, 4096), false),
             (stat(120, 30), io(5, 6), true),
             (stat(100, 10), io(5, 1 << 20), true),
             (stat(100, 10), io(1 << 20, 6), true),
             (String::new(), String::new(), false),
         ] {
-            assert_eq!(ResourceUsage::read(&stat, &io).since(&before).shows_progress(), gets_on, "{stat}{io}");
+            assert_eq!(ResourceUsage::read(&stat, &io).since(&before).shows_progress(), is_progressing, "{stat}{io}");
         }
     }
 }

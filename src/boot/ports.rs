@@ -71,21 +71,21 @@ impl Ports {
 /// Binds the ports of one flag. URLs with and without TLS may share a port. `tls` has the schemes
 /// that mean TLS, and the acceptor for the handshakes.
 fn bind(flag: &'static str, urls: &[Url], tls: Option<(&[&str], &Arc<Acceptor>)>, reuse_port: bool) -> Result<Vec<Port>, PortError> {
-    let mut places: Vec<(String, &Url)> = Vec::new();
+    let mut addresses: Vec<(String, &Url)> = Vec::new();
     for url in urls {
-        let place = target(url);
-        if !places.iter().any(|(known, _)| *known == place) || place.ends_with(":0") {
-            places.push((place, url));
+        let address = target(url);
+        if !addresses.iter().any(|(known, _)| *known == address) || address.ends_with(":0") {
+            addresses.push((address, url));
         }
     }
-    let port = |(place, url): (String, &Url)| {
+    let port = |(address, url): (String, &Url)| {
         let port = Port::bind(url, reuse_port).map_err(|error| PortError { flag, url: url.clone(), error })?;
         let Some((schemes, acceptor)) = tls else { return Ok(port) };
         let (secure, plain): (Vec<&Url>, Vec<&Url>) =
-            urls.iter().filter(|other| target(other) == place).partition(|url| schemes.contains(&url.scheme()));
+            urls.iter().filter(|other| target(other) == address).partition(|url| schemes.contains(&url.scheme()));
         Ok(if secure.is_empty() { port } else { port.with_tls(acceptor.clone(), !plain.is_empty()) })
     };
-    places.into_iter().map(port).collect()
+    addresses.into_iter().map(port).collect()
 }
 
 #[cfg(test)]

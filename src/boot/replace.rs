@@ -137,13 +137,13 @@ impl SnapshotSource {
 
     /// Takes a snapshot and imports what is new in it.
     fn catch_up(&self, base: &mut StagedKeys) -> Result<i64, SourceError> {
-        let taken = self.save().and_then(|()| match check_digest(&self.file)? {
+        let result = self.save().and_then(|()| match check_digest(&self.file)? {
             true => Ok(base.catch_up(&Database::open(&self.file, Lock::Shared)?)?),
             false => Err(SourceError::Truncated),
         });
         // It may not exist.
         let _ = std::fs::remove_file(&self.file);
-        taken
+        result
     }
 
     fn save(&self) -> Result<(), SourceError> {

@@ -41,13 +41,13 @@ impl ResultDispatcher {
 
 impl ResultSink for ResultDispatcher {
     fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult) {
-        if let Some(known) = self.recovered.get() {
-            known.leases.observe(&result);
+        if let Some(recovered) = self.recovered.get() {
+            recovered.leases.observe(&result);
         }
         self.waiters.applied(origin, sequence, position, result);
     }
     fn token_changed(&self, position: LogPosition, change: TokenChange<'_>) {
-        let log_end = self.recovered.get().and_then(|known| known.log_end);
+        let log_end = self.recovered.get().and_then(|recovered| recovered.log_end);
         if log_end.is_none_or(|end| is_after(position, end)) {
             self.tokens.apply_change(position, change);
         }

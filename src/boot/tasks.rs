@@ -60,16 +60,16 @@ impl TaskGroup<'_> {
         });
     }
 
-    fn start_background(&self, name: &'static str, server: &Arc<Server>, duty: BackgroundTask) {
+    fn start_background(&self, name: &'static str, server: &Arc<Server>, task: BackgroundTask) {
         let server = server.clone();
-        self.start_cancellable(name, async move { duty(&server).await });
+        self.start_cancellable(name, async move { task(&server).await });
     }
 }
 
 /// Starts the tasks that consensus needs: they track openraft's state and the peers, and add what
 /// openraft lacks. `forwarding` sends proposals to the leader.
 pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
-    let (consensus, presence) = (&server.consensus, server.members.presence());
+    let (consensus, liveness) = (&server.consensus, server.members.presence());
     let group = TaskGroup { runtime: &Handle::current(), end: consensus.stopping() };
     group.start("raft status", |_| consensus.clone().track_metrics());
     group.start("leader discovery", |_| consensus.clone().refresh_leader_cache());
@@ -80,20 +80,20 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start_cancellable("election timer", election::run(consensus.clone(), server.config.early_election, delay));
     group.start_cancellable("forwarding", forwarding);
     group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
-    group.start("pings", |end| presence.clone().run(end));
-    group.start("dead leaders", |_| dead_leader::watch(consensus.clone(), presence.clone()));
-    group.start("returning members", |_| consensus.clone().reset_backoff_on_reconnect(presence.clone()));
+    group.start("pings", |end| liveness.clone().run(end));
+    group.start("dead leaders", |_| dead_leader::watch(consensus.clone(), liveness.clone()));
+    group.start("returning members", |_| consensus.clone().reset_backoff_on_reconnect(liveness.clone()));
     group.start_cancellable("pending voter promotion", server.members.clone().promote_pending());
     group.start_cancellable("fencing", fencing::watch(consensus.clone(), server.state.clone()));
     group.start("log purging", |_| LogPurger::of(server).run());
 }
 
 /// Starts the tasks that clients need until their last request has finished.
-pub fn for_clients(api: &Api, front: &Handle, end: &CancellationToken) {
+pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) {
     let leases = TaskGroup { runtime: &Handle::current(), end };
     leases.start("lease expiry", |end| api.leases.clone().run(end));
     // (4) of `assemble.rs`: not on the consensus runtime.
-    let watches = TaskGroup { runtime: front, end };
+    let watches = TaskGroup { runtime: client_runtime, end };
     watches.start("watch dispatcher", |end| api.hub.clone().dispatch(end));
     watches.start("unsynced watchers", |end| api.hub.clone().catch_up(end));
     let api = api.clone();
@@ -102,7 +102,7 @@ pub fn for_clients(api: &Api, front: &Handle, end: &CancellationToken) {
 
 /// Starts the background tasks. Leader-only ones sleep on a follower. `unnamed` are initial members
 /// whose names this member publishes if they don't.
-pub fn for_background_work(server: &Arc<Server>, nameless: Vec<InitialMember>, stop: &CancellationToken) {
+pub fn for_background_work(server: &Arc<Server>, unnamed: Vec<InitialMember>, stop: &CancellationToken) {
     let group = TaskGroup { runtime: &Handle::current(), end: stop };
     let (history, leadership) = (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
     let compactor = Compactor::new(server.config.auto_compaction, history, leadership);
@@ -121,15 +121,15 @@ pub fn for_background_work(server: &Arc<Server>, nameless: Vec<InitialMember>, s
     group.start_background("corruption check under an alarm", server, |server| Box::pin(corruption::verify_alarm(server)));
     group.start_background("backups", server, |server| Box::pin(backups::run(server)));
     group.start_background("revision timestamps", server, |server| Box::pin(times::sample(server)));
-    if !nameless.is_empty() {
+    if !unnamed.is_empty() {
         let server = server.clone();
-        group.start_cancellable("initial member names", async move { publish::publish_initial_names(&server, &nameless).await });
+        group.start_cancellable("initial member names", async move { publish::publish_initial_names(&server, &unnamed).await });
     }
 }
 
 /// Starts the one-off task of an empty member: it bootstraps the cluster, unless another initial
 /// member has data.
-pub fn for_bootstrap(server: &Arc<Server>, founders: Vec<InitialMember>, patience: &Arc<StartupProgress>) {
+pub fn for_bootstrap(server: &Arc<Server>, initial_members: Vec<InitialMember>, progress: &Arc<StartupProgress>) {
     let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
-    group.start_cancellable("bootstrap", found::bootstrap_cluster(server.clone(), founders, patience.clone()));
+    group.start_cancellable("bootstrap", found::bootstrap_cluster(server.clone(), initial_members, progress.clone()));
 }

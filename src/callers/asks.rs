@@ -48,13 +48,13 @@ impl RequestSamples {
 
     /// Records a request, evicting the oldest of its kind.
     pub fn record(&self, method: &'static str, key: &[u8], may_write: bool) {
-        let noted = SampledRequest { method, key: key[..key.len().min(MAX_KEY_BYTES)].into() };
+        let sampled = SampledRequest { method, key: key[..key.len().min(MAX_KEY_BYTES)].into() };
         let mut both = self.0.lock();
         let kept = &mut both[usize::from(may_write)];
         if kept.len() == SAMPLE_SIZE {
             kept.pop_front();
         }
-        kept.push_back(noted);
+        kept.push_back(sampled);
     }
 
     /// Returns the most frequent request groups under `prefix`, writes first.
@@ -63,17 +63,17 @@ impl RequestSamples {
         let both = self.0.lock();
         let mut groups: BTreeMap<(&str, &[u8]), (RequestGroup, usize)> = BTreeMap::new();
         for (kept, may_write) in both.iter().zip([false, true]) {
-            for SampledRequest { method, key } in kept.iter().filter(|noted| noted.key.starts_with(prefix)) {
+            for SampledRequest { method, key } in kept.iter().filter(|sampled| sampled.key.starts_with(prefix)) {
                 let first = || (RequestGroup { method, prefix: key.to_vec(), may_write }, 0);
-                let (ask, count) = groups.entry((method, group(key, prefix.len()))).or_insert_with(first);
-                let common = ask.prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
-                ask.prefix.truncate(common);
+                let (summary, count) = groups.entry((method, group(key, prefix.len()))).or_insert_with(first);
+                let common = summary.prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
+                summary.prefix.truncate(common);
                 *count += 1;
             }
         }
         let mut groups: Vec<_> = groups.into_values().collect();
-        groups.sort_by_key(|(ask, count)| Reverse((ask.may_write, *count)));
-        groups.into_iter().take(MAX_GROUPS).map(|(ask, _)| ask).collect()
+        groups.sort_by_key(|(summary, count)| Reverse((summary.may_write, *count)));
+        groups.into_iter().take(MAX_GROUPS).map(|(summary, _)| summary).collect()
     }
 }
 
@@ -86,18 +86,18 @@ fn group(key: &[u8], from: usize) -> &[u8] {
 
 #[test]
 fn keys_are_grouped_by_prefix() {
-    let asks = RequestSamples::default();
+    let samples = RequestSamples::default();
     let within = |prefix: &str| -> Vec<String> {
-        asks.within(prefix.as_bytes()).iter().map(|ask| format!("{} {}", ask.method, ask.prefix.escape_ascii())).collect()
+        samples.within(prefix.as_bytes()).iter().map(|summary| format!("{} {}", summary.method, summary.prefix.escape_ascii())).collect()
     };
     for key in ["/registry/pods/a/1", "/registry/events/a/1", "/registry/events/b/2"] {
-        asks.record("Txn", key.as_bytes(), true);
+        samples.record("Txn", key.as_bytes(), true);
     }
-    (0..1000).for_each(|number| asks.record("Range", format!("flag{}", number % 20).as_bytes(), false));
+    (0..1000).for_each(|number| samples.record("Range", format!("flag{}", number % 20).as_bytes(), false));
     assert_eq!(within(""), ["Txn /registry/events/", "Txn /registry/pods/a/1", "Range flag"]);
     assert_eq!(within("/registry/events/"), ["Txn /registry/events/a/1", "Txn /registry/events/b/2"]);
     assert_eq!(within("/other"), [""; 0]);
-    asks.record("Put", &[b'k'; 100_000], true);
-    assert_eq!(asks.within(&[b'k'; 200])[0].prefix.len(), MAX_KEY_BYTES);
-    assert_eq!(asks.0.lock().iter().map(VecDeque::len).collect::<Vec<_>>(), [SAMPLE_SIZE, 4]);
+    samples.record("Put", &[b'k'; 100_000], true);
+    assert_eq!(samples.within(&[b'k'; 200])[0].prefix.len(), MAX_KEY_BYTES);
+    assert_eq!(samples.0.lock().iter().map(VecDeque::len).collect::<Vec<_>>(), [SAMPLE_SIZE, 4]);
 }

@@ -31,7 +31,7 @@ pub fn command() -> Command {
     let days = |name: &'static str, default: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name("N").value_parser(value_parser!(u32).range(1..)).default_value(default).help(help)
     };
-    let several = |name: &'static str, value: &'static str, help: &'static str| {
+    let repeatable = |name: &'static str, value: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(value).action(ArgAction::Append).help(help)
     };
     Command::new("certs")
@@ -40,8 +40,8 @@ pub fn command() -> Command {
             "rusd certs pki --member a=10.0.0.1,a.example --member b=10.0.0.2 --client root\n    Creates ca.crt, member-a.crt, member-b.crt and root.crt in the directory pki, each with its private key (.key).\n    With authentication enabled, a client's name is its user name. Existing files are kept.\n\nrusd certs pki --renew\n    Renews every certificate signed by the CA in pki. Members reload their certificates without a restart.\n\nKeep ca.key off the members' hosts: it can be used to impersonate any member or user.",
         )
         .arg(Arg::new("directory").value_name("DIR").required(true).value_parser(value_parser!(PathBuf)).help("Directory for certificates and keys"))
-        .arg(several("member", "NAME=HOST,...", "Issue a certificate for a member, valid for these host names and IP addresses"))
-        .arg(several("client", "NAME", "Issue a certificate for a client"))
+        .arg(repeatable("member", "NAME=HOST,...", "Issue a certificate for a member, valid for these host names and IP addresses"))
+        .arg(repeatable("client", "NAME", "Issue a certificate for a client"))
         .arg(days("days", DEFAULT_DAYS, "Number of days until certificates expire"))
         .arg(days("ca-days", DEFAULT_CA_DAYS, "Number of days until a new CA certificate expires"))
         .arg(
@@ -92,13 +92,13 @@ struct Issuer {
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let owners = match owners(matches) {
         Ok(owners) => owners,
-        Err(sentence) => {
-            print_stderr(&format!("Error: {sentence}\n"));
+        Err(message) => {
+            print_stderr(&format!("Error: {message}\n"));
             return ExitCode::from(EXIT_USAGE);
         }
     };
     match issue_all(matches, &owners) {
-        Ok(said) => print(&said),
+        Ok(output) => print(&output),
         Err(error) => {
             print_stderr(&format!("Error: {error}\n"));
             ExitCode::from(EXIT_FAILURE)
@@ -140,11 +140,11 @@ fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsEr
     let own = PairFiles { certificate: directory.join("ca.crt"), key: directory.join("ca.key") };
     let named = matches.get_one::<PathBuf>("ca-key").cloned();
     // Only a key in this directory can be left over from an interrupted run.
-    let brought = named.clone().filter(|key| *key != own.key && key.exists());
+    let external_key = named.clone().filter(|key| *key != own.key && key.exists());
     let files = PairFiles { certificate: own.certificate, key: named.unwrap_or(own.key) };
-    let mut said = String::new();
+    let mut output = String::new();
     if !files.certificate.exists() {
-        let found = match brought {
+        let found = match external_key {
             Some(key) => Some(key),
             None => first_certificate(&directory)?,
         };
@@ -154,15 +154,15 @@ fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsEr
         let key = load_or_create_key(&files.key)?;
         write(&files.certificate, &CertificateAuthority::create(&key, days("ca-days"))?)?;
         // Writing to a String can't fail.
-        let _ = writeln!(said, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
+        let _ = writeln!(output, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
     } else if !files.key.exists() {
         return Err(CertsError::NoKey { certificate: files.certificate, key: files.key });
     }
     let authority = CertificateAuthority::open(&files)?;
-    let mut shop = Issuer { directory, authority, days: days("days"), renews: matches.get_flag("renew"), output: said };
-    let all = if owners.is_empty() && shop.renews { shop.signed_owners()? } else { owners.to_vec() };
-    all.iter().try_for_each(|owner| shop.ensure_certificate(owner))?;
-    Ok(shop.output)
+    let mut issuing = Issuer { directory, authority, days: days("days"), renews: matches.get_flag("renew"), output };
+    let all = if owners.is_empty() && issuing.renews { issuing.signed_owners()? } else { owners.to_vec() };
+    all.iter().try_for_each(|owner| issuing.ensure_certificate(owner))?;
+    Ok(issuing.output)
 }
 
 impl Issuer {
@@ -185,8 +185,8 @@ impl Issuer {
             }
         }
         write(&certificate, &self.authority.issue(wanted, &load_or_create_key(&key_file)?, self.days)?)?;
-        let ends = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
-        let _ = writeln!(self.output, "{}: for {}, valid until {ends}", certificate.display(), describe(wanted));
+        let expiry = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
+        let _ = writeln!(self.output, "{}: for {}, valid until {expiry}", certificate.display(), describe(wanted));
         Ok(())
     }
 
@@ -270,8 +270,8 @@ fn write(path: &Path, text: &str) -> Result<(), CertsError> {
 mod tests {
     use super::*;
 
-    fn read(words: &[&str]) -> Result<Vec<Subject>, String> {
-        owners(&command().try_get_matches_from([&["certs", "pki"], words].concat()).expect("clap takes it"))
+    fn read(arguments: &[&str]) -> Result<Vec<Subject>, String> {
+        owners(&command().try_get_matches_from([&["certs", "pki"], arguments].concat()).expect("clap takes it"))
     }
 
     #[test]
@@ -292,15 +292,15 @@ mod tests {
         let all = read(&["--member", "a=10.0.0.1, a.example,[::1]", "--client=root"]).expect("they are right");
         let hosts: Vec<String> = ["10.0.0.1", "a.example", "::1"].map(str::to_owned).to_vec();
         assert_eq!(all, [Subject { name: "member-a".into(), hosts }, Subject { name: "root".into(), hosts: Vec::new() }]);
-        for (words, part) in [
+        for (arguments, part) in [
             (&["--member=a"][..], "--member a=10.0.0.1,a.example"),
             (&["--member=a=http://a:2380"], "without scheme and port"),
             (&["--member=a=a:2380"], "without scheme and port"),
             (&["--client=ca"], "choose another one"),
             (&["--client=../x"], "choose another one"),
         ] {
-            let said = read(words).expect_err("it is refused");
-            assert!(said.contains(part), "{words:?}: {said}");
+            let output = read(arguments).expect_err("it is refused");
+            assert!(output.contains(part), "{arguments:?}: {output}");
         }
     }
 }

@@ -96,10 +96,10 @@ mod tests {
         for (line, _) in LINES {
             let words: Vec<&str> = line.split(' ').collect();
             let (last, before) = (words[words.len() - 1], words.iter().rev().nth(1).copied().unwrap_or("rusd"));
-            let place = words.len();
+            let index = words.len();
             let _ = writeln!(
                 input,
-                "COMP_WORDS=(rusd {line} ''); COMP_CWORD={place}; _rusd rusd '{last}' '{before}'; echo \"${{COMPREPLY[*]}}\""
+                "COMP_WORDS=(rusd {line} ''); COMP_CWORD={index}; _rusd rusd '{last}' '{before}'; echo \"${{COMPREPLY[*]}}\""
             );
         }
         bash.stdin.take().expect("piped").write_all(input.as_bytes()).expect("bash reads");
@@ -114,8 +114,8 @@ mod tests {
     fn a_boolean_is_never_completed_with_a_value() {
         let command = super::super::command().mut_args(for_shells);
         for flag in flags::all() {
-            let takes_words = command.get_opts().any(|option| option.get_long() == Some(flag.name));
-            assert_eq!(takes_words, flag.kind != FlagKind::Bool, "--{}", flag.name);
+            let takes_value = command.get_opts().any(|option| option.get_long() == Some(flag.name));
+            assert_eq!(takes_value, flag.kind != FlagKind::Bool, "--{}", flag.name);
         }
     }
 }

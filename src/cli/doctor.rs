@@ -40,8 +40,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
     let (format, arguments) = match extract_format(given) {
         Ok(split) => split,
-        Err(word) => {
-            super::print_stderr(&format!("rusd doctor: unknown output format -w {word}; use simple or json\n"));
+        Err(argument) => {
+            super::print_stderr(&format!("rusd doctor: unknown output format -w {argument}; use simple or json\n"));
             return ExitCode::from(EXIT_USAGE);
         }
     };
@@ -61,13 +61,13 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// Extracts `-w` from the arguments, without mistaking another flag's value for it.
 fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
-    let (mut format, mut rest, mut words) = (Format::Simple, Vec::new(), given.into_iter());
-    while let Some(word) = words.next() {
-        let name = word.trim_start_matches('-').to_owned();
+    let (mut format, mut rest, mut arguments) = (Format::Simple, Vec::new(), given.into_iter());
+    while let Some(argument) = arguments.next() {
+        let name = argument.trim_start_matches('-').to_owned();
         let wanted = match name.split_once('=') {
-            _ if !word.starts_with('-') => None,
+            _ if !argument.starts_with('-') => None,
             Some(("w" | "write-out", value)) => Some(value.to_owned()),
-            None if matches!(name.as_str(), "w" | "write-out") => Some(words.next().unwrap_or_default()),
+            None if matches!(name.as_str(), "w" | "write-out") => Some(arguments.next().unwrap_or_default()),
             _ => None,
         };
         match wanted.as_deref() {
@@ -75,9 +75,9 @@ fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
             Some("simple") => format = Format::Simple,
             Some(other) => return Err(other.to_owned()),
             None => {
-                rest.push(word);
+                rest.push(argument);
                 if flags::kind(&name).is_some_and(|kind| kind != flags::FlagKind::Bool) {
-                    rest.extend(words.next());
+                    rest.extend(arguments.next());
                 }
             }
         }
@@ -87,15 +87,15 @@ fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
 
 /// Reports flags that don't parse.
 fn parse_error_check(error: &ParseError) -> Check {
-    let sentence = error.to_string();
+    let message = error.to_string();
     let advice = match error {
         ParseError::Conflict { variable } => Some(format!("`unset {variable}`, or remove the corresponding flag")),
-        ParseError::Usage(refusal) | ParseError::Config(refusal) | ParseError::Bare(refusal) => {
-            refusal.advice.clone().or_else(|| help::advice(&sentence))
+        ParseError::Usage(diagnostic) | ParseError::Config(diagnostic) | ParseError::Bare(diagnostic) => {
+            diagnostic.advice.clone().or_else(|| help::advice(&message))
         }
         ParseError::Help | ParseError::Version => None,
     };
-    Check::wrong("flags", sentence, advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()))
+    Check::wrong("flags", message, advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()))
 }
 
 /// Suggests valid values for inconsistent flags.
@@ -162,26 +162,26 @@ fn report(checks: &[Check], format: Format) -> ExitCode {
 
 fn render_text(checks: &[Check]) -> String {
     let mut text = String::new();
-    let (mut looks, mut wrongs) = (0, 0);
+    let (mut warnings, mut errors) = (0, 0);
     for (check, finding) in checks.iter().flat_map(|check| check.findings.iter().map(move |finding| (check, finding))) {
         let level = match finding.level {
             Level::Ok => "ok",
             Level::Look => "warn",
             Level::Wrong => "error",
         };
-        looks += usize::from(finding.level == Level::Look);
-        wrongs += usize::from(finding.level == Level::Wrong);
+        warnings += usize::from(finding.level == Level::Look);
+        errors += usize::from(finding.level == Level::Wrong);
         // Writing to a String can't fail.
         let _ = writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
         if let Some(next) = &finding.next {
             let _ = writeln!(text, "{:21}-> {}", "", escape_controls(next));
         }
     }
-    let verdict = match (wrongs, looks) {
+    let verdict = match (errors, warnings) {
         (0, 0) => "All checks passed.".to_owned(),
-        (0, looks) => format!("No errors; warnings: {looks}."),
-        (wrongs, 0) => format!("Errors: {wrongs}."),
-        (wrongs, looks) => format!("Errors: {wrongs}; warnings: {looks}."),
+        (0, warnings) => format!("No errors; warnings: {warnings}."),
+        (errors, 0) => format!("Errors: {errors}."),
+        (errors, warnings) => format!("Errors: {errors}; warnings: {warnings}."),
     };
     text + "\n" + &verdict + "\n"
 }
@@ -189,7 +189,7 @@ fn render_text(checks: &[Check]) -> String {
 /// Escapes control characters: names come from other hosts and could contain terminal escape
 /// sequences.
 fn escape_controls(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() }).collect()
+    text.chars().map(|character| if character.is_control() { character.escape_default().to_string() } else { character.to_string() }).collect()
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ const USAGE: &str = "Usage:
 /// Returns the usage summary. When invoked through a link named `etcd`, it uses that name and notes
 /// that this is rusd.
 pub fn usage() -> String {
-    let program = std::env::args_os().next().unwrap_or_default();
-    match std::path::Path::new(&program).file_name().is_some_and(|name| name == "etcd") {
+    let binary = std::env::args_os().next().unwrap_or_default();
+    match std::path::Path::new(&binary).file_name().is_some_and(|name| name == "etcd") {
         true => format!("{}\nThis etcd is rusd {}.\n", USAGE.replace("\n  rusd ", "\n  etcd "), env!("CARGO_PKG_VERSION")),
         false => USAGE.to_owned(),
     }
@@ -59,14 +59,14 @@ fn flags(width: Option<usize>) -> String {
 
 /// Formats an invalid flag or value as etcd does: the error, then the usage. Service managers show
 /// only the last lines of output, so the error is repeated at the end, with a suggestion.
-pub fn usage_error(refusal: &Diagnostic) -> String {
-    let advice = refusal.advice.as_ref().map(|advice| format!("; {advice}")).unwrap_or_default();
-    format!("{0}\n{1}\n{0}{advice}\n", refusal.message, usage())
+pub fn usage_error(diagnostic: &Diagnostic) -> String {
+    let advice = diagnostic.advice.as_ref().map(|advice| format!("; {advice}")).unwrap_or_default();
+    format!("{0}\n{1}\n{0}{advice}\n", diagnostic.message, usage())
 }
 
 /// Returns a suggestion for an argument that is neither a flag nor a subcommand.
-pub fn advice(sentence: &str) -> Option<String> {
-    let word = sentence.strip_suffix(" is not a valid flag")?.trim_matches('"');
+pub fn advice(message: &str) -> Option<String> {
+    let word = message.strip_suffix(" is not a valid flag")?.trim_matches('"');
     if value::boolean(word).is_some() {
         return Some(format!("a boolean flag takes its value after an equals sign, as in --pre-vote={word}"));
     }
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn the_error_is_printed_first_and_last() {
-        let said = usage_error(&Diagnostic::with("no", "write yes".to_owned()));
-        assert!(said.starts_with("no\nUsage:\n") && said.ends_with("\n\nno; write yes\n"), "{said}");
+        let output = usage_error(&Diagnostic::with("no", "write yes".to_owned()));
+        assert!(output.starts_with("no\nUsage:\n") && output.ends_with("\n\nno; write yes\n"), "{output}");
         assert!(usage_error(&"no".into()).ends_with("\nno\n"));
     }
 

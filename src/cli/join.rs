@@ -97,9 +97,9 @@ pub fn join(matches: &ArgMatches) -> ExitCode {
         std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     // Invalid flags are reported by `member::run`.
     if let Some(config) = Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
-        && let Err(sentence) = prepare_unless_stopped(config)
+        && let Err(message) = prepare_unless_stopped(config)
     {
-        super::print_stderr(&format!("rusd join: {sentence}\n"));
+        super::print_stderr(&format!("rusd join: {message}\n"));
         return ExitCode::from(EXIT_FAILURE);
     }
     member::run(&flags, &environment, true)
@@ -109,8 +109,8 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
     let names: BTreeSet<String> = arguments(matches, "names").into_iter().collect();
     match keep_only(&names) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(sentence) => {
-            super::print_stderr(&format!("rusd keep: {sentence}\n"));
+        Err(message) => {
+            super::print_stderr(&format!("rusd keep: {message}\n"));
             ExitCode::from(EXIT_FAILURE)
         }
     }
@@ -121,7 +121,7 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_with_retry()?;
     for member in leaving(&members, names)? {
         retry_until(&["member", "remove", &format!("{:x}", member.id)], |members| members.iter().all(|other| other.id != member.id))
-            .map_err(|sentence| format!("failed to remove {}: {sentence}", pod(member)))?;
+            .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
     let members = members_with_retry()?;
@@ -350,15 +350,15 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
 
 /// Retries a membership change until the member list shows it. A failed request may still have
 /// taken effect.
-fn retry_until(words: &[&str], is_done: impl Fn(&[ListedMember]) -> bool) -> Result<(), String> {
+fn retry_until(arguments: &[&str], is_done: impl Fn(&[ListedMember]) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let said = etcdctl(words, &[]);
-        if said.is_ok() || members().is_ok_and(|members| is_done(&members)) {
+        let result = etcdctl(arguments, &[]);
+        if result.is_ok() || members().is_ok_and(|members| is_done(&members)) {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return said.map(drop);
+            return result.map(drop);
         }
         std::thread::sleep(RETRY_DELAY);
     }
@@ -388,8 +388,8 @@ fn members() -> Result<Vec<ListedMember>, String> {
     struct MemberListResponse {
         members: Vec<ListedMember>,
     }
-    let answer = etcdctl(&["member", "list", "--write-out=json"], &[])?;
-    serde_json::from_str::<MemberListResponse>(&answer).map(|answer| answer.members).map_err(|error| error.to_string())
+    let response = etcdctl(&["member", "list", "--write-out=json"], &[])?;
+    serde_json::from_str::<MemberListResponse>(&response).map(|response| response.members).map_err(|error| error.to_string())
 }
 
 /// Requests the member list until the cluster responds or the timeout expires.
@@ -397,8 +397,8 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match members() {
-            Err(sentence) if Instant::now() > deadline => {
-                return Err(format!("failed to list the members, so none can be removed safely: {sentence}"));
+            Err(message) if Instant::now() > deadline => {
+                return Err(format!("failed to list the members, so none can be removed safely: {message}"));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),
             members => return members,
@@ -408,9 +408,9 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
 
 /// Runs this binary as `etcdctl` with extra environment variables. Returns its stdout, or the
 /// error.
-fn etcdctl(words: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
+fn etcdctl(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
     let run = std::env::current_exe()
-        .and_then(|program| std::process::Command::new(program).arg("ctl").args(words).envs(variables.iter().copied()).output());
+        .and_then(|binary| std::process::Command::new(binary).arg("ctl").args(arguments).envs(variables.iter().copied()).output());
     let output = run.map_err(|error| format!("can't run etcdctl: {error}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

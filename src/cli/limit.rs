@@ -52,25 +52,25 @@ fn remove() -> Command {
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
-    let (words, environment) = (raw_arguments(2), std::env::vars_os().collect());
+    let (args, environment) = (raw_arguments(2), std::env::vars_os().collect());
     match matches.subcommand_name() {
-        Some("set") => limits::set(words, environment),
-        Some("remove") => limits::remove(words, environment),
-        _ => limits::list(words, environment),
+        Some("set") => limits::set(args, environment),
+        Some("remove") => limits::remove(args, environment),
+        _ => limits::list(args, environment),
     }
 }
 
 #[test]
 fn etcdctl_syntax_is_accepted() {
-    for words in [
+    for args in [
         &["limit", "set", "/a/", "--size", "1GiB", "--writes=200/s", "--user=root:x", "--endpoints=a:1,b:2"][..],
         &["limit", "set", "--user=ann", "--in-flight=100", "--login=root:x"],
         &["limit", "list", "-wjson", "--cluster"],
         &["limit", "remove", "/a/", "--size", "--hex=false"],
         &["limit", "remove", "--client=::1"],
     ] {
-        let parsed = command().try_get_matches_from(words);
-        assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));
+        let parsed = command().try_get_matches_from(args);
+        assert!(parsed.is_ok(), "{args:?}: {}", parsed.expect_err("it isn't taken"));
     }
     assert!(command().try_get_matches_from(["limit", "set", "/a/", "--sise=1"]).is_err());
 }

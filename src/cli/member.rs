@@ -15,8 +15,8 @@ pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrat
         Ok(flags) => serve(&flags, is_orchestrated),
         Err(ParseError::Help) => help::show(),
         Err(ParseError::Version) => print(&version::text()),
-        Err(ParseError::Usage(refusal)) => {
-            print_stderr(&help::usage_error(&refusal));
+        Err(ParseError::Usage(diagnostic)) => {
+            print_stderr(&help::usage_error(&diagnostic));
             ExitCode::from(EXIT_USAGE)
         }
         Err(ParseError::Config(Diagnostic { message: sentence, advice })) => reject_config(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref()),
@@ -93,8 +93,8 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
                     tracing::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
                 }
                 BootError::Secure(ref secure) => tracing::error!(fatal = true, %error, "{}", secure.headline()),
-                BootError::Bootstrap(BootstrapError::InitialCluster(ref refusal)) => {
-                    tracing::error!(fatal = true, %error, advice = refusal.advice.as_deref(), "discovery failed");
+                BootError::Bootstrap(BootstrapError::InitialCluster(ref diagnostic)) => {
+                    tracing::error!(fatal = true, %error, advice = diagnostic.advice.as_deref(), "discovery failed");
                 }
                 BootError::Bootstrap(_) | BootError::Tokens(_) | BootError::Spans(_) => {
                     tracing::error!(fatal = true, %error, "discovery failed")

@@ -43,12 +43,12 @@ mod tests {
     /// clap sees the arguments first, so it must accept everything that `rusd-ctl` does.
     #[test]
     fn etcdctl_syntax_is_accepted() {
-        for (command, words) in [
+        for (command, args) in [
             (add_command(), &["add", "d", "--peer-urls=http://d:2380", "--learner", "--wait=false", "--endpoints=a:1,b:2"][..]),
             (replace_command(), &["replace", "--user=root:x", "c", "--also-down", "d,e", "--wait"]),
         ] {
-            let parsed = command.try_get_matches_from(words);
-            assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));
+            let parsed = command.try_get_matches_from(args);
+            assert!(parsed.is_ok(), "{args:?}: {}", parsed.expect_err("it isn't taken"));
         }
         assert!(replace_command().try_get_matches_from(["replace", "c", "--peer-url=x"]).is_err());
     }

@@ -92,8 +92,8 @@ fn command() -> Command {
 
 /// The clap definition without hidden subcommands, for completion and suggestions.
 fn visible_command() -> Command {
-    let offered = SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
-    arguments::command().bin_name("rusd").subcommands(offered)
+    let visible_command = SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
+    arguments::command().bin_name("rusd").subcommands(visible_command)
 }
 
 fn subcommand_names() -> impl Iterator<Item = String> {
@@ -109,8 +109,8 @@ fn run(arguments: &[String]) -> ExitCode {
             if let Some(wrong) = error.source().and_then(|source| source.downcast_ref::<DurationError>()) {
                 print_stderr(&format!("rusd: {}\n", meant::period(wrong.text())));
             }
-            let misused = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { EXIT_FAILURE } else { EXIT_USAGE };
-            return ExitCode::from(if error.use_stderr() { misused } else { 0 });
+            let usage_code = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { EXIT_FAILURE } else { EXIT_USAGE };
+            return ExitCode::from(if error.use_stderr() { usage_code } else { 0 });
         }
     };
     let (name, matches) = matches.subcommand().expect("the first argument is a subcommand");
@@ -160,11 +160,11 @@ fn log_at(level: &str) {
 
 /// Reports an invalid configuration, both as a human-readable message and as etcd's structured log
 /// line.
-fn reject_config(sentence: &str, advice: Option<&str>) -> ExitCode {
+fn reject_config(message: &str, advice: Option<&str>) -> ExitCode {
     log_without_flags();
-    tracing::warn!(target: STRUCTURED_LOG_TARGET, error = sentence, advice, "failed to verify flags");
+    tracing::warn!(target: STRUCTURED_LOG_TARGET, error = message, advice, "failed to verify flags");
     let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
-    tracing::warn!(target: HUMAN_LOG_TARGET, "{sentence}{advice}");
+    tracing::warn!(target: HUMAN_LOG_TARGET, "{message}{advice}");
     ExitCode::from(EXIT_FAILURE)
 }
 

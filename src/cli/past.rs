@@ -38,12 +38,12 @@ pub fn run_diff(_: &ArgMatches) -> ExitCode {
 
 #[test]
 fn etcdctl_syntax_is_accepted() {
-    for words in [&["history", "a", "--limit", "5", "-wjson", "--endpoints=a:1,b:2"][..], &["history", "--user=root:x", "--", "-a"]] {
-        let parsed = history_command().try_get_matches_from(words);
-        assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));
+    for args in [&["history", "a", "--limit", "5", "-wjson", "--endpoints=a:1,b:2"][..], &["history", "--user=root:x", "--", "-a"]] {
+        let parsed = history_command().try_get_matches_from(args);
+        assert!(parsed.is_ok(), "{args:?}: {}", parsed.expect_err("it isn't taken"));
     }
-    for words in [&["diff", "--from", "5", "--to=9", "/a/", "--hex=false"][..], &["diff", "--prefix=", "--before=5m", "--keys-only"]] {
-        let parsed = diff_command().try_get_matches_from(words);
-        assert!(parsed.is_ok(), "{words:?}: {}", parsed.expect_err("it isn't taken"));
+    for args in [&["diff", "--from", "5", "--to=9", "/a/", "--hex=false"][..], &["diff", "--prefix=", "--before=5m", "--keys-only"]] {
+        let parsed = diff_command().try_get_matches_from(args);
+        assert!(parsed.is_ok(), "{args:?}: {}", parsed.expect_err("it isn't taken"));
     }
 }

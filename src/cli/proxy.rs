@@ -113,10 +113,10 @@ pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<()
     let run = || {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|error| format!("can't start threads: {error}"))?;
-        let ended = runtime
+        let result = runtime
             .block_on(async { work(boot::stop_signal().map_err(|error| error.to_string())?).await.map_err(|error| error.to_string()) });
         runtime.shutdown_background();
-        ended
+        result
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -128,14 +128,14 @@ pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<()
 }
 
 pub fn command() -> Command {
-    let not_built =
+    let unsupported =
         |(name, _): &(&'static str, &'static str)| Arg::new(*name).long(*name).num_args(0..=1).default_missing_value("true").hide(true);
-    visible_command().mut_subcommand("start", |start| start.args(UNSUPPORTED_FLAGS.iter().map(not_built)))
+    visible_command().mut_subcommand("start", |start| start.args(UNSUPPORTED_FLAGS.iter().map(unsupported)))
 }
 
 /// The command without its unsupported flags, which completion must not offer.
 pub fn visible_command() -> Command {
-    let like_member = |(name, member, help): &(&'static str, &'static str, &'static str)| {
+    let member_flag = |(name, member, help): &(&'static str, &'static str, &'static str)| {
         let flag = flags::find(member).unwrap_or_else(|| panic!("--{member} is not in the table"));
         let argument = arguments::argument(flag).id(*name).long(*name);
         if help.is_empty() { argument } else { argument.help(*help) }
@@ -191,7 +191,7 @@ pub fn visible_command() -> Command {
             "Interval at which to refresh the member list and balance over all members. With 0s only --endpoints are used.",
         ))
         .arg(switch("permit-without-stream", "Send keepalive pings to members even when no RPC is open."))
-        .args(MEMBER_FLAGS.iter().map(like_member))
+        .args(MEMBER_FLAGS.iter().map(member_flag))
         .arg(switch("debug", "Log at debug level."));
     Command::new("grpc-proxy").about("Run a gRPC proxy that gives clients one address for all members").subcommand(start)
 }
@@ -245,9 +245,9 @@ fn member_flags(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, Proxy
         format!("--listen-client-urls={scheme}://{listen}"),
         "--advertise-client-urls=http://proxy:1".into(),
     ];
-    let likewise =
+    let forwarded =
         MEMBER_FLAGS.iter().filter(|(name, ..)| !given(name).is_empty()).map(|(name, member, _)| format!("--{member}={}", given(name)));
-    Ok(Flags::read(&fixed.into_iter().chain(likewise).collect::<Vec<_>>(), &[])?)
+    Ok(Flags::read(&fixed.into_iter().chain(forwarded).collect::<Vec<_>>(), &[])?)
 }
 
 /// Returns the TLS settings for connections to members; `None` if no such flag is set.
@@ -260,11 +260,11 @@ fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
             return Err(ProxyError::NamedCertificate { name, file: files.certificate.display().to_string() });
         }
     }
-    let trusts_anybody = is_on(matches, "insecure-skip-tls-verify");
-    if trusts_anybody {
+    let skip_verify = is_on(matches, "insecure-skip-tls-verify");
+    if skip_verify {
         tracing::warn!("--insecure-skip-tls-verify is set, so member certificates are not verified; use it for tests only");
     }
-    let settings = Settings { pair, trusted_ca: path("cacert"), insecure_skip_verify: trusts_anybody, ..Settings::default() };
+    let settings = Settings { pair, trusted_ca: path("cacert"), insecure_skip_verify: skip_verify, ..Settings::default() };
     Ok(Some(settings).filter(|settings| *settings != Settings::default()))
 }
 

@@ -67,25 +67,25 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         Err(ParseError::Help) => return print(&command().bin_name("rusd restore").render_help().to_string()),
         Err(ParseError::Version) => return print(&super::version::text()),
         Err(error) => {
-            let sentence = error.to_string();
+            let message = error.to_string();
             let advice = match &error {
-                ParseError::Usage(refusal) | ParseError::Config(refusal) | ParseError::Bare(refusal) => refusal.advice.clone(),
+                ParseError::Usage(diagnostic) | ParseError::Config(diagnostic) | ParseError::Bare(diagnostic) => diagnostic.advice.clone(),
                 _ => None,
             };
-            Err(with_advice(sentence.clone(), advice.or_else(|| help::advice(&sentence))))
+            Err(with_advice(message.clone(), advice.or_else(|| help::advice(&message))))
         }
     };
     match config.and_then(|config| check_members_known(&config).and_then(|()| check_not_forced(&config)).map(|()| config)) {
         Ok(config) => restore(matches, &config),
-        Err(sentence) => {
-            print_stderr(&format!("Error: {sentence}\n"));
+        Err(message) => {
+            print_stderr(&format!("Error: {message}\n"));
             ExitCode::from(EXIT_USAGE)
         }
     }
 }
 
-fn with_advice(sentence: String, advice: Option<String>) -> String {
-    advice.map_or_else(|| sentence.clone(), |advice| format!("{sentence}; {advice}"))
+fn with_advice(message: String, advice: Option<String>) -> String {
+    advice.map_or_else(|| message.clone(), |advice| format!("{message}; {advice}"))
 }
 
 /// The default data directory is relative to the current directory, which is rarely the member's.
@@ -111,8 +111,8 @@ fn absolute(path: &Path) -> PathBuf {
 
 /// All members must be listed up front: one that came later would bootstrap its own cluster.
 fn check_members_known(config: &Config) -> Result<(), String> {
-    if let Some(refusal) = &config.initial_cluster_error {
-        return Err(with_advice(refusal.message.clone(), refusal.advice.clone()));
+    if let Some(diagnostic) = &config.initial_cluster_error {
+        return Err(with_advice(diagnostic.message.clone(), diagnostic.advice.clone()));
     }
     match config.discovery {
         Discovery::Flags => Ok(()),

@@ -7,17 +7,17 @@ use std::process::ExitCode;
 
 /// Passes the arguments through unparsed, since they follow etcdctl's syntax.
 pub fn command() -> Command {
-    let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
-    Command::new("status").about(rusd_ctl::status::ABOUT).disable_help_flag(true).override_help(rusd_ctl::status::help()).arg(words)
+    let arguments = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
+    Command::new("status").about(rusd_ctl::status::ABOUT).disable_help_flag(true).override_help(rusd_ctl::status::help()).arg(arguments)
 }
 
 /// The command with its flags declared, for shell completion.
 pub fn completion_command() -> Command {
-    let flags = rusd_ctl::status::flags().map(|(name, letter, takes_value, help)| {
+    let flags = rusd_ctl::status::flags().map(|(name, short, takes_value, help)| {
         let flag = Arg::new(name).long(name).help(help).action(if takes_value { ArgAction::Set } else { ArgAction::SetTrue });
         let flag = if name == "write-out" { flag.value_parser(["simple", "json"]) } else { flag };
-        match letter {
-            Some(letter) => flag.short(letter),
+        match short {
+            Some(short) => flag.short(short),
             None => flag,
         }
     });
@@ -26,6 +26,6 @@ pub fn completion_command() -> Command {
 
 pub fn run(_: &ArgMatches) -> ExitCode {
     // Arguments need not be UTF-8, so take them raw, skipping the binary and the subcommand.
-    let words: Vec<OsString> = std::env::args_os().skip(2).collect();
-    rusd_ctl::status::main(words.into_iter(), std::env::vars_os())
+    let arguments: Vec<OsString> = std::env::args_os().skip(2).collect();
+    rusd_ctl::status::main(arguments.into_iter(), std::env::vars_os())
 }

@@ -35,7 +35,7 @@ pub fn arguments(flags: impl Iterator<Item = FlagInfo>) -> impl Iterator<Item = 
                 argument.num_args(0..=1).require_equals(true).default_missing_value("true").hide_possible_values(true).value_name("BOOL")
             }
         };
-        let argument = if let Some(letter) = flag.shorthand { argument.short(letter) } else { argument };
+        let argument = if let Some(short) = flag.shorthand { argument.short(short) } else { argument };
         if flag.is_global { argument.help_heading("Connection and output (as in etcdctl)") } else { argument }
     })
 }

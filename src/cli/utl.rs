@@ -15,8 +15,8 @@ use std::process::ExitCode;
 
 /// Passes the arguments through unparsed, since they follow etcdutl's syntax.
 pub fn command() -> Command {
-    let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
-    Command::new("utl").about("Run the built-in etcdutl on the files of stopped members").disable_help_flag(true).arg(words)
+    let arguments = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
+    Command::new("utl").about("Run the built-in etcdutl on the files of stopped members").disable_help_flag(true).arg(arguments)
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
@@ -32,8 +32,8 @@ pub fn is_invoked_as_etcdutl() -> bool {
 /// Runs etcdutl, ignoring the first `skipped` arguments.
 pub fn main(skipped: usize) -> ExitCode {
     log_at("info");
-    let words: Vec<OsString> = std::env::args_os().skip(skipped).collect();
-    utl::main::<LocalFiles>(words.into_iter(), std::env::vars_os())
+    let arguments: Vec<OsString> = std::env::args_os().skip(skipped).collect();
+    utl::main::<LocalFiles>(arguments.into_iter(), std::env::vars_os())
 }
 
 struct LocalFiles;
@@ -43,29 +43,29 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 impl DataFiles for LocalFiles {
-    fn restore(order: &utl::Restore) -> Result<(), String> {
-        let peers = urls::parse_list(&order.peer_urls).map_err(text)?;
+    fn restore(request: &utl::Restore) -> Result<(), String> {
+        let peers = urls::parse_list(&request.peer_urls).map_err(text)?;
         let restore = Restore {
-            snapshot: order.file.clone(),
-            name: order.name.clone(),
-            data_dir: order.data_dir.clone(),
+            snapshot: request.file.clone(),
+            name: request.name.clone(),
+            data_dir: request.data_dir.clone(),
             peer_urls: urls::texts(&peers),
-            cluster: urls::parse_cluster(&order.cluster).map_err(text)?,
-            token: order.token.clone(),
-            skip_hash_check: order.skip_hash_check,
-            bump: Some(i64::try_from(order.bump).unwrap_or(i64::MAX)).filter(|by| *by > 0),
+            cluster: urls::parse_cluster(&request.cluster).map_err(text)?,
+            token: request.token.clone(),
+            skip_hash_check: request.skip_hash_check,
+            bump: Some(i64::try_from(request.bump).unwrap_or(i64::MAX)).filter(|by| *by > 0),
             replaced: crate::backup::high_water::HighWater::default(),
         };
-        if let Some(path) = order.wal_dir.as_ref().filter(|path| path.exists()) {
+        if let Some(path) = request.wal_dir.as_ref().filter(|path| path.exists()) {
             return Err(format!("wal-dir {path:?} exists"));
         }
-        tracing::info!(path = %order.file.display(), data_dir = %order.data_dir.display(), "restoring snapshot");
+        tracing::info!(path = %request.file.display(), data_dir = %request.data_dir.display(), "restoring snapshot");
         let revision = restore.run().map_err(|error| match error {
             // Scripts match etcd's message. `rusd snapshot restore` gives more detail.
             RestoreError::NoDigest(_) => "snapshot missing hash but --skip-hash-check=false".into(),
             error => text(error),
         })?;
-        tracing::info!(path = %order.file.display(), data_dir = %order.data_dir.display(), revision, "restored snapshot");
+        tracing::info!(path = %request.file.display(), data_dir = %request.data_dir.display(), revision, "restored snapshot");
         Ok(())
     }
 
@@ -80,16 +80,16 @@ impl DataFiles for LocalFiles {
         })
     }
 
-    fn hash(file: &Path, revision: i64, patience: LockTimeout) -> Result<Hash, String> {
-        let (hash, hash_revision, compact_revision) = hash::of(file, revision, patience).map_err(text)?;
+    fn hash(file: &Path, revision: i64, lock_wait: LockTimeout) -> Result<Hash, String> {
+        let (hash, hash_revision, compact_revision) = hash::of(file, revision, lock_wait).map_err(text)?;
         Ok(Hash { hash, hash_revision, compact_revision })
     }
 
-    fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), String> {
-        rewrite::defragment(data_dir, patience).map_err(text)
+    fn defragment(data_dir: &Path, lock_wait: LockTimeout) -> Result<(), String> {
+        rewrite::defragment(data_dir, lock_wait).map_err(text)
     }
 
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: LockTimeout) -> Result<(), String> {
-        migrate::run(data_dir, target, forced, patience).map_err(text)
+    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, lock_wait: LockTimeout) -> Result<(), String> {
+        migrate::run(data_dir, target, forced, lock_wait).map_err(text)
     }
 }

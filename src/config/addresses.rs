@@ -49,14 +49,14 @@ impl Addresses {
     }
 
     fn check_advertised(&self) -> Result<(), ConfigError> {
-        let nowhere = |advertised: &[Address]| {
+        let without_host = |advertised: &[Address]| {
             let address = advertised.iter().find(|address| !urls::has_host(address))?;
             Some((urls::texts(advertised).join(","), address.text.clone()))
         };
-        if let Some((all, one)) = nowhere(&self.advertise_peer) {
+        if let Some((all, one)) = without_host(&self.advertise_peer) {
             return Err(ConfigError::EmptyPeerHost(all, one));
         }
-        nowhere(&self.advertise_client).map_or(Ok(()), |(all, one)| Err(ConfigError::EmptyClientHost(all, one)))
+        without_host(&self.advertise_client).map_or(Ok(()), |(all, one)| Err(ConfigError::EmptyClientHost(all, one)))
     }
 
     /// Returns the first advertised peer IP address that is reachable from other hosts.

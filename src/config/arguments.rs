@@ -120,8 +120,8 @@ impl TypedValueParser for ValueChecker {
     type Value = String;
 
     fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<String, clap::Error> {
-        let checked = *self;
-        (move |text: &str| checked.check(text)).parse_ref(command, argument, value)
+        let checker = *self;
+        (move |text: &str| checker.check(text)).parse_ref(command, argument, value)
     }
 
     /// Help and completion list these values.
@@ -280,9 +280,9 @@ mod tests {
             ("--experimental-corrupt-check-time=1day", Some("write 24h")),
             ("--pre-vote=yes", Some("write true")),
         ] {
-            let Err(ParseError::Usage(refusal)) = read(&[argument.to_owned()], &mut Flags::default()) else { panic!("{argument}") };
-            assert_eq!(refusal.advice.is_some(), advice.is_some(), "{argument}: {refusal:?}");
-            assert!(refusal.advice.unwrap_or_default().contains(advice.unwrap_or_default()), "{argument}");
+            let Err(ParseError::Usage(diagnostic)) = read(&[argument.to_owned()], &mut Flags::default()) else { panic!("{argument}") };
+            assert_eq!(diagnostic.advice.is_some(), advice.is_some(), "{argument}: {diagnostic:?}");
+            assert!(diagnostic.advice.unwrap_or_default().contains(advice.unwrap_or_default()), "{argument}");
         }
     }
 
@@ -299,7 +299,7 @@ mod tests {
         ] {
             let arguments: Vec<String> = line.split(' ').map(Into::into).collect();
             match read(&arguments, &mut Flags::default()) {
-                Err(ParseError::Usage(refusal)) => assert_eq!(refusal.message, expected, "{line}"),
+                Err(ParseError::Usage(diagnostic)) => assert_eq!(diagnostic.message, expected, "{line}"),
                 other => panic!("{line}: {other:?}"),
             }
         }

@@ -82,11 +82,11 @@ pub(super) fn initial_cluster_flag(flags: &Flags) -> &str {
     let is_discovered = has("discovery-srv") || !endpoints(flags).is_empty();
     // For a file etcd compares the value with the default; for a command line it checks whether the
     // flag was given.
-    let gives_way = match flags.from_file {
+    let is_overridden = match flags.from_file {
         true => is_discovered && flags::find("initial-cluster").is_some_and(|flag| flag.default == text),
         false => (is_discovered || has("discovery-srv-name")) && !flags.is_set("initial-cluster"),
     };
-    if gives_way { "" } else { text }
+    if is_overridden { "" } else { text }
 }
 
 /// Returns the endpoints, sorted. As in etcd, an empty flag yields one empty endpoint.
@@ -106,8 +106,8 @@ impl Discovery {
     /// Parses the flags and rejects conflicting ones, in etcd's order.
     pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let (domain, token, endpoints) = (flags.text("discovery-srv"), flags.text("discovery-token"), endpoints(flags));
-        let ways = [!initial_cluster_flag(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
-        if ways.into_iter().filter(|is_set| *is_set).count() > 1 {
+        let methods = [!initial_cluster_flag(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
+        if methods.into_iter().filter(|is_set| *is_set).count() > 1 {
             return Err(ConfigError::SeveralClusters);
         }
         if token.is_empty() != endpoints.is_empty() {

@@ -20,20 +20,20 @@ pub struct Diagnostic {
 
 impl Diagnostic {
     /// Creates a diagnostic with advice.
-    pub fn with(sentence: impl ToString, advice: impl Into<Option<String>>) -> Self {
-        Self { message: sentence.to_string(), advice: advice.into() }
+    pub fn with(message: impl ToString, advice: impl Into<Option<String>>) -> Self {
+        Self { message: message.to_string(), advice: advice.into() }
     }
 }
 
 impl From<String> for Diagnostic {
-    fn from(sentence: String) -> Self {
-        Self { message: sentence, advice: None }
+    fn from(message: String) -> Self {
+        Self { message, advice: None }
     }
 }
 
 impl From<&str> for Diagnostic {
-    fn from(sentence: &str) -> Self {
-        sentence.to_owned().into()
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
     }
 }
 

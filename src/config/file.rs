@@ -69,8 +69,8 @@ impl From<FileError> for ParseError {
             FileError::WithAdvice { error, advice } => (*error, Some(advice)),
             error => (error, None),
         };
-        let refusal = Diagnostic::with(&error, advice);
-        if matches!(error, FileError::Url { .. }) { Self::Bare(refusal) } else { Self::Config(refusal) }
+        let diagnostic = Diagnostic::with(&error, advice);
+        if matches!(error, FileError::Url { .. }) { Self::Bare(diagnostic) } else { Self::Config(diagnostic) }
     }
 }
 
@@ -139,7 +139,7 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
 
 /// Folds case as Go's JSON decoder does, which also maps two non-ASCII letters to `s` and `k`.
 pub(super) fn fold(name: &str) -> String {
-    let fold = |letter: char| match letter {
+    let fold = |character: char| match character {
         'ſ' => 's',
         '\u{212a}' => 'k',
         other => other.to_ascii_lowercase(),
@@ -149,14 +149,14 @@ pub(super) fn fold(name: &str) -> String {
 
 /// Stores a value if etcd would accept it.
 fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
-    let refused = |error| match flag.kind {
+    let to_file_error = |error| match flag.kind {
         // etcd names the wrong flag in this message.
         FlagKind::Urls if flag.name == "advertise-client-urls" => FileError::Url { flag: "advertise-peer-urls", error },
         FlagKind::Urls => FileError::Url { flag: flag.name, error },
         FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => FileError::ClusterState(text.into()),
         _ => FileError::Value { error },
     };
-    flags.set(flag.name, text).map_err(|error| refused(error).with_advice(Some(meant::value(flag.name, flag.kind, text))))
+    flags.set(flag.name, text).map_err(|error| to_file_error(error).with_advice(Some(meant::value(flag.name, flag.kind, text))))
 }
 
 /// The keys of the two TLS blocks. Other keys are ignored there, even if valid elsewhere.
@@ -222,13 +222,13 @@ fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<
 
 /// Returns the block in which a flag's key belongs. As in etcd, it is ignored elsewhere.
 fn block_of(name: &str) -> Option<&'static str> {
-    let begins = |word: &str| name.starts_with(word);
+    let has_prefix = |word: &str| name.starts_with(word);
     match name {
         "cert-file" | "key-file" | "trusted-ca-file" | "auto-tls" => Some("client-transport-security"),
-        _ if begins("client-") => Some("client-transport-security"),
-        _ if begins("peer-") => Some("peer-transport-security"),
-        _ if begins("socket-") => Some("socket-options"),
-        _ if begins("discovery-") && !begins("discovery-srv") => Some("discovery-config"),
+        _ if has_prefix("client-") => Some("client-transport-security"),
+        _ if has_prefix("peer-") => Some("peer-transport-security"),
+        _ if has_prefix("socket-") => Some("socket-options"),
+        _ if has_prefix("discovery-") && !has_prefix("discovery-srv") => Some("discovery-config"),
         _ => None,
     }
 }
@@ -322,10 +322,10 @@ mod tests {
 
     #[test]
     fn errors_are_found_in_etcds_order() {
-        let refusal = |text: &str| parse(text).expect_err(text).to_string();
-        assert!(refusal("advertise-client-urls: foo\nname: 5").ends_with("configYAML.Config.name of type string"));
-        assert!(refusal("advertise-client-urls: foo\nfeature-gates: x").contains("missing bool value"));
-        assert!(refusal("advertise-client-urls: foo\nlisten-peer-urls: bar").ends_with(": bar"));
+        let diagnostic = |text: &str| parse(text).expect_err(text).to_string();
+        assert!(diagnostic("advertise-client-urls: foo\nname: 5").ends_with("configYAML.Config.name of type string"));
+        assert!(diagnostic("advertise-client-urls: foo\nfeature-gates: x").contains("missing bool value"));
+        assert!(diagnostic("advertise-client-urls: foo\nlisten-peer-urls: bar").ends_with(": bar"));
     }
 
     #[test]
@@ -396,9 +396,9 @@ mod tests {
 
     #[test]
     fn a_bad_file_is_rejected_with_gos_messages() {
-        let refusal = |text: &str| parse(text).expect_err(text).to_string();
+        let diagnostic = |text: &str| parse(text).expect_err(text).to_string();
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
-        assert!(refusal("name: [").starts_with("error converting YAML to JSON: yaml: "));
+        assert!(diagnostic("name: [").starts_with("error converting YAML to JSON: yaml: "));
         for (text, rest) in [
             ("heartbeat-interval: soon", "string into Go struct field configYAML.Config.heartbeat-interval of type uint"),
             ("heartbeat-interval: \"100\"", "string into Go struct field configYAML.Config.heartbeat-interval of type uint"),
@@ -430,13 +430,13 @@ mod tests {
             ("discovery-config: {token: 5}", "number into Go struct field DiscoveryConfig.Config.discovery-config.token of type string"),
             ("- a", "array into Go value of type embed.configYAML"),
         ] {
-            assert_eq!(refusal(text), format!("{json} {rest}"));
+            assert_eq!(diagnostic(text), format!("{json} {rest}"));
         }
-        assert_eq!(refusal("initial-cluster-state: foo"), "unexpected clusterState \"foo\"");
-        assert_eq!(refusal("feature-gates: LeaseCheckpoin=true"), "unrecognized feature gate: LeaseCheckpoin");
+        assert_eq!(diagnostic("initial-cluster-state: foo"), "unexpected clusterState \"foo\"");
+        assert_eq!(diagnostic("feature-gates: LeaseCheckpoin=true"), "unrecognized feature gate: LeaseCheckpoin");
         let url = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo";
-        let ParseError::Bare(refusal) = ParseError::from(parse("listen-peer-urls: foo").expect_err("no URL")) else { panic!("{url}") };
-        assert_eq!(refusal.message, url);
+        let ParseError::Bare(diagnostic) = ParseError::from(parse("listen-peer-urls: foo").expect_err("no URL")) else { panic!("{url}") };
+        assert_eq!(diagnostic.message, url);
         assert_eq!(parse("peer-transport-security:\n  cert-file: x\n").expect("YAML").text("peer-cert-file"), "x");
         assert_eq!(parse("quota-backend-bytes: 1e9").expect("a whole number").int("quota-backend-bytes"), 1_000_000_000);
     }

@@ -102,7 +102,7 @@ fn legacy_kind(old: LegacyFlag) -> FlagKind {
 
 /// Returns etcd's warning for a deprecated flag.
 pub fn deprecation(name: &str) -> Option<&'static str> {
-    DEPRECATED.iter().find(|(deprecated, _)| *deprecated == name).map(|(_, sentence)| *sentence)
+    DEPRECATED.iter().find(|(deprecated, _)| *deprecated == name).map(|(_, message)| *message)
 }
 
 /// All rows of [`FLAGS`].
@@ -115,8 +115,8 @@ pub fn environment_name(name: &str) -> String {
     format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
-const fn flag(name: &'static str, kind: FlagKind, default: &'static str, class: Support, help: &'static str) -> Flag {
-    Flag { name, kind, default, support: class, help }
+const fn flag(name: &'static str, kind: FlagKind, default: &'static str, support: Support, help: &'static str) -> Flag {
+    Flag { name, kind, default, support, help }
 }
 
 /// Every flag of etcd 3.7, grouped as in its help, and rusd's own.

@@ -73,9 +73,9 @@ impl Flags {
 
     fn set_legacy(&mut self, name: &str, text: &str) -> Result<(), String> {
         match flags::find_legacy(name) {
-            Some(LegacyFlag::Renamed(now)) => {
-                self.set(now, text)?;
-                self.note(true, &format!("this flag has been renamed to --{now}"), name);
+            Some(LegacyFlag::Renamed(new_name)) => {
+                self.set(new_name, text)?;
+                self.note(true, &format!("this flag has been renamed to --{new_name}"), name);
             }
             Some(LegacyFlag::Gate(gate)) => {
                 self.gates.insert(gate, value::boolean(text) == Some(true));
@@ -89,8 +89,8 @@ impl Flags {
     /// Adds a notice for each given flag that is deprecated or has no effect.
     pub(super) fn note_deprecated_and_ignored(&mut self) {
         for flag in flags::all() {
-            if let Some(sentence) = flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name)) {
-                self.note(true, sentence, flag.name);
+            if let Some(message) = flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name)) {
+                self.note(true, message, flag.name);
             }
             if flag.support == Support::NoEffect && self.given.contains_key(flag.name) {
                 self.note(false, "this flag tunes etcd's internals and has no effect in rusd", flag.name);

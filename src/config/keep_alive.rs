@@ -28,13 +28,13 @@ impl KeepAlive {
     /// Parses the flags. As in etcd, zero selects grpc-go's default rather than disabling anything,
     /// and interval and timeout apply only if both are nonzero.
     pub(super) fn new(flags: &Flags) -> Self {
-        let [interval, timeout, apart] = ["interval", "timeout", "min-time"].map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
+        let [interval, timeout, min_time] = ["interval", "timeout", "min-time"].map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
         let mut chosen = Self::default();
         if !interval.is_zero() && !timeout.is_zero() {
             (chosen.interval, chosen.timeout) = (interval.max(MIN_INTERVAL), timeout);
         }
-        if !apart.is_zero() {
-            chosen.min_ping_interval = apart;
+        if !min_time.is_zero() {
+            chosen.min_ping_interval = min_time;
         }
         chosen
     }

@@ -19,27 +19,27 @@ const MIN_PREFIX_LEN: usize = 4;
 
 /// Returns the known name closest to an unknown one.
 pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>) -> Option<String> {
-    let (mut alike, mut begun) = (Vec::new(), Vec::new());
+    let (mut similar, mut by_prefix) = (Vec::new(), Vec::new());
     for name in known {
         let name = name.as_ref();
-        let likeness = strsim::jaro_winkler(unknown, name);
-        if likeness >= MIN_SIMILARITY {
-            alike.push((likeness, name.to_owned()));
+        let similarity = strsim::jaro_winkler(unknown, name);
+        if similarity >= MIN_SIMILARITY {
+            similar.push((similarity, name.to_owned()));
         } else if unknown.len() >= MIN_PREFIX_LEN && name.starts_with(unknown) {
-            begun.push(name.to_owned());
+            by_prefix.push(name.to_owned());
         }
     }
-    let best = alike.into_iter().max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, name)| name);
-    best.or_else(|| begun.pop().filter(|_| begun.is_empty()))
+    let best = similar.into_iter().max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, name)| name);
+    best.or_else(|| by_prefix.pop().filter(|_| by_prefix.is_empty()))
 }
 
 /// Suggests a replacement for an invalid flag value.
 pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
     let flag = match flags::find_legacy(flag) {
-        Some(LegacyFlag::Renamed(now)) => now,
+        Some(LegacyFlag::Renamed(new_name)) => new_name,
         _ => flag,
     };
-    let meant = match kind {
+    let suggestion = match kind {
         FlagKind::Bool => lenient_bool(text).map(|on| on.to_string()),
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => Unit::of(flag).number(text).map(|number| number.to_string()),
         FlagKind::Duration => duration(text),
@@ -48,16 +48,16 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
         FlagKind::OneOf(words) | FlagKind::Word(words) | FlagKind::SomeOf(words) => return word(text, words),
         FlagKind::Text | FlagKind::File | FlagKind::Dir => None,
     };
-    match meant.filter(|meant| meant != text && value::check(kind, meant).is_ok()) {
-        Some(meant) => format!("write {meant}"),
+    match suggestion.filter(|suggestion| suggestion != text && value::check(kind, suggestion).is_ok()) {
+        Some(suggestion) => format!("write {suggestion}"),
         None => expected_format(flag, kind).into(),
     }
 }
 
 /// Suggests the closest of the allowed values, or lists them all.
 pub fn word(text: &str, words: &[&str]) -> String {
-    let small = nearest(&unquote(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
-    match small.and_then(|small| words.iter().find(|word| word.to_lowercase() == small)) {
+    let lowercase = nearest(&unquote(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
+    match lowercase.and_then(|lowercase| words.iter().find(|word| word.to_lowercase() == lowercase)) {
         Some(word) => format!("write {word}"),
         None => format!("write {}", or_list(words)),
     }
@@ -149,13 +149,13 @@ impl Unit {
 
 /// Strips the quotes and whitespace that shells and unit files leave around a value.
 fn unquote(text: &str) -> &str {
-    text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '`'))
+    text.trim_matches(|character: char| character.is_whitespace() || matches!(character, '"' | '\'' | '`'))
 }
 
 /// Splits `1.5 GB` into a number and a lowercase suffix. Commas and underscores between digits are
 /// dropped.
 fn amount(text: &str) -> Option<(f64, String)> {
-    let end = text.find(|letter: char| !letter.is_ascii_digit() && !matches!(letter, '.' | ',' | '_' | '-' | '+')).unwrap_or(text.len());
+    let end = text.find(|character: char| !character.is_ascii_digit() && !matches!(character, '.' | ',' | '_' | '-' | '+')).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     let number: f64 = digits.replace([',', '_'], "").parse().ok()?;
     // Read `1e9` as scientific notation, not as exabytes.
@@ -197,7 +197,7 @@ fn duration(text: &str) -> Option<String> {
     let (mut rest, mut sum) = (unquote(text).to_lowercase(), 0.0);
     while !rest.is_empty() {
         let (number, tail) = amount(&rest)?;
-        let end = tail.find(|letter: char| letter.is_ascii_digit() || letter.is_whitespace()).unwrap_or(tail.len());
+        let end = tail.find(|character: char| character.is_ascii_digit() || character.is_whitespace()).unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(end);
         if unit.is_empty() && !tail.is_empty() {
             return None;
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn other_notations_are_translated() {
-        for (flag, text, meant) in [
+        for (flag, text, suggestion) in [
             ("quota-backend-bytes", "8GB", "8589934592"),
             ("quota-backend-bytes", "\"8 GiB\"", "8589934592"),
             ("quota-backend-bytes", "512Mi", "536870912"),
@@ -335,15 +335,15 @@ mod tests {
             ("feature-gates", "LeaseCheckpoin=true", "LeaseCheckpoint=true"),
             ("feature-gates", "initialcorruptcheck", "InitialCorruptCheck=true"),
         ] {
-            assert_eq!(advice(flag, text), format!("write {meant}"), "--{flag}={text}");
-            assert_eq!(given::check(flag, meant), Ok(()), "--{flag}={meant}: the suggestion is itself invalid");
+            assert_eq!(advice(flag, text), format!("write {suggestion}"), "--{flag}={text}");
+            assert_eq!(given::check(flag, suggestion), Ok(()), "--{flag}={suggestion}: the suggestion is itself invalid");
             assert!(given::check(flag, text).is_err(), "--{flag}={text} needs no advice");
         }
     }
 
     #[test]
     fn unrecognized_values_get_the_expected_format() {
-        for (flag, text, said) in [
+        for (flag, text, output) in [
             ("initial-cluster-state", "foo", "write new or existing"),
             ("log-level", "loud", "write debug, info, warn, error, panic or fatal"),
             ("heartbeat-interval", "soon", "it takes a number of milliseconds, such as 100"),
@@ -355,7 +355,7 @@ mod tests {
             ("listen-client-urls", "myhost:2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
             ("advertise-client-urls", ":2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
         ] {
-            assert_eq!(advice(flag, text), said, "--{flag}={text}");
+            assert_eq!(advice(flag, text), output, "--{flag}={text}");
         }
     }
 
@@ -379,9 +379,9 @@ mod tests {
         #[test]
         fn suggestions_are_valid_for_any_input(text in "\\PC{0,12}") {
             for flag in flags::all() {
-                let said = advice(flag.name, &text);
-                if let (Some(meant), false) = (said.strip_prefix("write "), matches!(flag.kind, FlagKind::Bool | FlagKind::OneOf(_) | FlagKind::Word(_) | FlagKind::SomeOf(_))) {
-                    proptest::prop_assert_eq!(given::check(flag.name, meant), Ok(()), "--{}={}", flag.name, text);
+                let output = advice(flag.name, &text);
+                if let (Some(suggestion), false) = (output.strip_prefix("write "), matches!(flag.kind, FlagKind::Bool | FlagKind::OneOf(_) | FlagKind::Word(_) | FlagKind::SomeOf(_))) {
+                    proptest::prop_assert_eq!(given::check(flag.name, suggestion), Ok(()), "--{}={}", flag.name, text);
                 }
             }
         }

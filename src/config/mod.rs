@@ -237,7 +237,7 @@ impl Config {
         let size = |name: &str| usize::try_from(flags.uint(name)).unwrap_or(usize::MAX);
         let count = |name: &str| usize::try_from(flags.int(name)).unwrap_or(0);
         let tracing = TracingConfig::new(flags)?;
-        let founders = initial_cluster(flags, &discovery, &name, &addresses.advertise_peer);
+        let initial_members = initial_cluster(flags, &discovery, &name, &addresses.advertise_peer);
         let security = Security::new(flags, &addresses, Path::new(&data_dir))?;
         addresses.check_ports()?;
         Ok(Self {
@@ -259,8 +259,8 @@ impl Config {
             host_whitelist: flags.text("host-whitelist").split(',').map(String::from).collect(),
             peer_local_address: addresses.peer_address().filter(|_| flags.gate("SetMemberLocalAddr")),
             socket_reuse_port: flags.boolean("socket-reuse-port"),
-            initial_cluster_error: founders.as_ref().err().map(|error| Diagnostic::with(error, error.advice())),
-            initial_cluster: founders.unwrap_or_default(),
+            initial_cluster_error: initial_members.as_ref().err().map(|error| Diagnostic::with(error, error.advice())),
+            initial_cluster: initial_members.unwrap_or_default(),
             initial_cluster_token: match &discovery {
                 Discovery::Registry(registry) => registry.token.clone(),
                 _ => flags.text("initial-cluster-token").into(),
@@ -461,11 +461,11 @@ mod tests {
             error_message(&["--max-request-bytes=33554433"]),
             "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger requests can't be replicated"
         );
-        let founders =
+        let initial_members =
             |argument| config(&[argument]).expect("a restart doesn't need it").initial_cluster_error.expect("refused").message;
-        assert_eq!(founders("--name=a,b"), "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ");
+        assert_eq!(initial_members("--name=a,b"), "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ");
         assert_eq!(error_message(&["--auto-compaction-mode=x"]), "unknown auto-compaction-mode \"x\"");
-        assert!(founders("--initial-cluster=a").contains("URL scheme must be http"));
+        assert!(initial_members("--initial-cluster=a").contains("URL scheme must be http"));
         let error = config(&["--auto-compaction-retention=1d"]).expect_err("refused");
         assert!(error.is_startup_error());
         assert_eq!(error.to_string(), "error parsing CompactionRetention: time: unknown unit \"d\" in duration \"1d\"");

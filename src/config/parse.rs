@@ -64,24 +64,24 @@ fn set_variable(flags: &mut Flags, flag: &Flag, variable: &str, text: &str) -> R
 }
 
 fn set_legacy_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<(), ParseError> {
-    let bare = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
-    let counts = match flags::find_legacy(&bare) {
+    let flag_name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
+    let applies = match flags::find_legacy(&flag_name) {
         None => false,
-        Some(LegacyFlag::Renamed(now)) => !flags.is_set(now),
+        Some(LegacyFlag::Renamed(new_name)) => !flags.is_set(new_name),
         Some(LegacyFlag::Gate(gate)) => !flags.is_gate_set(gate),
         Some(LegacyFlag::Removed(_)) => true,
     };
-    if text.is_empty() || !counts {
-        let advice = if text.is_empty() { None } else { suggest_variable(&bare) };
+    if text.is_empty() || !applies {
+        let advice = if text.is_empty() { None } else { suggest_variable(&flag_name) };
         flags.note_with(true, "unrecognized environment variable", variable, advice);
         return Ok(());
     }
-    flags.set(&bare, text).map_err(|error| invalid(&bare, variable, text, &error))
+    flags.set(&flag_name, text).map_err(|error| invalid(&flag_name, variable, text, &error))
 }
 
 /// Suggests the intended variable for an unknown one, ignoring the common `ETCD_` prefix.
-fn suggest_variable(bare: &str) -> Option<String> {
-    let name = meant::nearest(bare, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
+fn suggest_variable(flag_name: &str) -> Option<String> {
+    let name = meant::nearest(flag_name, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
     Some(format!("did you mean {}?", flags::environment_name(&name)))
 }
 
@@ -103,7 +103,7 @@ mod tests {
 
     fn usage(arguments: &[&str]) -> String {
         match read(arguments, &[]) {
-            Err(ParseError::Usage(refusal)) => refusal.message,
+            Err(ParseError::Usage(diagnostic)) => diagnostic.message,
             other => panic!("{other:?}"),
         }
     }
@@ -148,8 +148,8 @@ mod tests {
         }
         let error = read(&[], &[("ETCD_HEARTBEAT_INTERVAL", "zz")]).expect_err("no number");
         assert_eq!(error.to_string(), "invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error");
-        let ParseError::Config(refusal) = read(&[], &[("ETCD_ELECTION_TIMEOUT", "5s")]).expect_err("a time") else { panic!("{error:?}") };
-        assert_eq!(refusal.advice.as_deref(), Some("write 5000"));
+        let ParseError::Config(diagnostic) = read(&[], &[("ETCD_ELECTION_TIMEOUT", "5s")]).expect_err("a time") else { panic!("{error:?}") };
+        assert_eq!(diagnostic.advice.as_deref(), Some("write 5000"));
     }
 
     /// Kubernetes injects such variables for every service, and a service may be named etcd.

@@ -89,7 +89,7 @@ fn to_go_error(error: &serde_json::Error, text: &str) -> String {
     if error.classify() == Category::Eof {
         return "unexpected end of JSON input".into();
     }
-    let said = error.to_string();
+    let message = error.to_string();
     let place = [
         ("trailing characters", "after top-level value"),
         ("expected `,` or `}`", "after object key:value pair"),
@@ -99,16 +99,16 @@ fn to_go_error(error: &serde_json::Error, text: &str) -> String {
         ("trailing comma", "looking for beginning of object key string"),
         ("control character", "in string literal"),
     ];
-    let place = place.iter().find(|(ours, _)| said.starts_with(ours)).map_or("looking for beginning of value", |(_, gos)| gos);
+    let place = place.iter().find(|(ours, _)| message.starts_with(ours)).map_or("looking for beginning of value", |(_, gos)| gos);
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
     // The column is 0 right after a newline.
-    let letter = error.column().checked_sub(1).and_then(|at| line.as_bytes().get(at)).map_or('\n', |byte| char::from(*byte));
-    let letter = match letter {
+    let character = error.column().checked_sub(1).and_then(|at| line.as_bytes().get(at)).map_or('\n', |byte| char::from(*byte));
+    let character = match character {
         '"' => "'\"'".into(),
         '\'' => r"'\''".into(),
         other => quote(&other.to_string()).replace('"', "'"),
     };
-    format!("invalid character {letter} {place}")
+    format!("invalid character {character} {place}")
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
     /// All messages were recorded from etcd 3.7.1.
     #[test]
     fn errors_have_gos_messages() {
-        let refusal = |text: &str| Rotation::read(text).expect_err(text).to_string();
+        let error_message = |text: &str| Rotation::read(text).expect_err(text).to_string();
         for (text, rest) in [
             (r#"{"maxsize": true"#, "unexpected end of JSON input"),
             ("", "unexpected end of JSON input"),
@@ -144,7 +144,7 @@ mod tests {
             (r#"{"a":1 "b"}"#, "invalid character '\"' after object key:value pair"),
             ("{\"a\":\"x\ny\"}", "invalid character '\\n' in string literal"),
         ] {
-            assert_eq!(refusal(text), format!("improperly formatted log rotation config: {rest}"), "{text}");
+            assert_eq!(error_message(text), format!("improperly formatted log rotation config: {rest}"), "{text}");
         }
         for (text, rest) in [
             ("[]", "array into Go value of type embed.logRotationConfig"),
@@ -152,7 +152,7 @@ mod tests {
             (r#"{"maxage": 1.5}"#, "number 1.5 into Go struct field logRotationConfig.Logger.maxage of type int"),
             (r#"{"compress": 1}"#, "number into Go struct field logRotationConfig.Logger.compress of type bool"),
         ] {
-            assert_eq!(refusal(text), format!("invalid log rotation config: json: cannot unmarshal {rest}"), "{text}");
+            assert_eq!(error_message(text), format!("invalid log rotation config: json: cannot unmarshal {rest}"), "{text}");
         }
     }
 }

@@ -25,13 +25,13 @@ pub fn check(format: &str, read: impl Fn(&str) -> Result<Value, String>) {
 }
 
 /// The same, except for samples that are deliberately parsed differently.
-pub fn check_except(format: &str, others: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
+pub fn check_except(format: &str, exceptions: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
     let mut wrong = Vec::new();
-    for answer in results(format).into_iter().filter(|answer| !others.contains(&answer.sample.as_str())) {
-        let expected = if answer.error.is_empty() { Ok(answer.value) } else { Err(answer.error) };
-        let found = read(&answer.sample);
+    for result in results(format).into_iter().filter(|result| !exceptions.contains(&result.sample.as_str())) {
+        let expected = if result.error.is_empty() { Ok(result.value) } else { Err(result.error) };
+        let found = read(&result.sample);
         if found.as_ref().map_err(|error| comparable_prefix(error)) != expected.as_ref().map_err(|error| comparable_prefix(error)) {
-            wrong.push(format!("{:?}\n  we: {found:?}\n  Go: {expected:?}", answer.sample));
+            wrong.push(format!("{:?}\n  we: {found:?}\n  Go: {expected:?}", result.sample));
         }
     }
     assert!(wrong.is_empty(), "{} of {format}:\n{}", wrong.len(), wrong.join("\n"));
@@ -46,8 +46,8 @@ fn comparable_prefix(error: &str) -> &str {
 }
 
 /// Checks that a parser accepts exactly the samples that Go accepts.
-pub fn check_accepted(format: &str, takes: impl Fn(&str) -> bool) {
-    let differs = |answer: &GoResult| takes(&answer.sample) != answer.error.is_empty();
-    let wrong: Vec<String> = results(format).into_iter().filter(differs).map(|answer| answer.sample).collect();
+pub fn check_accepted(format: &str, accepts: impl Fn(&str) -> bool) {
+    let differs = |result: &GoResult| accepts(&result.sample) != result.error.is_empty();
+    let wrong: Vec<String> = results(format).into_iter().filter(differs).map(|result| result.sample).collect();
     assert!(wrong.is_empty(), "{format}: {wrong:?}");
 }

@@ -24,11 +24,11 @@ pub enum UiAccess {
 
 impl UiConfig {
     pub(super) fn new(flags: &Flags) -> Self {
-        let visitors = match flags.text("rusd-ui") {
+        let access = match flags.text("rusd-ui") {
             "on" => UiAccess::On,
             "off" => UiAccess::Off,
             _ => UiAccess::Auto,
         };
-        Self { access: visitors, edit: flags.boolean("rusd-ui-edit") }
+        Self { access, edit: flags.boolean("rusd-ui-edit") }
     }
 }

@@ -69,8 +69,8 @@ impl Reader<'_> {
         Ok(self.parser.parse().map_err(|error| to_go_error(&error))?.data)
     }
 
-    fn defer_error(&mut self, wrong: String) -> Value {
-        self.deferred_error.get_or_insert(wrong);
+    fn defer_error(&mut self, deferred_error: String) -> Value {
+        self.deferred_error.get_or_insert(deferred_error);
         Value::Null
     }
 
@@ -88,7 +88,7 @@ impl Reader<'_> {
             EventData::Alias { anchor } => return self.alias(&anchor),
             EventData::Scalar { anchor, tag, value, plain_implicit, .. } => {
                 let resolved = resolve(tag.as_deref(), &value, plain_implicit);
-                (anchor, resolved.unwrap_or_else(|wrong| self.defer_error(wrong)))
+                (anchor, resolved.unwrap_or_else(|deferred_error| self.defer_error(deferred_error)))
             }
             EventData::SequenceStart { anchor, .. } => {
                 self.begin(anchor.as_deref());

@@ -59,20 +59,20 @@ pub enum ProbeError {
 
 /// Probes a peer URL.
 pub async fn probe(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
-    let silence = match tokio::time::timeout(PROBE_TIMEOUT, query(dialer, url)).await {
+    let failure = match tokio::time::timeout(PROBE_TIMEOUT, query(dialer, url)).await {
         Ok(Ok(reply)) => return Ok(reply),
-        Ok(Err(silence)) => silence,
+        Ok(Err(failure)) => failure,
         Err(_) => ProbeError::TimedOut,
     };
-    let may_be_mixed_up = matches!(silence, ProbeError::Tls(_) | ProbeError::NotAMember(_) | ProbeError::TimedOut);
-    let speaks_other = async {
+    let may_be_scheme_mismatch = matches!(failure, ProbeError::Tls(_) | ProbeError::NotAMember(_) | ProbeError::TimedOut);
+    let other_scheme = async {
         match url.strip_prefix("http://") {
             Some(rest) => accepts_tls(&format!("https://{rest}")).await.then_some(ProbeError::UnexpectedTls),
             None => accepts_plaintext(&url.replacen("https://", "http://", 1)).await.then_some(ProbeError::UnexpectedPlaintext),
         }
     };
-    let other = tokio::time::timeout(SCHEME_PROBE_TIMEOUT, async { if may_be_mixed_up { speaks_other.await } else { None } }).await;
-    Err(other.ok().flatten().unwrap_or(silence))
+    let other = tokio::time::timeout(SCHEME_PROBE_TIMEOUT, async { if may_be_scheme_mismatch { other_scheme.await } else { None } }).await;
+    Err(other.ok().flatten().unwrap_or(failure))
 }
 
 async fn accepts_tls(url: &str) -> bool {
@@ -91,18 +91,18 @@ async fn accepts_plaintext(url: &str) -> bool {
 }
 
 async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
-    let is_secret = url.starts_with("https:");
-    let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_secret))?;
-    let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
+    let is_tls = url.starts_with("https:");
+    let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_tls))?;
+    let certificate_expiry = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
     // In TLS 1.3 the server rejects a client only after the client has completed its handshake.
-    let failed = |error: Box<dyn Error + Send + Sync>| match is_secret {
+    let failed = |error: Box<dyn Error + Send + Sync>| match is_tls {
         true => ProbeError::Tls(format!("connection closed after the TLS handshake: {}", root_cause(&*error))),
         false => ProbeError::NotAMember(root_cause(&*error)),
     };
     let mut sender = open(stream).await.map_err(|error| failed(error.into()))?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let response = get(&mut sender, url, "/members").await.map_err(&failed)?;
-    let (first, clock_ahead_secs) = (begun.elapsed(), clock_ahead(&response));
+    let (first, clock_ahead_secs) = (started.elapsed(), clock_ahead(&response));
     if response.status() != http::StatusCode::OK {
         return Err(ProbeError::NotAMember(format!("/members returned {}", response.status())));
     }
@@ -113,8 +113,8 @@ async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> 
     };
     let (is_rusd, timing_ms) = (text(remote::PROTOCOL_HEADER).is_some(), pair(remote::TIMING_HEADER));
     let members = serde_json::from_slice(response.body()).map_err(|_| ProbeError::NotAMember("invalid member list".into()))?;
-    let begun = Instant::now();
-    let second = get(&mut sender, url, "/version").await.map_or(first, |_| begun.elapsed());
+    let started = Instant::now();
+    let second = get(&mut sender, url, "/version").await.map_or(first, |_| started.elapsed());
     Ok(ProbeResponse {
         cluster_id: cluster_id.ok_or_else(|| ProbeError::NotAMember("no cluster ID in the response".into()))?,
         members,
@@ -122,11 +122,11 @@ async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> 
         round_trip: first.min(second),
         clock_ahead_secs,
         timing_ms,
-        certificate_expiry: certificate_ends,
+        certificate_expiry,
     })
 }
 
-fn dial_error(error: &io::Error, is_secret: bool) -> ProbeError {
+fn dial_error(error: &io::Error, is_tls: bool) -> ProbeError {
     match error.kind() {
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => ProbeError::ConnectionRefused,
         ErrorKind::TimedOut => ProbeError::TimedOut,
@@ -134,7 +134,7 @@ fn dial_error(error: &io::Error, is_secret: bool) -> ProbeError {
             ProbeError::Unreachable(error.to_string())
         }
         _ if error.to_string().contains("lookup") => ProbeError::Unreachable("host name does not resolve".into()),
-        _ if is_secret => ProbeError::Tls(error.to_string()),
+        _ if is_tls => ProbeError::Tls(error.to_string()),
         _ => ProbeError::Unreachable(error.to_string()),
     }
 }
@@ -174,13 +174,13 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    async fn server(answer: &'static str) -> String {
+    async fn server(response: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let _ = stream.read(&mut [0; 1024]).await;
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let _ = stream.write_all(response.as_bytes()).await;
             }
         });
         url
@@ -188,9 +188,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_reports_cluster_clock_and_timing() {
-        let answer = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nX-Rusd-Protocol: 1-2\r\nX-Rusd-Timing: 100-1000\r\n\
+        let response = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nX-Rusd-Protocol: 1-2\r\nX-Rusd-Timing: 100-1000\r\n\
                       Date: Thu, 01 Jan 1970 00:00:10 GMT\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]";
-        let reply = probe(&Dialer::default(), &server(answer).await).await.expect("an answer");
+        let reply = probe(&Dialer::default(), &server(response).await).await.expect("an answer");
         assert_eq!((reply.cluster_id, reply.is_rusd, reply.timing_ms), (0xab, true, Some((100, 1000))));
         assert!(reply.clock_ahead_secs.is_some_and(|secs| secs < -1_000_000), "{reply:?}");
     }

@@ -24,12 +24,12 @@ struct SideCheck<'a> {
 }
 
 /// Checks the client-side and peer-side certificates.
-pub async fn check(patient: &Target) -> Vec<Finding> {
-    let (config, security) = (&patient.config, &patient.config.security);
+pub async fn check(target: &Target) -> Vec<Finding> {
+    let (config, security) = (&target.config, &target.config.security);
     let listen = config.listen_client_urls.iter().chain(&config.listen_client_http_urls).chain(&config.listen_metrics_urls).collect();
     let clients = SideCheck { prefix: "", side: &security.clients, advertised: config.advertise_client_urls.clone(), listen };
     let listen = config.listen_peer_urls.iter().collect();
-    let peers = SideCheck { prefix: "peer-", side: &security.peers, advertised: patient.own_peer_urls(), listen };
+    let peers = SideCheck { prefix: "peer-", side: &security.peers, advertised: target.own_peer_urls(), listen };
     let mut findings = clients.check().await;
     findings.extend(peers.check().await);
     findings
@@ -38,9 +38,9 @@ pub async fn check(patient: &Target) -> Vec<Finding> {
 impl SideCheck<'_> {
     async fn check(&self) -> Vec<Finding> {
         let (settings, prefix) = (&self.side.settings, self.prefix);
-        let speaks_tls = self.listen.iter().any(|url| matches!(url.scheme(), "https" | "unixs"));
+        let uses_tls = self.listen.iter().any(|url| matches!(url.scheme(), "https" | "unixs"));
         let flag = if prefix.is_empty() { "listen-client-urls" } else { "listen-peer-urls" };
-        if !speaks_tls {
+        if !uses_tls {
             let Some(pair) = &settings.pair else { return Vec::new() };
             let urls = self.listen.iter().map(|url| url.as_str().trim_end_matches('/').replacen("http:", "https:", 1)).collect::<Vec<_>>();
             let text = format!("traffic is not encrypted: --{flag} has no https URL, so {} is unused", pair.certificate.display());
@@ -65,9 +65,9 @@ impl SideCheck<'_> {
         }
         if findings.is_empty() {
             let side = if prefix.is_empty() { "clients" } else { "peers" };
-            let ends = Certificate::of_file(&pair.certificate)
+            let expiry = Certificate::of_file(&pair.certificate)
                 .map_or_else(|_| String::new(), |one| format!(", valid until {}", date(one.valid_secs.1)));
-            findings.push(Finding::ok(format!("{} serves {side}{ends}", pair.certificate.display())));
+            findings.push(Finding::ok(format!("{} serves {side}{expiry}", pair.certificate.display())));
         }
         findings
     }
@@ -97,23 +97,23 @@ impl SideCheck<'_> {
         });
         // A CA bundle may contain expired certificates. The handshakes show whether a valid one is
         // missing.
-        let milder = |finding: Finding| match finding.text.starts_with(&format!("--{}trusted-ca-file", self.prefix)) {
+        let downgrade = |finding: Finding| match finding.text.starts_with(&format!("--{}trusted-ca-file", self.prefix)) {
             true => Finding { level: Level::Look, ..finding },
             false => finding,
         };
-        each.map(milder).collect()
+        each.map(downgrade).collect()
     }
 
     async fn check_pair(&self, settings: &Settings, pair: &PairFiles) -> Option<Finding> {
         let prefix = self.prefix;
         // Trusting the certificate itself still verifies its dates, hosts and key usages.
-        let trusting = Settings {
+        let self_trusting = Settings {
             trusted_ca: Some(pair.certificate.clone()),
             versions: settings.versions,
             suites: settings.suites.clone(),
             ..Settings::default()
         };
-        let alone =
+        let server_only =
             Settings { pair: Some(pair.clone()), versions: settings.versions, suites: settings.suites.clone(), ..Settings::default() };
         let secure = self.advertised.iter().filter(|url| url.starts_with("https:"));
         let hosts: Vec<String> = secure.filter_map(|url| urls::host_and_port(url)).map(|(host, _)| host).collect();
@@ -121,29 +121,29 @@ impl SideCheck<'_> {
             if settings.insecure_skip_verify {
                 break;
             }
-            let Err(refusal) = handshake(&alone, &trusting, host).await else { continue };
-            return Some(self.handshake_finding(&refusal, pair, host));
+            let Err(failure) = handshake(&server_only, &self_trusting, host).await else { continue };
+            return Some(self.handshake_finding(&failure, pair, host));
         }
         let host = hosts.first().map_or("localhost", String::as_str);
-        let refusal = match prefix {
+        let failure = match prefix {
             "" => load_server_settings(settings).err(),
             _ => handshake(settings, settings, host).await.err(),
         }?;
-        Some(self.handshake_finding(&refusal, pair, host))
+        Some(self.handshake_finding(&failure, pair, host))
     }
 
-    fn handshake_finding(&self, refusal: &HandshakeError, pair: &PairFiles, host: &str) -> Finding {
+    fn handshake_finding(&self, failure: &HandshakeError, pair: &PairFiles, host: &str) -> Finding {
         let (prefix, certificate) = (self.prefix, shell_quote(pair.certificate.display()));
         let dates = format!("`openssl x509 -noout -subject -issuer -dates -ext subjectAltName,extendedKeyUsage -in {certificate}`");
-        match refusal {
+        match failure {
             HandshakeError::Settings(error) => Finding::wrong(error.to_string(), remedy_for(error, &dates)),
             HandshakeError::System(error) => Finding::look(format!("failed to test {certificate}: {error}"), dates),
             HandshakeError::ServerCertificate(why) | HandshakeError::ClientCertificate(why) if why.contains("unknown authority") => {
-                let whom = match &self.side.settings.trusted_ca {
+                let trust_problem = match &self.side.settings.trusted_ca {
                     Some(_) => format!("--{prefix}trusted-ca-file has no CA"),
                     None => format!("--{prefix}trusted-ca-file is not set, and the system trust store has no CA"),
                 };
-                let text = format!("untrusted certificate: {whom} for {certificate}, so peers with the same CAs reject this member ({why})");
+                let text = format!("untrusted certificate: {trust_problem} for {certificate}, so peers with the same CAs reject this member ({why})");
                 Finding::wrong(text, format!("{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"))
             }
             HandshakeError::ServerCertificate(why) if why.contains("key usage") => {

@@ -16,20 +16,20 @@ use std::time::Duration;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Compares this member's identity with what its peers report.
-pub async fn check(patient: &Target, asked: &[PeerProbe]) -> Vec<Finding> {
-    match &patient.identity {
+pub async fn check(target: &Target, probes: &[PeerProbe]) -> Vec<Finding> {
+    match &target.identity {
         Err(_) => Vec::new(),
-        Ok(Some(stored)) => check_restart(patient, stored, asked),
-        Ok(None) if patient.member_dir.join("snap/db").exists() => Vec::new(),
-        Ok(None) => vec![check_first_start(patient, asked).await],
+        Ok(Some(stored)) => check_restart(target, stored, probes),
+        Ok(None) if target.member_dir.join("snap/db").exists() => Vec::new(),
+        Ok(None) => vec![check_first_start(target, probes).await],
     }
 }
 
 /// Checks a member that has run before. Its stored identity wins; flags matter only where they
 /// contradict it.
-fn check_restart(patient: &Target, stored: &StoredIdentity, asked: &[PeerProbe]) -> Vec<Finding> {
-    let (config, flags, own) = (&patient.config, &patient.flags, stored.member_id);
-    if let Err(error) = bootstrap::reject_other_member(config, &patient.member_dir, stored) {
+fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe]) -> Vec<Finding> {
+    let (config, flags, own) = (&target.config, &target.flags, stored.member_id);
+    if let Err(error) = bootstrap::reject_other_member(config, &target.member_dir, stored) {
         let own = stored.founders.iter().find(|founder| founder.id == own);
         let next = own.map_or_else(String::new, |own| {
             format!("; to start that member, --name={} --initial-advertise-peer-urls={}", own.name, own.peer_urls.join(","))
@@ -37,13 +37,13 @@ fn check_restart(patient: &Target, stored: &StoredIdentity, asked: &[PeerProbe])
         return vec![Finding::wrong(error.to_string(), format!("use the --data-dir of {:?}{next}", config.name))];
     }
     let mut findings = Vec::new();
-    for (one, reply) in responses(asked).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
+    for (one, reply) in responses(probes).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
         let text = format!("cluster ID mismatch: {} belongs to cluster {:x}, the data directory to cluster {:x}", one.url, reply.cluster_id, stored.cluster_id);
         let next =
             format!("use the --data-dir that belongs to that cluster; `etcdctl member list -w json` on {:?} shows its ID", one.name);
         findings.push(Finding::wrong(text, next));
     }
-    let lists = responses(asked).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
+    let lists = responses(probes).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
     // A bootstrapping peer that is waiting for a quorum has an empty member list, which says
     // nothing about this member.
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
@@ -81,8 +81,8 @@ fn check_restart(patient: &Target, stored: &StoredIdentity, asked: &[PeerProbe])
 }
 
 /// Checks a member that has never been started.
-async fn check_first_start(patient: &Target, asked: &[PeerProbe]) -> Finding {
-    let config = &patient.config;
+async fn check_first_start(target: &Target, probes: &[PeerProbe]) -> Finding {
+    let config = &target.config;
     if let Discovery::Registry(registry) = &config.discovery {
         let text = "peers not checked: they are unknown until this member starts and registers with the discovery service";
         return Finding::look(
@@ -90,18 +90,18 @@ async fn check_first_start(patient: &Target, asked: &[PeerProbe]) -> Finding {
             format!("`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`", registry.endpoints.join(","), registry.token),
         );
     }
-    let found = match tokio::time::timeout(BOOTSTRAP_TIMEOUT, dry_run_bootstrap(patient)).await {
+    let found = match tokio::time::timeout(BOOTSTRAP_TIMEOUT, dry_run_bootstrap(target)).await {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, asked)),
+        Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, probes)),
         Err(_) => {
             let error = BootstrapError::NoPeerResponds;
-            return Finding::look(format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()), remedy(&error, config, asked));
+            return Finding::look(format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()), remedy(&error, config, probes));
         }
     };
     if found.joins {
         return Finding::ok(format!("will join the running cluster {:x} as member {:x}", found.cluster_id, found.member_id));
     }
-    let other = responses(asked).find(|(_, reply)| reply.cluster_id != found.cluster_id);
+    let other = responses(probes).find(|(_, reply)| reply.cluster_id != found.cluster_id);
     match other {
         Some((one, reply)) => bootstrap_mismatch(config, one, reply),
         None => Finding::ok(format!(
@@ -114,15 +114,15 @@ async fn check_first_start(patient: &Target, asked: &[PeerProbe]) -> Finding {
 }
 
 /// Runs the bootstrap of a first start without persisting the result.
-async fn dry_run_bootstrap(patient: &Target) -> Result<StoredIdentity, BootstrapError> {
-    let config = &patient.config;
+async fn dry_run_bootstrap(target: &Target) -> Result<StoredIdentity, BootstrapError> {
+    let config = &target.config;
     if let Some(refusal) = &config.initial_cluster_error {
         return Err(BootstrapError::InitialCluster(refusal.clone()));
     }
     if config.force_new_cluster {
-        return Err(BootstrapError::NothingToForce(patient.member_dir.clone()));
+        return Err(BootstrapError::NothingToForce(target.member_dir.clone()));
     }
-    let dialer = patient.dialer().unwrap_or_default();
+    let dialer = target.dialer().unwrap_or_default();
     match &config.discovery {
         Discovery::Domain(domain) => {
             let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
@@ -180,7 +180,7 @@ fn as_initial_cluster(config: &Config, members: &[RemoteMember]) -> urls::Cluste
 }
 
 /// Returns the remedy for a bootstrap error.
-fn remedy(error: &BootstrapError, config: &Config, asked: &[PeerProbe]) -> String {
+fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> String {
     let (name, advertised) = (&config.name, config.advertise_peer_urls.join(","));
     let add = format!("`rusd add {name} --peer-urls={advertised}` on a running member");
     match error {
@@ -208,7 +208,7 @@ fn remedy(error: &BootstrapError, config: &Config, asked: &[PeerProbe]) -> Strin
         }
         BootstrapError::NoPeerResponds => "start one of the peers first; use --initial-cluster-state=new only if the cluster is new".into(),
         BootstrapError::CountUnequal(_) | BootstrapError::Unmatched { .. } => {
-            let list = responses(asked).map(|(_, reply)| as_initial_cluster(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
+            let list = responses(probes).map(|(_, reply)| as_initial_cluster(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
             let is_in = list.iter().any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             if is_in {
                 format!("--initial-cluster={}", urls::cluster_text(&list))
@@ -231,13 +231,13 @@ mod tests {
     use super::*;
     use crate::config::Flags;
 
-    async fn found(arguments: &[&str], asked: &[PeerProbe]) -> (Level, String) {
+    async fn found(arguments: &[&str], probes: &[PeerProbe]) -> (Level, String) {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = format!("--data-dir={}", directory.path().join("data").display());
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
-        let mut findings = check(&Target::new(flags, config), asked).await;
+        let mut findings = check(&Target::new(flags, config), probes).await;
         let finding = findings.remove(0);
         (finding.level, finding.next.unwrap_or(finding.text))
     }
@@ -267,19 +267,19 @@ mod tests {
     async fn a_peer_with_another_initial_cluster_is_detected() {
         let member =
             |id, name: &str, url: &str| RemoteMember { id, name: name.into(), peer_urls: vec![url.into()], ..RemoteMember::default() };
-        let asked = |members| {
-            let answer = Ok(ProbeResponse { cluster_id: 7, members, is_rusd: true, ..ProbeResponse::default() });
-            [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result: answer }]
+        let probes = |members| {
+            let result = Ok(ProbeResponse { cluster_id: 7, members, is_rusd: true, ..ProbeResponse::default() });
+            [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result }]
         };
         let flags = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER];
         let same = [member(1, "", "http://127.0.0.1:1"), member(2, "b", "http://127.0.0.1:2")];
         let token = "--initial-cluster-token=etcd-cluster on all new members, with empty data directories";
-        assert_eq!(found(&flags, &asked(same.to_vec())).await, (Level::Wrong, String::from(token)));
+        assert_eq!(found(&flags, &probes(same.to_vec())).await, (Level::Wrong, String::from(token)));
         let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-token=etcd-cluster on all members, exactly as shown";
-        assert_eq!(found(&flags, &asked(Vec::new())).await, (Level::Wrong, String::from(waiting)));
+        assert_eq!(found(&flags, &probes(Vec::new())).await, (Level::Wrong, String::from(waiting)));
         let other = [member(2, "b", "http://127.0.0.1:2"), member(3, "c", "http://127.0.0.1:3")];
         let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or this member's list there";
-        assert_eq!(found(&flags, &asked(other.to_vec())).await, (Level::Wrong, String::from(list)));
+        assert_eq!(found(&flags, &probes(other.to_vec())).await, (Level::Wrong, String::from(list)));
     }
 
     /// Until a quorum is up, no member has a member list.
@@ -292,9 +292,9 @@ mod tests {
         let config = Config::new(&flags).expect("a config");
         let stored = StoredIdentity::of_new_cluster("a", &config.initial_cluster, &config.initial_cluster_token).expect("a is in it");
         crate::identity::create(&directory.path().join("member"), &stored).expect("it saves");
-        let answer = Ok(ProbeResponse { cluster_id: stored.cluster_id, is_rusd: true, ..ProbeResponse::default() });
-        let asked = [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result: answer }];
-        let found = check(&Target::new(flags, config), &asked).await;
+        let result = Ok(ProbeResponse { cluster_id: stored.cluster_id, is_rusd: true, ..ProbeResponse::default() });
+        let probes = [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result }];
+        let found = check(&Target::new(flags, config), &probes).await;
         assert_eq!(found.iter().map(|finding| finding.level).collect::<Vec<_>>(), [Level::Ok], "{found:?}");
     }
 }

@@ -28,8 +28,8 @@ const REMOTE_ALERT_PREFIX: &str = "remote error: ";
 pub async fn handshake(server: &Settings, client: &Settings, host: &str) -> Result<(), HandshakeError> {
     let acceptor = Acceptor::new(&Settings { check_addresses: false, ..server.clone() })?;
     let connector = Connector::new(client)?;
-    let here = Url::parse("http://127.0.0.1:0").expect("it is one");
-    let port = Port::bind(&here, false)?.with_tls(Arc::new(acceptor), false);
+    let loopback = Url::parse("http://127.0.0.1:0").expect("it is one");
+    let port = Port::bind(&loopback, false)?.with_tls(Arc::new(acceptor), false);
     let url = format!("https://{port}");
     let listening = port.listen()?;
     let dialer = Dialer::new(Arc::new(connector)).with_server_name(Some(host));

@@ -14,16 +14,16 @@ use url::Url;
 const DNS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Checks this member's advertised URLs and its peers' URLs.
-pub async fn check(patient: &Target) -> Vec<Finding> {
-    let config = &patient.config;
-    let others = patient.peers();
-    let far = others.iter().flat_map(|other| &other.urls).find(|url| !is_local_only(url)).cloned();
-    let own_peer_urls = patient.own_peer_urls();
-    let member = patient.stored().filter(|_| !patient.flags.is_set("initial-advertise-peer-urls")).map(|stored| stored.member_id);
+pub async fn check(target: &Target) -> Vec<Finding> {
+    let config = &target.config;
+    let others = target.peers();
+    let remote_url = others.iter().flat_map(|other| &other.urls).find(|url| !is_local_only(url)).cloned();
+    let own_peer_urls = target.own_peer_urls();
+    let member = target.stored().filter(|_| !target.flags.is_set("initial-advertise-peer-urls")).map(|stored| stored.member_id);
     let own = own_peer_urls.iter().map(|url| (UrlSource { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
     let clients = config.advertise_client_urls.iter();
     let clients = clients.map(|url| (UrlSource { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
-    let own = join_all(own.chain(clients).map(|(source, url, listen)| check_own(source, url, listen, far.as_deref())));
+    let own = join_all(own.chain(clients).map(|(source, url, listen)| check_own(source, url, listen, remote_url.as_deref())));
     let theirs = others.iter().flat_map(|other| other.urls.iter().map(move |url| (other, url)));
     let theirs = join_all(theirs.map(|(other, url)| check_other(other, url)));
     let (own, theirs) = tokio::join!(own, theirs);
@@ -70,7 +70,7 @@ impl UrlSource {
     }
 }
 
-async fn check_own(source: UrlSource, url: &str, listen: &[Url], far: Option<&str>) -> Option<Finding> {
+async fn check_own(source: UrlSource, url: &str, listen: &[Url], remote_url: Option<&str>) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     let given = source.given(url);
     let reachable =
@@ -78,8 +78,8 @@ async fn check_own(source: UrlSource, url: &str, listen: &[Url], far: Option<&st
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
         return Some(Finding::wrong(format!("{given} is a wildcard address, which other hosts can't connect to"), reachable()));
     }
-    if let Some(far) = far.filter(|_| is_local_only(url)) {
-        let text = format!("{given} is a loopback address, unreachable from other hosts such as {far}");
+    if let Some(remote_url) = remote_url.filter(|_| is_local_only(url)) {
+        let text = format!("{given} is a loopback address, unreachable from other hosts such as {remote_url}");
         return Some(if source.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
     }
     let found = match resolve(&host, port).await {
@@ -87,8 +87,8 @@ async fn check_own(source: UrlSource, url: &str, listen: &[Url], far: Option<&st
         Err(error) => return Some(Finding::wrong(format!("{given} is unreachable: {host} does not resolve ({error})"), dns_remedy(&host))),
     };
     if !found.iter().any(|at| is_local_address(at.ip())) {
-        let leads = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
-        let text = format!("{given} resolves to {leads}, which is not this host");
+        let addresses = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
+        let text = format!("{given} resolves to {addresses}, which is not this host");
         return Some(Finding::look(text, format!("fine if that address forwards connections here; otherwise {}", reachable())));
     }
     let ports: Vec<u16> = listen.iter().filter_map(Url::port_or_known_default).collect();
@@ -138,19 +138,19 @@ mod tests {
     use super::super::Level;
     use super::*;
 
-    async fn own(url: &str, far: Option<&str>) -> Option<Level> {
+    async fn own(url: &str, remote_url: Option<&str>) -> Option<Level> {
         let listen = [Url::parse("http://0.0.0.0:2380").expect("a URL")];
         let source = UrlSource { flag: "initial-advertise-peer-urls", member: None };
-        check_own(source, url, &listen, far).await.map(|finding| finding.level)
+        check_own(source, url, &listen, remote_url).await.map(|finding| finding.level)
     }
 
     #[tokio::test]
     async fn advertised_urls_must_resolve_to_this_host() {
-        let far = Some("http://10.0.0.2:2380");
+        let remote_url = Some("http://10.0.0.2:2380");
         assert_eq!(own("http://127.0.0.1:2380", None).await, None);
-        assert_eq!(own("http://localhost:2380", far).await, Some(Level::Wrong));
+        assert_eq!(own("http://localhost:2380", remote_url).await, Some(Level::Wrong));
         assert_eq!(own("http://0.0.0.0:2380", None).await, Some(Level::Wrong));
-        assert_eq!(own("http://192.0.2.7:2380", far).await, Some(Level::Look));
+        assert_eq!(own("http://192.0.2.7:2380", remote_url).await, Some(Level::Look));
         assert_eq!(own("http://127.0.0.1:2381", None).await, Some(Level::Look));
         assert_eq!(own("http://nowhere.invalid:2380", None).await, Some(Level::Wrong));
     }

@@ -12,9 +12,9 @@ const MIN_OPEN_FILES: u64 = 256;
 const RECOMMENDED_MEMORY_BYTES: u64 = 256 << 20;
 
 /// Checks the limits of the running member, or of this process if no member is running.
-pub fn check(patient: &Target) -> Vec<Finding> {
-    let of_running = patient.running.as_ref().and_then(|process| process.open_files_max());
-    let files = of_running.or_else(open_files_max).unwrap_or(RECOMMENDED_OPEN_FILES);
+pub fn check(target: &Target) -> Vec<Finding> {
+    let running_limit = target.running.as_ref().and_then(|process| process.open_files_max());
+    let files = running_limit.or_else(open_files_max).unwrap_or(RECOMMENDED_OPEN_FILES);
     let memory = allowance::memory_bytes();
     let mut findings = Vec::new();
     if files < RECOMMENDED_OPEN_FILES {
@@ -37,6 +37,6 @@ fn open_files_max() -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the call gets a valid pointer to an rlimit of ours and keeps nothing.
     #[allow(unsafe_code)]
-    let is_told = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0;
-    is_told.then_some(limit.rlim_max)
+    let succeeded = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0;
+    succeeded.then_some(limit.rlim_max)
 }

@@ -140,44 +140,44 @@ pub enum Scope {
 /// Runs the checks for a member.
 pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
     let data_dir = config.data_dir.clone();
-    let Some(patient) = blocking(DATA_DIR_TIMEOUT, move || Target::new(flags, config)).await else { return vec![disk_hang("data", &data_dir)] };
-    let patient = Arc::new(patient);
-    let of_files = |name, look: fn(&Target) -> Vec<Finding>| {
-        let (patient, data_dir) = (patient.clone(), &data_dir);
+    let Some(target) = blocking(DATA_DIR_TIMEOUT, move || Target::new(flags, config)).await else { return vec![disk_hang("data", &data_dir)] };
+    let target = Arc::new(target);
+    let blocking_check = |name, look: fn(&Target) -> Vec<Finding>| {
+        let (target, data_dir) = (target.clone(), &data_dir);
         async move {
-            let found = blocking(CHECK_TIMEOUT, move || look(&patient)).await;
+            let found = blocking(CHECK_TIMEOUT, move || look(&target)).await;
             found.map_or_else(|| disk_hang(name, data_dir), |findings| Check { name, findings })
         }
     };
-    let of_others = async {
-        let asked = peers::probe_all(&patient).await;
+    let peer_checks = async {
+        let probes = peers::probe_all(&target).await;
         vec![
-            Check { name: "cluster", findings: cluster::check(&patient, &asked).await },
-            Check { name: "others", findings: peers::check(&patient, &asked) },
-            Check { name: "clock", findings: peers::check_clocks(&asked) },
-            Check { name: "timing", findings: timing::check(&patient.config, &asked) },
+            Check { name: "cluster", findings: cluster::check(&target, &probes).await },
+            Check { name: "others", findings: peers::check(&target, &probes) },
+            Check { name: "clock", findings: peers::check_clocks(&probes) },
+            Check { name: "timing", findings: timing::check(&target.config, &probes) },
         ]
     };
-    let of_machine = async {
-        let looks = join_all([
-            of_files("data", place::check),
-            of_files("space", space::check),
-            of_files("disk", speed::check),
-            of_files("limits", limits::check),
+    let host_checks = async {
+        let pending = join_all([
+            blocking_check("data", place::check),
+            blocking_check("space", space::check),
+            blocking_check("disk", speed::check),
+            blocking_check("limits", limits::check),
         ]);
-        looks.await
+        pending.await
     };
-    let flags = Check { name: "flags", findings: patient.check_flags() };
+    let flags = Check { name: "flags", findings: target.check_flags() };
     let mut all = match scope {
-        Scope::Machine => of_machine.await,
-        Scope::All if patient.lacks_flags() => [flags].into_iter().chain(of_machine.await).collect(),
+        Scope::Machine => host_checks.await,
+        Scope::All if target.lacks_flags() => [flags].into_iter().chain(host_checks.await).collect(),
         Scope::All => {
             let (machine, ports, certificates, hosts, others) = tokio::join!(
-                of_machine,
-                of_files("ports", ports::check),
-                with_timeout("certificates", certificates::check(&patient)),
-                with_timeout("names", hosts::check(&patient)),
-                async { tokio::time::timeout(CHECK_TIMEOUT, of_others).await.unwrap_or_else(|_| vec![timed_out("others")]) },
+                host_checks,
+                blocking_check("ports", ports::check),
+                with_timeout("certificates", certificates::check(&target)),
+                with_timeout("names", hosts::check(&target)),
+                async { tokio::time::timeout(CHECK_TIMEOUT, peer_checks).await.unwrap_or_else(|_| vec![timed_out("others")]) },
             );
             [flags].into_iter().chain(machine).chain([ports, certificates, hosts]).chain(others).collect()
         }
@@ -212,7 +212,7 @@ async fn blocking<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T +
 /// Quotes a path for a command that may be pasted into a shell.
 fn shell_quote(path: impl Display) -> String {
     let text = path.to_string();
-    let is_plain = !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "/._-+=:,@%".contains(letter));
+    let is_plain = !text.is_empty() && text.chars().all(|character| character.is_alphanumeric() || "/._-+=:,@%".contains(character));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 

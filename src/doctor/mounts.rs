@@ -20,22 +20,22 @@ pub fn all() -> Vec<Mount> {
 /// Parses lines such as `36 35 98:0 / /mnt rw,noatime master:1 - ext3 /dev/root
 /// rw,errors=continue`.
 fn parse(mountinfo: &str) -> Vec<Mount> {
-    let of_line = |line: &str| {
+    let parse_line = |line: &str| {
         let (place, rest) = line.split_once(" - ")?;
         let (mut place, mut rest) = (place.split(' ').skip(4), rest.split(' '));
         let (point, options) = (unescaped(place.next()?), place.next()?);
-        let (kind, of_all) = (rest.next()?.to_owned(), rest.nth(1).unwrap_or_default());
-        let is_read_only = [options, of_all].iter().any(|options| options.split(',').any(|option| option == "ro"));
+        let (kind, superblock_options) = (rest.next()?.to_owned(), rest.nth(1).unwrap_or_default());
+        let is_read_only = [options, superblock_options].iter().any(|options| options.split(',').any(|option| option == "ro"));
         Some(Mount { point: point.into(), kind, is_read_only })
     };
-    mountinfo.lines().filter_map(of_line).collect()
+    mountinfo.lines().filter_map(parse_line).collect()
 }
 
 /// Decodes the octal escapes of mountinfo and fstab, such as `\040` for a space.
 fn unescaped(text: &str) -> String {
     [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
         .iter()
-        .fold(text.to_owned(), |text, (code, letter)| text.replace(code, letter))
+        .fold(text.to_owned(), |text, (code, character)| text.replace(code, character))
 }
 
 /// Returns the mount that contains `path`.

@@ -38,8 +38,8 @@ impl Target {
     pub fn new(flags: Flags, config: Config) -> Self {
         let member_dir = member_dir(&config.data_dir);
         let identity = identity::load(&member_dir);
-        let runs = processes::lock_holder(&member_dir.join("LOCK"));
-        Self { flags, config, member_dir, identity, running: runs }
+        let running = processes::lock_holder(&member_dir.join("LOCK"));
+        Self { flags, config, member_dir, identity, running }
     }
 
     /// The stored identity, if the member has run before.
@@ -51,12 +51,12 @@ impl Target {
     pub fn peers(&self) -> Vec<PeerInfo> {
         match self.stored() {
             Some(stored) => {
-                let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
-                others.map(|founder| PeerInfo { name: founder.name.clone(), urls: founder.peer_urls.clone() }).collect()
+                let peers = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
+                peers.map(|founder| PeerInfo { name: founder.name.clone(), urls: founder.peer_urls.clone() }).collect()
             }
             None => {
-                let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-                others.map(|(name, urls)| PeerInfo { name: name.clone(), urls: urls.clone() }).collect()
+                let peers = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
+                peers.map(|(name, urls)| PeerInfo { name: name.clone(), urls: urls.clone() }).collect()
             }
         }
     }
@@ -136,8 +136,8 @@ impl Target {
 
     /// Validates the logging flags without opening any log file.
     fn check_logging(&self) -> Option<Finding> {
-        let words = ["logger", "log-level", "log-format"].map(|name| format!("--{name}={}", self.flags.text(name)));
-        let error = Logging::new(&Flags::read(&words, &[]).ok()?).err()?;
+        let arguments = ["logger", "log-level", "log-format"].map(|name| format!("--{name}={}", self.flags.text(name)));
+        let error = Logging::new(&Flags::read(&arguments, &[]).ok()?).err()?;
         Some(Finding::wrong(error.to_string(), "remove --logger, --log-level and --log-format, or use the values listed by `rusd --help`"))
     }
 }
@@ -166,8 +166,8 @@ pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
 }
 
 /// Reports a marker file in the data directory that forbids the member to start.
-pub fn check_markers(patient: &Target) -> Option<Finding> {
-    let (directory, stored, config) = (&patient.member_dir, patient.stored()?, &patient.config);
+pub fn check_markers(target: &Target) -> Option<Finding> {
+    let (directory, stored, config) = (&target.member_dir, target.stored()?, &target.config);
     let then = "then start it with an empty data directory";
     if directory.join("REMOVED").exists() {
         let text =
@@ -175,7 +175,7 @@ pub fn check_markers(patient: &Target) -> Option<Finding> {
         let add = format!("`rusd add {} --peer-urls={}`, {then}", config.name, config.advertise_peer_urls.join(","));
         return Some(Finding::wrong(text, add));
     }
-    let is_set_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;
+    let is_rolled_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;
     let replace = format!("`rusd replace {:x}` on a running member, {then}", stored.member_id);
-    is_set_back.then(|| Finding::wrong(bootstrap::rolled_back(stored.member_id), replace))
+    is_rolled_back.then(|| Finding::wrong(bootstrap::rolled_back(stored.member_id), replace))
 }

@@ -26,29 +26,29 @@ pub struct PeerProbe {
 
 /// Probes all peers concurrently. The local member list may be stale, so it is corrected by the
 /// first one that a probe returns.
-pub async fn probe_all(patient: &Target) -> Vec<PeerProbe> {
+pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
     // The certificate check reports unusable TLS files.
-    let Ok(dialer) = patient.dialer() else { return Vec::new() };
-    let mut asked = probe_peers(&dialer, &patient.peers()).await;
-    let Some(stored) = patient.stored() else { return asked };
+    let Ok(dialer) = target.dialer() else { return Vec::new() };
+    let mut probes = probe_peers(&dialer, &target.peers()).await;
+    let Some(stored) = target.stored() else { return probes };
     // Prefer the member list of the member running on this host.
-    let own = match (&patient.running, patient.own_peer_urls().first()) {
+    let own = match (&target.running, target.own_peer_urls().first()) {
         (Some(_), Some(url)) => calls::probe(&dialer, url).await.ok(),
         _ => None,
     };
-    let lists = own.iter().chain(asked.iter().filter_map(|one| one.result.as_ref().ok()));
+    let lists = own.iter().chain(probes.iter().filter_map(|one| one.result.as_ref().ok()));
     // A bootstrapping peer that is waiting for a quorum has an empty member list.
     let lists = lists.filter(|reply| reply.cluster_id == stored.cluster_id && !reply.members.is_empty());
     let Some(now) = lists.map(|reply| reply.members.clone()).next() else {
-        return asked;
+        return probes;
     };
     let others: Vec<_> = now.into_iter().filter(|member| member.id != stored.member_id).collect();
-    asked.retain(|one| others.iter().any(|member| member.peer_urls.contains(&one.url)));
-    let is_new = |url: &String| !asked.iter().any(|one| one.url == *url);
+    probes.retain(|one| others.iter().any(|member| member.peer_urls.contains(&one.url)));
+    let is_new = |url: &String| !probes.iter().any(|one| one.url == *url);
     let new = others.into_iter().map(|member| PeerInfo { name: member.name, urls: member.peer_urls.into_iter().filter(is_new).collect() });
     let new: Vec<PeerInfo> = new.collect();
-    asked.extend(probe_peers(&dialer, &new).await);
-    asked
+    probes.extend(probe_peers(&dialer, &new).await);
+    probes
 }
 
 async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
@@ -57,14 +57,14 @@ async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
 }
 
 /// Returns the successful probes.
-pub fn responses(asked: &[PeerProbe]) -> impl Iterator<Item = (&PeerProbe, &ProbeResponse)> {
-    asked.iter().filter_map(|one| Some((one, one.result.as_ref().ok()?)))
+pub fn responses(probes: &[PeerProbe]) -> impl Iterator<Item = (&PeerProbe, &ProbeResponse)> {
+    probes.iter().filter_map(|one| Some((one, one.result.as_ref().ok()?)))
 }
 
 /// Reports each peer that doesn't respond, with the cause.
-pub fn check(patient: &Target, asked: &[PeerProbe]) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = asked.iter().filter_map(|one| check_probe(one, patient)).collect();
-    let names: BTreeSet<&str> = responses(asked).map(|(one, _)| one.name.as_str()).collect();
+pub fn check(target: &Target, probes: &[PeerProbe]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = probes.iter().filter_map(|one| check_probe(one, target)).collect();
+    let names: BTreeSet<&str> = responses(probes).map(|(one, _)| one.name.as_str()).collect();
     if !names.is_empty() && findings.is_empty() {
         findings.push(Finding::ok(format!(
             "{} respond{}",
@@ -75,39 +75,39 @@ pub fn check(patient: &Target, asked: &[PeerProbe]) -> Vec<Finding> {
     findings
 }
 
-fn check_probe(one: &PeerProbe, patient: &Target) -> Option<Finding> {
-    let PeerProbe { name, url, result: answer } = one;
-    let silence = match answer {
+fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
+    let PeerProbe { name, url, result } = one;
+    let failure = match result {
         Ok(reply) if !reply.is_rusd => {
             let text = format!("{name:?} at {url} is an etcd member, and etcd and rusd can't be mixed in one cluster");
             return Some(Finding::wrong(text, "migrate all members; see docs/migration.md"));
         }
         Ok(reply) => return check_expiry(one, reply),
-        Err(silence) => silence,
+        Err(failure) => failure,
     };
-    let says = format!("{name:?} at {url}: {silence}");
+    let message = format!("{name:?} at {url}: {failure}");
     let (host, port) = urls::host_and_port(url).unwrap_or_default();
-    let turned = |from: &str, to: &str| {
+    let scheme_remedy = |from: &str, to: &str| {
         let other = url.replacen(from, to, 1);
-        match patient.stored() {
+        match target.stored() {
             Some(_) => format!("`etcdctl member list`, then `etcdctl member update ID --peer-urls={other}`"),
             None => format!("{name}={other} in --initial-cluster"),
         }
     };
-    Some(match silence {
-        ProbeError::ConnectionRefused => Finding::look(says, format!("start it; if it is running, `ss -ltn` on {host} must show port {port}")),
-        ProbeError::TimedOut => Finding::look(says, format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down")),
-        ProbeError::Unreachable(_) => Finding::look(says, format!("`ip route get {host}`, `ping {host}`")),
-        ProbeError::UnexpectedTls => Finding::wrong(says, turned("http:", "https:")),
-        ProbeError::UnexpectedPlaintext => Finding::wrong(says, turned("https:", "http:")),
+    Some(match failure {
+        ProbeError::ConnectionRefused => Finding::look(message, format!("start it; if it is running, `ss -ltn` on {host} must show port {port}")),
+        ProbeError::TimedOut => Finding::look(message, format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down")),
+        ProbeError::Unreachable(_) => Finding::look(message, format!("`ip route get {host}`, `ping {host}`")),
+        ProbeError::UnexpectedTls => Finding::wrong(message, scheme_remedy("http:", "https:")),
+        ProbeError::UnexpectedPlaintext => Finding::wrong(message, scheme_remedy("https:", "http:")),
         ProbeError::Tls(_) => Finding::wrong(
-            says,
+            message,
             format!(
                 "`openssl s_client -connect {host}:{port} -showcerts` shows its certificate; both sides need the same --peer-trusted-ca-file"
             ),
         ),
         ProbeError::NotAMember(_) => {
-            Finding::wrong(says, format!("`curl {url}/version` identifies the server; the URL must reach the --listen-peer-urls of {name}"))
+            Finding::wrong(message, format!("`curl {url}/version` identifies the server; the URL must reach the --listen-peer-urls of {name}"))
         }
     })
 }
@@ -120,8 +120,8 @@ fn check_expiry(one: &PeerProbe, reply: &ProbeResponse) -> Option<Finding> {
 }
 
 /// Checks clock skew. If all peers agree with each other, the local clock is blamed.
-pub fn check_clocks(asked: &[PeerProbe]) -> Vec<Finding> {
-    let clocks: Vec<(&str, i64)> = responses(asked).filter_map(|(one, reply)| Some((one.url.as_str(), reply.clock_ahead_secs?))).collect();
+pub fn check_clocks(probes: &[PeerProbe]) -> Vec<Finding> {
+    let clocks: Vec<(&str, i64)> = responses(probes).filter_map(|(one, reply)| Some((one.url.as_str(), reply.clock_ahead_secs?))).collect();
     let (Some(first), Some(last)) = (clocks.iter().map(|clock| clock.1).min(), clocks.iter().map(|clock| clock.1).max()) else {
         return Vec::new();
     };
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn the_outlier_clock_is_reported() {
         let found = |clocks: &[i64]| {
-            let asked: Vec<PeerProbe> = clocks
+            let probes: Vec<PeerProbe> = clocks
                 .iter()
                 .enumerate()
                 .map(|(at, secs)| PeerProbe {
@@ -171,7 +171,7 @@ mod tests {
                     result: Ok(ProbeResponse { clock_ahead_secs: Some(*secs), ..ProbeResponse::default() }),
                 })
                 .collect();
-            check_clocks(&asked).into_iter().map(|finding| (finding.level, finding.text)).collect::<Vec<_>>()
+            check_clocks(&probes).into_iter().map(|finding| (finding.level, finding.text)).collect::<Vec<_>>()
         };
         assert!(found(&[]).is_empty());
         assert_eq!(found(&[1, -1]), [(Level::Ok, String::from("in sync with 2 peers"))]);

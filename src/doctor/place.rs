@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 const MAX_FILES_SCANNED: usize = 1000;
 
 /// Checks `--data-dir` and `--wal-dir`.
-pub fn check(patient: &Target) -> Vec<Finding> {
+pub fn check(target: &Target) -> Vec<Finding> {
     let mounts = mounts::all();
     let mut findings = Vec::new();
-    for (flag, directory) in directories(patient) {
+    for (flag, directory) in directories(target) {
         let existing = mounts::nearest_existing(directory);
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
         if let Some(point) = mounts::missing(&mounts, &absolute) {
@@ -30,23 +30,23 @@ pub fn check(patient: &Target) -> Vec<Finding> {
         findings.extend(check_access(flag, directory, &existing));
         findings.extend(mounts::of(&mounts, &existing).and_then(|mount| check_file_system(flag, directory, mount)));
     }
-    findings.extend(check_content(patient));
+    findings.extend(check_content(target));
     if findings.is_empty() {
-        findings.push(Finding::ok(describe_owner(patient)));
+        findings.push(Finding::ok(describe_owner(target)));
     }
     findings
 }
 
 /// The directories of the member, each with its flag.
-pub fn directories(patient: &Target) -> Vec<(&'static str, &Path)> {
-    let config = &patient.config;
+pub fn directories(target: &Target) -> Vec<(&'static str, &Path)> {
+    let config = &target.config;
     let wal_dir = config.wal_dir.iter().map(|directory| ("wal-dir", directory.as_path()));
     [("data-dir", config.data_dir.as_path())].into_iter().chain(wal_dir).collect()
 }
 
-fn describe_owner(patient: &Target) -> String {
-    let directory = patient.config.data_dir.display();
-    match (patient.stored(), &patient.running) {
+fn describe_owner(target: &Target) -> String {
+    let directory = target.config.data_dir.display();
+    match (target.stored(), &target.running) {
         (Some(stored), Some(process)) => format!("{directory} belongs to member {:x}, running as {process}", stored.member_id),
         (Some(stored), None) => format!("{directory} belongs to member {:x} of cluster {:x}", stored.member_id, stored.cluster_id),
         (None, _) => format!("{directory} is available for a new member"),
@@ -56,14 +56,14 @@ fn describe_owner(patient: &Target) -> String {
 /// Checks permissions and ownership.
 fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     let (shown, above) = (shell_quote(directory.display()), shell_quote(existing.display()));
-    let me = user_name(effective_user());
+    let user = user_name(effective_user());
     if !existing.is_dir() {
         let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
         return vec![Finding::wrong(text, format!("`mv {above} {above}.old`, or choose another --{flag}"))];
     }
     if let Err(error) = may_write(existing) {
-        let text = format!("{me} can't write to {above}, which --{flag}={shown} needs: {error}");
-        return vec![Finding::wrong(text, format!("`chown -R {me} {above}`, or run this as the member's user"))];
+        let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
+        return vec![Finding::wrong(text, format!("`chown -R {user} {above}`, or run this as the member's user"))];
     }
     let Ok(own) = fs::metadata(directory) else { return Vec::new() };
     let mut findings = Vec::new();
@@ -117,17 +117,17 @@ fn may_write(directory: &Path) -> std::io::Result<()> {
     let path = CString::new(directory.as_os_str().as_encoded_bytes())?;
     // SAFETY: the path is a valid C string, and nothing keeps it.
     #[allow(unsafe_code)]
-    let answer = unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) };
-    if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    let result = unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) };
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 /// Returns the user's name, or the numeric ID if `/etc/passwd` has none.
 fn user_name(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let named = users.lines().find_map(|line| {
-        let mut words = line.split(':');
-        let name = words.next()?;
-        (words.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse() == Ok(id)).then(|| name.to_owned())
     });
     named.unwrap_or_else(|| id.to_string())
 }
@@ -154,10 +154,10 @@ fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Opt
 }
 
 /// Reports unexpected contents of the data directory.
-fn check_content(patient: &Target) -> Option<Finding> {
-    let (data_dir, member) = (&patient.config.data_dir, &patient.member_dir);
+fn check_content(target: &Target) -> Option<Finding> {
+    let (data_dir, member) = (&target.config.data_dir, &target.member_dir);
     let shown = shell_quote(data_dir.display());
-    match &patient.identity {
+    match &target.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
             return Some(Finding::wrong(error.to_string(), "`rusd version` shows the installed version; install the newer one"));
         }
@@ -170,7 +170,7 @@ fn check_content(patient: &Target) -> Option<Finding> {
         Err(error) => {
             return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows its permissions", shell_quote(member.display()))));
         }
-        Ok(Some(_)) => return check_markers(patient),
+        Ok(Some(_)) => return check_markers(target),
         Ok(None) => {}
     }
     let database = member.join("snap/db");
@@ -178,14 +178,14 @@ fn check_content(patient: &Target) -> Option<Finding> {
         return Some(Finding::wrong(format!("{shown} was used by an etcd v2 proxy"), "choose another --data-dir"));
     }
     if !database.is_file() {
-        let wal = patient.config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+        let wal = target.config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         let is_log = |entry: fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
         let has_log = fs::read_dir(&wal).into_iter().flatten().flatten().any(is_log);
         let text = format!("{} has an etcd write-ahead log without its database, so it can't be migrated", wal.display());
         return has_log.then(|| Finding::wrong(text, "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir"));
     }
     Some(match processes::lock_holder(&database) {
-        Some(process) if !patient.config.take_over => Finding::wrong(
+        Some(process) if !target.config.take_over => Finding::wrong(
             format!("etcd is running on {shown}: {process}"),
             "stop it first, or set --rusd-take-over so that the member takes over when etcd exits",
         ),

@@ -12,8 +12,8 @@ use std::os::unix::net::UnixStream;
 use url::Url;
 
 /// Checks every listen URL.
-pub fn check(patient: &Target) -> Vec<Finding> {
-    let config = &patient.config;
+pub fn check(target: &Target) -> Vec<Finding> {
+    let config = &target.config;
     let flags = [
         ("listen-peer-urls", &config.listen_peer_urls),
         ("listen-client-urls", &config.listen_client_urls),
@@ -40,7 +40,7 @@ pub fn check(patient: &Target) -> Vec<Finding> {
                 let owner = at.filter(|_| error.kind() == ErrorKind::AddrInUse).and_then(processes::port_owner);
                 // The owner may be hidden by permissions, but the lock shows that the member is
                 // running.
-                let is_own = error.kind() == ErrorKind::AddrInUse && patient.running.is_some() && (owner.is_none() || owner == patient.running);
+                let is_own = error.kind() == ErrorKind::AddrInUse && target.running.is_some() && (owner.is_none() || owner == target.running);
                 match is_own {
                     true => served.push(display_url(url)),
                     false => findings.push(bind_finding(flag, url, &error, owner.as_ref())),
@@ -48,7 +48,7 @@ pub fn check(patient: &Target) -> Vec<Finding> {
             }
         }
     }
-    if let Some(process) = patient.running.as_ref().filter(|_| !served.is_empty()) {
+    if let Some(process) = target.running.as_ref().filter(|_| !served.is_empty()) {
         findings.push(Finding::ok(format!("{} served by the running member, {process}", list_with_verb(&served))));
     } else if findings.is_empty() && !free.is_empty() {
         findings.push(Finding::ok(format!("{} free", list_with_verb(&free))));

@@ -31,14 +31,14 @@ impl Process {
 
     /// Its arguments without the binary's name; `None` if they aren't readable.
     pub fn arguments(&self) -> Option<Vec<String>> {
-        let words = fs::read(self.file("cmdline")).ok().filter(|words| !words.is_empty())?;
-        Some(split_nul(&words).skip(1).collect())
+        let fields = fs::read(self.file("cmdline")).ok().filter(|fields| !fields.is_empty())?;
+        Some(split_nul(&fields).skip(1).collect())
     }
 
     /// Its initial environment, if readable.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let words = fs::read(self.file("environ")).unwrap_or_default();
-        split_nul(&words).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
+        let fields = fs::read(self.file("environ")).unwrap_or_default();
+        split_nul(&fields).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
     }
 
     /// Its working directory.
@@ -60,9 +60,9 @@ impl Process {
     }
 }
 
-fn split_nul(words: &[u8]) -> impl Iterator<Item = String> {
-    let words = words.strip_suffix(&[0]).unwrap_or(words);
-    words.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned())
+fn split_nul(fields: &[u8]) -> impl Iterator<Item = String> {
+    let fields = fields.strip_suffix(&[0]).unwrap_or(fields);
+    fields.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned())
 }
 
 /// Returns the process that holds a lock on `path`.
@@ -79,8 +79,8 @@ pub fn lock_holder(path: &Path) -> Option<Process> {
 /// ADVISORY  WRITE 1234 fe:00:131076 0 EOF`.
 fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> {
     locks.lines().filter(|line| !line.contains("->")).filter_map(move |line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (pid, place) = (words.get(4)?, words.get(5)?);
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (pid, place) = (fields.get(4)?, fields.get(5)?);
         let place: Vec<&str> = place.split(':').collect();
         let [major, minor, of] = place[..] else { return None };
         let hexadecimal = |text| u32::from_str_radix(text, 16).ok();
@@ -104,12 +104,12 @@ pub fn port_owner(at: SocketAddr) -> Option<Process> {
 /// 00:00000000 00000000 0 0 INODE ...`.
 fn listener(list: &str, at: SocketAddr) -> Option<u64> {
     list.lines().skip(1).find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (address, port) = words.get(1)?.split_once(':')?;
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (address, port) = fields.get(1)?.split_once(':')?;
         let (address, port) = (ip(address)?, u16::from_str_radix(port, 16).ok()?);
         let (address, wanted) = (address.to_canonical(), at.ip().to_canonical());
-        let is_it = port == at.port() && (address == wanted || address.is_unspecified() || wanted.is_unspecified());
-        (is_it && words.get(3) == Some(&"0A")).then(|| words.get(9)?.parse().ok())?
+        let is_match = port == at.port() && (address == wanted || address.is_unspecified() || wanted.is_unspecified());
+        (is_match && fields.get(3) == Some(&"0A")).then(|| fields.get(9)?.parse().ok())?
     })
 }
 

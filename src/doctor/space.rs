@@ -14,10 +14,10 @@ const QUOTA_STEP_BYTES: u64 = 64 << 20;
 const MAX_DEPTH: usize = 4;
 
 /// Checks the disk of the data directory.
-pub fn check(patient: &Target) -> Vec<Finding> {
-    let place = mounts::nearest_existing(&patient.config.data_dir);
-    let Some(space) = disk_space(&place) else { return Vec::new() };
-    let finding = evaluate(space, used(&patient.member_dir, MAX_DEPTH), patient.config.quota_bytes, &place);
+pub fn check(target: &Target) -> Vec<Finding> {
+    let path = mounts::nearest_existing(&target.config.data_dir);
+    let Some(space) = disk_space(&path) else { return Vec::new() };
+    let finding = evaluate(space, used(&target.member_dir, MAX_DEPTH), target.config.quota_bytes, &path);
     vec![finding.with("free_bytes", space.free).with("total_bytes", space.total)]
 }
 
@@ -31,11 +31,11 @@ fn used(directory: &Path, depth: usize) -> u64 {
     bytes.sum()
 }
 
-fn evaluate(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Finding {
-    let (free, place) = (size(space.free), super::shell_quote(place.display()));
+fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Finding {
+    let (free, path) = (size(space.free), super::shell_quote(path.display()));
     if space.is_low() {
         let text = format!("low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs at least {}", size(space.low()));
-        return Finding::wrong(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
+        return Finding::wrong(text, format!("`df -h {path}`, then free up space on that disk or enlarge it"));
     }
     // The old files remain while the store is copied.
     let copy = store + space.copy_overhead();
@@ -44,7 +44,7 @@ fn evaluate(space: Space, store: u64, quota: Option<u64>, place: &Path) -> Findi
             "{free} free: not enough for a copy of the {} store, which defragmentation or a snapshot from the leader needs",
             size(store)
         );
-        return Finding::look(text, format!("`df -h {place}`, then free up space on that disk or enlarge it"));
+        return Finding::look(text, format!("`df -h {path}`, then free up space on that disk or enlarge it"));
     }
     let Some(quota) = quota else { return Finding::ok(format!("{free} free; no quota is set")) };
     let own = store + space.free;

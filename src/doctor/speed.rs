@@ -56,33 +56,33 @@ impl Latencies {
 }
 
 /// Measures each of the member's disks.
-pub fn check(patient: &Target) -> Vec<Finding> {
-    let (config, is_alone) = (&patient.config, patient.peers().is_empty());
-    let places: Vec<_> = directories(patient).into_iter().map(|(flag, directory)| (flag, mounts::nearest_existing(directory))).collect();
+pub fn check(target: &Target) -> Vec<Finding> {
+    let (config, is_single_member) = (&target.config, target.peers().is_empty());
+    let paths: Vec<_> = directories(target).into_iter().map(|(flag, directory)| (flag, mounts::nearest_existing(directory))).collect();
     let mut measured = Vec::new();
-    let each: Vec<_> = places
+    let each: Vec<_> = paths
         .iter()
-        .filter(|(_, place)| {
-            let device = fs::metadata(place).map(|metadata| metadata.dev()).ok();
+        .filter(|(_, path)| {
+            let device = fs::metadata(path).map(|metadata| metadata.dev()).ok();
             let is_new = !measured.contains(&device);
             measured.push(device);
             is_new
         })
         .collect();
     std::thread::scope(|scope| {
-        let measuring: Vec<_> = each.iter().map(|(flag, place)| scope.spawn(move || check_one(flag, place, config, is_alone))).collect();
+        let measuring: Vec<_> = each.iter().map(|(flag, path)| scope.spawn(move || check_one(flag, path, config, is_single_member))).collect();
         measuring.into_iter().filter_map(|measuring| measuring.join().ok()).collect()
     })
 }
 
-fn check_one(flag: &str, place: &Path, config: &Config, is_alone: bool) -> Finding {
-    let shown = shell_quote(place.display());
-    if let Some(space) = disk_space(place).filter(|space| space.free < 16 * MAX_FILE_BYTES as u64) {
+fn check_one(flag: &str, path: &Path, config: &Config, is_single_member: bool) -> Finding {
+    let shown = shell_quote(path.display());
+    if let Some(space) = disk_space(path).filter(|space| space.free < 16 * MAX_FILE_BYTES as u64) {
         let text = format!("fsync latency not measured: the disk of {shown} has only {} free", super::size(space.free));
         return Finding::look(text, format!("`df -h {shown}`, then free up space on that disk"));
     }
-    match measure(place, MEASUREMENT_DURATION) {
-        Ok(times) => evaluate(flag, place, &times, config, is_alone),
+    match measure(path, MEASUREMENT_DURATION) {
+        Ok(latencies) => evaluate(flag, path, &latencies, config, is_single_member),
         Err(error) => {
             let text = format!("failed to write and fsync a file in {shown}: {error}");
             Finding::wrong(text, format!("`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or failing"))
@@ -134,9 +134,9 @@ impl Drop for ScratchFile {
 
 fn measure(directory: &Path, time: Duration) -> io::Result<Latencies> {
     let mut scratch = ScratchFile::new(directory)?;
-    let (block, begun) = ([0x5a; WRITE_BYTES], Instant::now());
-    let (mut times, mut written) = (Vec::new(), 0);
-    while begun.elapsed() < time {
+    let (block, started) = ([0x5a; WRITE_BYTES], Instant::now());
+    let (mut latencies, mut written) = (Vec::new(), 0);
+    while started.elapsed() < time {
         if written + WRITE_BYTES > MAX_FILE_BYTES {
             // Overwriting allocated blocks would sync faster than a member's writes do.
             drop(scratch);
@@ -148,29 +148,29 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Latencies> {
         let before = Instant::now();
         scratch.file.sync_data()?;
         let took = before.elapsed();
-        times.push(took);
+        latencies.push(took);
         std::thread::sleep(took.max(MIN_SYNC_DELAY).min(time));
     }
     // The first sync also persists the file's creation.
-    if times.len() > 1 {
-        times.remove(0);
+    if latencies.len() > 1 {
+        latencies.remove(0);
     }
-    times.sort_unstable();
-    Ok(Latencies(times))
+    latencies.sort_unstable();
+    Ok(Latencies(latencies))
 }
 
 /// Compares the latencies with the heartbeat interval and the election timeout.
-fn evaluate(flag: &str, place: &Path, times: &Latencies, config: &Config, is_alone: bool) -> Finding {
-    let (half, most, worst) = (times.percentile(50), times.percentile(99), times.percentile(100));
+fn evaluate(flag: &str, path: &Path, latencies: &Latencies, config: &Config, is_single_member: bool) -> Finding {
+    let (p50, p99, worst) = (latencies.percentile(50), latencies.percentile(99), latencies.percentile(100));
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
-    let measured = format!("fdatasync latency in {} is {} (p50), {} (p99)", place.display(), millis(half), millis(most));
-    let (wanted_heartbeat, wanted_election) = suggested_timing(most);
+    let measured = format!("fdatasync latency in {} is {} (p50), {} (p99)", path.display(), millis(p50), millis(p99));
+    let (wanted_heartbeat, wanted_election) = suggested_timing(p99);
     let faster = format!("put --{flag} on a dedicated SSD");
     let slower =
         format!("{faster}; until then --heartbeat-interval={wanted_heartbeat} --election-timeout={wanted_election} on all members");
-    let finding = if most <= RECOMMENDED_P99 {
+    let finding = if p99 <= RECOMMENDED_P99 {
         Finding::ok(format!("{measured}: fast enough for a leader"))
-    } else if is_alone || (most <= heartbeat && worst < election / 2) {
+    } else if is_single_member || (p99 <= heartbeat && worst < election / 2) {
         Finding::look(format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"), faster)
     } else if worst < election / 2 {
         Finding::look(
@@ -183,7 +183,7 @@ fn evaluate(flag: &str, place: &Path, times: &Latencies, config: &Config, is_alo
         Finding::wrong(text, slower)
     };
     let value = |time: Duration| time.as_secs_f64() * 1000.0;
-    finding.with("p50_ms", value(half)).with("p99_ms", value(most)).with("max_ms", value(worst)).with("syncs", times.0.len())
+    finding.with("p50_ms", value(p50)).with("p99_ms", value(p99)).with("max_ms", value(worst)).with("syncs", latencies.0.len())
 }
 
 /// Suggests a heartbeat interval and an election timeout, in ms, that tolerate this latency: one
@@ -199,10 +199,10 @@ mod tests {
     use super::*;
     use crate::config::Flags;
 
-    fn evaluated(millis: &[u64], is_alone: bool) -> Finding {
+    fn evaluated(millis: &[u64], is_single_member: bool) -> Finding {
         let config = Config::new(&Flags::read(&[], &[]).expect("no flags")).expect("the defaults");
-        let times = Latencies(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
-        evaluate("data-dir", Path::new("/d"), &times, &config, is_alone)
+        let latencies = Latencies(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
+        evaluate("data-dir", Path::new("/d"), &latencies, &config, is_single_member)
     }
 
     #[test]
@@ -227,8 +227,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         std::fs::write(directory.path().join(SCRATCH_FILE_NAME), "left by one that was killed").expect("it writes");
         drop(ScratchFile::named(directory.path()).expect("it takes that name"));
-        let times = measure(directory.path(), Duration::from_millis(1)).expect("it measures");
-        assert!(!times.0.is_empty());
+        let latencies = measure(directory.path(), Duration::from_millis(1)).expect("it measures");
+        assert!(!latencies.0.is_empty());
         assert_eq!(fs::read_dir(directory.path()).expect("it lists").count(), 0);
         assert!(measure(&directory.path().join("none"), Duration::ZERO).is_err());
     }

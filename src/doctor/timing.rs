@@ -10,10 +10,10 @@ use std::time::Duration;
 const MIN_ROUND_TRIPS: u32 = 10;
 
 /// Compares the flags with the peers' values and with the measured round-trip time.
-pub fn check(config: &Config, asked: &[PeerProbe]) -> Vec<Finding> {
+pub fn check(config: &Config, probes: &[PeerProbe]) -> Vec<Finding> {
     let own = (ms(config.heartbeat_interval), ms(config.election_timeout));
-    let Some(slowest) = responses(asked).map(|(_, reply)| reply.round_trip).max() else { return Vec::new() };
-    let different = responses(asked).filter_map(|(one, reply)| Some((&one.url, reply.timing_ms.filter(|timing| *timing != own)?)));
+    let Some(slowest) = responses(probes).map(|(_, reply)| reply.round_trip).max() else { return Vec::new() };
+    let different = responses(probes).filter_map(|(one, reply)| Some((&one.url, reply.timing_ms.filter(|timing| *timing != own)?)));
     let mut findings: Vec<Finding> = different
         .map(|(url, (heartbeat, election))| {
             let text = format!(
@@ -51,8 +51,8 @@ mod tests {
     fn timeouts_fit_the_network_and_the_others() {
         let config = Config::new(&Flags::read(&[], &[]).expect("no flags")).expect("the defaults");
         let found = |round_trip, timing_ms| {
-            let answer = Ok(ProbeResponse { round_trip: Duration::from_millis(round_trip), timing_ms, ..ProbeResponse::default() });
-            let found = check(&config, &[PeerProbe { name: "b".into(), url: "http://b:1".into(), result: answer }]);
+            let result = Ok(ProbeResponse { round_trip: Duration::from_millis(round_trip), timing_ms, ..ProbeResponse::default() });
+            let found = check(&config, &[PeerProbe { name: "b".into(), url: "http://b:1".into(), result }]);
             found.into_iter().map(|finding| (finding.level, finding.next.unwrap_or_default())).collect::<Vec<_>>()
         };
         assert_eq!(found(1, None), [(Level::Ok, String::new())]);

@@ -93,8 +93,8 @@ async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: m
         while let Some(request) = stream.message().await.transpose() {
             let failed = request.is_err();
             let bytes = size_of::<BufferedRequest<T>>() + request.as_ref().map_or(0, Message::encoded_len);
-            let (shared, most) = &*SHARED;
-            let bytes = u32::try_from(bytes).unwrap_or(*most).min(*most);
+            let (shared, max_bytes) = &*SHARED;
+            let bytes = u32::try_from(bytes).unwrap_or(*max_bytes).min(*max_bytes);
             let reserved = tokio::select! {
                 biased;
                 reserved = own.clone().acquire_many_owned(bytes), if bytes <= PER_STREAM_BYTES => reserved,

@@ -103,8 +103,8 @@ pub struct Evicted;
 impl ResponseBudget {
     /// Creates the budget for a process with the given memory limit.
     pub fn new(memory_bytes: u64) -> Arc<Self> {
-        let share = |part: u64| MemoryPool::of((memory_bytes / part).clamp(POOL_BYTES_MIN, POOL_BYTES_MAX));
-        Arc::new(Self { small: share(16), chunked: share(8), large: share(8), bytes_max: (memory_bytes / 2).max(2 * POOL_BYTES_MIN) })
+        let pool = |divisor: u64| MemoryPool::of((memory_bytes / divisor).clamp(POOL_BYTES_MIN, POOL_BYTES_MAX));
+        Arc::new(Self { small: pool(16), chunked: pool(8), large: pool(8), bytes_max: (memory_bytes / 2).max(2 * POOL_BYTES_MIN) })
     }
 
     /// Reserves memory for a response of about `bytes`. One that is larger than its pool waits
@@ -112,14 +112,14 @@ impl ResponseBudget {
     ///
     /// # Errors
     /// No memory became free within `timeout`, or the response exceeds the maximum size.
-    pub async fn reserve(&self, extent: Buffering, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
-        let share = match extent {
+    pub async fn reserve(&self, extent: Buffering, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+        let pool = match extent {
             Buffering::Chunked => &self.chunked,
             Buffering::Whole if bytes as u64 > self.bytes_max => return Err(BudgetExhausted),
             Buffering::Whole if bytes < LARGE_BYTES => &self.small,
             Buffering::Whole => &self.large,
         };
-        share.reserve(bytes, patience).await
+        pool.reserve(bytes, timeout).await
     }
 }
 
@@ -129,13 +129,13 @@ impl MemoryPool {
         Self { kib, free: Arc::new(Semaphore::new(kib)), held: Mutex::default() }
     }
 
-    async fn reserve(&self, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+    async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
         let wanted = u32::try_from((bytes >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(wanted) {
             return Ok(self.hold(permit, bytes));
         }
         let mut acquired = std::pin::pin!(Arc::clone(&self.free).acquire_many_owned(wanted));
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             self.evict_slow_clients();
             match tokio::time::timeout(EVICTION_INTERVAL, acquired.as_mut()).await {
@@ -148,25 +148,25 @@ impl MemoryPool {
 
     fn hold(&self, permit: OwnedSemaphorePermit, bytes: usize) -> Arc<Reservation> {
         let state = ReservationState { permit: Some(permit), bytes, rest: Bytes::new(), pending_since: None, took: Duration::ZERO, sent: 0 };
-        let answer = Arc::new(Reservation { evicted: CancellationToken::new(), state: Mutex::new(state) });
+        let response = Arc::new(Reservation { evicted: CancellationToken::new(), state: Mutex::new(state) });
         let mut held = self.held.lock();
         if held.len() == held.capacity() {
             held.retain(|one| one.strong_count() > 0);
         }
-        held.push(Arc::downgrade(&answer));
-        answer
+        held.push(Arc::downgrade(&response));
+        response
     }
 
     fn evict_slow_clients(&self) {
         // Drop them outside the lock, because that may free a lot of memory.
         let held: Vec<_> = self.held.lock().iter().filter_map(Weak::upgrade).collect();
-        for answer in held {
-            let mut state = answer.state.lock();
+        for response in held {
+            let mut state = response.state.lock();
             if state.permit.is_some() && state.is_slow(Instant::now()) {
                 let rest = std::mem::take(&mut state.rest);
                 state.permit = None;
                 drop(state);
-                answer.evicted.cancel();
+                response.evicted.cancel();
                 drop(rest);
             }
         }
@@ -177,8 +177,8 @@ impl ReservationState {
     /// Whether the client is too slow. Time without pending data does not count.
     fn is_slow(&self, now: Instant) -> bool {
         let waits = self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let pace = MIN_BYTES_PER_SEC.max(self.bytes as f64 / MAX_SEND_SECS);
-        waits >= STALL_TIMEOUT || (self.took + waits).as_secs_f64() >= STALL_TIMEOUT.as_secs_f64() + self.sent as f64 / pace
+        let min_rate = MIN_BYTES_PER_SEC.max(self.bytes as f64 / MAX_SEND_SECS);
+        waits >= STALL_TIMEOUT || (self.took + waits).as_secs_f64() >= STALL_TIMEOUT.as_secs_f64() + self.sent as f64 / min_rate
     }
 
     /// Records that the client has read the pending data.
@@ -210,10 +210,10 @@ impl Reservation {
     }
 
     /// Stores the encoded response, to be sent in chunks.
-    pub fn put(&self, answer: Bytes) {
+    pub fn put(&self, response: Bytes) {
         let mut state = self.state.lock();
         if state.permit.is_some() {
-            state.rest = answer;
+            state.rest = response;
         }
     }
 
@@ -230,10 +230,10 @@ impl Reservation {
         // A response that fits in one chunk needs no copy.
         let whole = state.sent == 0 && size == state.rest.len();
         state.sent(size);
-        let piece = state.rest.split_to(size);
+        let chunk = state.rest.split_to(size);
         state.pending_since = Some(Instant::now());
         drop(state);
-        Ok((size > 0).then(|| if whole { piece } else { Bytes::copy_from_slice(&piece) }))
+        Ok((size > 0).then(|| if whole { chunk } else { Bytes::copy_from_slice(&chunk) }))
     }
 }
 
@@ -244,21 +244,21 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Reserves from a `ResponseBudget` whose pools have 16 MiB each.
-    async fn reserve(memory: &ResponseBudget, bytes: usize, patience: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
-        memory.reserve(Buffering::Whole, bytes, patience).await
+    async fn reserve(memory: &ResponseBudget, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+        memory.reserve(Buffering::Whole, bytes, timeout).await
     }
 
     #[tokio::test]
     async fn chunks_add_up_to_the_response() {
         let memory = ResponseBudget::new(0);
         let large = reserve(&memory, LARGE_BYTES, Duration::ZERO).await.expect("memory");
-        let answer: Bytes = (0..=255u8).cycle().take(LARGE_BYTES + 7).collect();
-        large.put(answer.clone());
+        let response: Bytes = (0..=255u8).cycle().take(LARGE_BYTES + 7).collect();
+        large.put(response.clone());
         let mut whole = Vec::new();
-        while let Some(piece) = large.next_chunk().expect("no other request is waiting") {
-            whole.extend(piece);
+        while let Some(chunk) = large.next_chunk().expect("no other request is waiting") {
+            whole.extend(chunk);
         }
-        assert!(answer == whole);
+        assert!(response == whole);
     }
 
     #[tokio::test]
@@ -281,13 +281,13 @@ mod tests {
     #[test]
     fn a_trickling_client_counts_as_slow() {
         let begin = Instant::now();
-        let state = |bytes, took, went| ReservationState {
+        let state = |bytes, took, sent| ReservationState {
             permit: None,
             bytes,
             rest: Bytes::new(),
             pending_since: Some(begin),
             took: Duration::from_secs(took),
-            sent: went,
+            sent,
         };
         let slow = |state: ReservationState, secs| state.is_slow(begin + Duration::from_secs(secs));
         assert!(!slow(state(MIB, 0, 0), 4));

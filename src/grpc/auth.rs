@@ -45,10 +45,10 @@ impl Api {
     /// Returns the current users and roles, if the caller has the `root` role or `or` allows it.
     async fn auth_for(&self, credentials: &Credentials, or: impl FnOnce(&AuthView, &Principal) -> bool) -> Result<Arc<AuthView>, Status> {
         self.server.read.linearizable().await?;
-        let who = self.access.principal(credentials).await?;
+        let principal = self.access.principal(credentials).await?;
         let auth = self.server.state.auth();
-        match auth.must_be_root(who.name()) {
-            Err(rejection) if !or(&auth, &who) => Err(rejected(rejection).into()),
+        match auth.must_be_root(principal.name()) {
+            Err(rejection) if !or(&auth, &principal) => Err(rejected(rejection).into()),
             _ => Ok(auth),
         }
     }
@@ -134,7 +134,7 @@ impl Auth for Api {
 
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let (credentials, pb::AuthUserGetRequest { name }) = unpack(request);
-        let auth = self.auth_for(&credentials, |_, who| who.name() == name).await?;
+        let auth = self.auth_for(&credentials, |_, principal| principal.name() == name).await?;
         let user = auth.user(&name).ok_or_else(|| rejected(AuthRejection::UserNotFound))?;
         Ok(Response::new(pb::AuthUserGetResponse { header: self.header(0), roles: user.roles().to_vec() }))
     }
@@ -189,7 +189,7 @@ impl Auth for Api {
 
     async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
         let (credentials, pb::AuthRoleGetRequest { role }) = unpack(request);
-        let auth = self.auth_for(&credentials, |auth, who| auth.user(who.name()).is_some_and(|user| user.has_role(&role))).await?;
+        let auth = self.auth_for(&credentials, |auth, principal| auth.user(principal.name()).is_some_and(|user| user.has_role(&role))).await?;
         let permissions = auth.role(&role).ok_or_else(|| rejected(AuthRejection::RoleNotFound))?;
         let perm = permissions.iter().map(|permission| authpb::Permission {
             perm_type: permission.kind,
@@ -219,10 +219,10 @@ impl Auth for Api {
         let permission = perm.map(|perm| command::Permission { kind: perm.perm_type, key: perm.key, range_end: perm.range_end });
         let grant = command::RoleGrantPermission { name, permission };
         self.server.read.linearizable().await?;
-        let (as_ever, as_etcd) = (Command::RoleGrantPermission(grant.clone()), Command::RoleAddPermission(grant.clone()));
+        let (legacy_command, etcd_command) = (Command::RoleGrantPermission(grant.clone()), Command::RoleAddPermission(grant.clone()));
         // All members must apply this entry identically, and older releases lack etcd's rule.
-        let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant) && self.server.propose.is_supported(&as_etcd);
-        let header = self.change(if by_etcds_rule { as_etcd } else { as_ever }, &credentials).await?;
+        let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant) && self.server.propose.is_supported(&etcd_command);
+        let header = self.change(if by_etcds_rule { etcd_command } else { legacy_command }, &credentials).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 

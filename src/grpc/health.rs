@@ -41,8 +41,8 @@ impl Drop for NotServingGuard<'_> {
     }
 }
 
-fn status(away: usize) -> ServingStatus {
-    if away == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
+fn status(defrags: usize) -> ServingStatus {
+    if defrags == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn health_response(status: ServingStatus) -> pb::HealthCheckResponse {

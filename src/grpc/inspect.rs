@@ -25,13 +25,13 @@ impl Inspect for Api {
         let (key, end) = prefix_range(&prefix);
         let permit = self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
-        let census = blocking_read(move || Ok(census::collect(&server, &hub, &prefix))).await?;
+        let stats = blocking_read(move || Ok(census::collect(&server, &hub, &prefix))).await?;
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
-            revision: census.revision,
-            whole: Some(encode_prefix(census.whole)),
-            parts: census.parts.into_iter().map(encode_prefix).collect(),
-            lately_millis: millis(census.window),
+            revision: stats.revision,
+            whole: Some(encode_prefix(stats.whole)),
+            parts: stats.parts.into_iter().map(encode_prefix).collect(),
+            lately_millis: millis(stats.window),
         }))
     }
 
@@ -78,11 +78,11 @@ impl Inspect for Api {
 
     async fn overview(&self, request: Request<pb::OverviewRequest>) -> Result<Response<pb::OverviewResponse>, Status> {
         self.access.require_authenticated(&unpack(request).0).await?;
-        let (server, mut told) = (&self.server, overview::describe_members(&self.server).await);
+        let (server, mut reports) = (&self.server, overview::describe_members(&self.server).await);
         let members = server.state.members();
         let alarms = server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
-            let figures = told.remove(&member.id);
+            let figures = reports.remove(&member.id);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());
             pb::MemberState {
                 id: member.id,

@@ -23,27 +23,27 @@ pub type KeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveRe
 
 /// Serves a keep-alive stream until the client closes it or an error occurs.
 pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
-    let branch = steps::parent_span(&request);
+    let parent_span = steps::parent_span(&request);
     let (credentials, requests) = unpack(request);
-    let (asked, answers) = Default::default();
-    let mut session = KeepAliveSession { api: api.clone(), credentials, requests: RequestReader::new(requests), pending: asked, failed: None, responses: answers, parent_span: branch };
+    let (pending, responses) = Default::default();
+    let mut session = KeepAliveSession { api: api.clone(), credentials, requests: RequestReader::new(requests), pending, failed: None, responses, parent_span };
     // As in etcd, the headers are sent with the first response. That saves a packet for a single
     // keep-alive.
     let first = session.next().await?;
     // Backpressure: the transport polls this stream, so a client that does not read gets no new
     // responses.
-    let answers = futures::stream::unfold((first, Some(session)), |(first, session)| async move {
+    let responses = futures::stream::unfold((first, Some(session)), |(first, session)| async move {
         let mut session = session?;
         if let Some(first) = first {
             return Some((Ok(first), (None, Some(session))));
         }
         match session.next().await {
-            Ok(Some(answer)) => Some((Ok(answer), (None, Some(session)))),
+            Ok(Some(response)) => Some((Ok(response), (None, Some(session)))),
             Ok(None) => None,
             Err(status) => Some((Err(status), (None, None))),
         }
     });
-    Ok(Response::new(Box::pin(answers)))
+    Ok(Response::new(Box::pin(responses)))
 }
 
 struct KeepAliveSession {
@@ -100,8 +100,8 @@ impl KeepAliveSession {
     }
 
     fn map_decode_error(&self, status: Status) -> Status {
-        let nonsense = transport::decode_error(&status, MessageKind::Stream);
-        nonsense.inspect(|_| self.api.metrics.count_stream_failure("lease-keepalive")).unwrap_or(status)
+        let malformed = transport::decode_error(&status, MessageKind::Stream);
+        malformed.inspect(|_| self.api.metrics.count_stream_failure("lease-keepalive")).unwrap_or(status)
     }
 
     /// Renews the pending leases and any newly buffered ones. At least the first has a result
@@ -115,7 +115,7 @@ impl KeepAliveSession {
             }
         }
         let ids = self.permitted().await?;
-        let _steps: Vec<_> = self.parent_span.iter().flat_map(|branch| ids.iter().map(|id| steps::lease_renew(Some(branch), *id))).collect();
+        let _steps: Vec<_> = self.parent_span.iter().flat_map(|parent_span| ids.iter().map(|id| steps::lease_renew(Some(parent_span), *id))).collect();
         // As in etcd, fill the header before renewing: it must not name a revision at which the
         // lease had already expired.
         self.responses.header = self.api.header(0);

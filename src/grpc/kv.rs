@@ -91,20 +91,20 @@ impl Kv for Api {
         if !is_large_txn(&request) {
             return self.serve_txn(request, &credentials).await;
         }
-        let mut answer = Box::pin(self.serve_txn(request, &credentials));
-        std::future::poll_fn(|cx| run_blocking(|| answer.as_mut().poll(cx))).await
+        let mut outcome = Box::pin(self.serve_txn(request, &credentials));
+        std::future::poll_fn(|cx| run_blocking(|| outcome.as_mut().poll(cx))).await
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
         let _step = steps::compact(&request);
         let (credentials, request) = unpack(request);
         self.access.require_root(&credentials).await?;
-        let answer = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
+        let outcome = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
         if request.physical {
             // Wait even if this compaction was rejected: an earlier one may still be running.
             self.compact_physically().await?;
         }
-        answer?;
+        outcome?;
         Ok(Response::new(pb::CompactionResponse { header: self.header(0) }))
     }
 }
@@ -135,12 +135,12 @@ impl Api {
         command: Command,
         credentials: &Credentials,
     ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
-        let who = self.access.principal(credentials).await?;
-        match self.server.state.precheck_auth(who.name(), who.auth_revision(), &command) {
+        let principal = self.access.principal(credentials).await?;
+        match self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command) {
             AuthPrecheck::Allowed => {}
             // A request that will be rejected must not cost an index scan, nor leak the size of
             // data that its user cannot read.
-            AuthPrecheck::LikelyDenied => return Ok((self.server.propose.submit(command, &who).await?, None)),
+            AuthPrecheck::LikelyDenied => return Ok((self.server.propose.submit(command, &principal).await?, None)),
             AuthPrecheck::Forbidden(rejection) => return Err(Error::from(Rejection::from(rejection)).into()),
         }
         self.server.limits.admit(&command).map_err(Error::from)?;
@@ -161,7 +161,7 @@ impl Api {
             .await?;
         }
         let reserved = self.reserve(bytes).await?;
-        Ok((self.server.propose.submit(command, &who).await?, reserved))
+        Ok((self.server.propose.submit(command, &principal).await?, reserved))
     }
 
     async fn serve_txn(&self, request: pb::TxnRequest, credentials: &Credentials) -> Result<Response<pb::TxnResponse>, Status> {
@@ -186,7 +186,7 @@ impl Api {
     }
 
     /// Serves a range. A large response is chunked if the caller allows it.
-    pub(super) async fn serve_range(&self, request: Request<pb::RangeRequest>, in_pieces: bool) -> Result<RangeOutput, Status> {
+    pub(super) async fn serve_range(&self, request: Request<pb::RangeRequest>, allow_chunked: bool) -> Result<RangeOutput, Status> {
         let _step = steps::range(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
@@ -194,19 +194,19 @@ impl Api {
         let requests = &self.server.requests;
         let whole = requests.range().of(&range.key, &range.range_end);
         let caught_up = self.read_barrier(serializable).await;
-        let answer = match caught_up {
-            Ok(()) => requests.reading().ended(self.read_range(range, &credentials, in_pieces).await),
+        let outcome = match caught_up {
+            Ok(()) => requests.reading().ended(self.read_range(range, &credentials, allow_chunked).await),
             Err(status) => Err(status),
         };
-        whole.ended(answer)
+        whole.ended(outcome)
     }
 
-    async fn read_range(&self, range: Range, credentials: &Credentials, in_pieces: bool) -> Result<RangeOutput, Status> {
+    async fn read_range(&self, range: Range, credentials: &Credentials, allow_chunked: bool) -> Result<RangeOutput, Status> {
         let permit = self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {
-            let found = listing::find(self, range, in_pieces).await;
+            let found = listing::find(self, range, allow_chunked).await;
             self.access.confirm(permit)?;
             return found;
         }

@@ -18,7 +18,7 @@ use rusd_storage::raft::run_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Grants a lease through the log. ID 0 requests a random ID, which is retried on collision.
-pub async fn grant(server: &Server, id: i64, ttl_secs: i64, who: &Principal) -> Result<(i64, i64, i64), Error> {
+pub async fn grant(server: &Server, id: i64, ttl_secs: i64, principal: &Principal) -> Result<(i64, i64, i64), Error> {
     if ttl_secs > TTL_MAX_SECS {
         return Err(Rejection::LeaseTtlTooLarge.into());
     }
@@ -27,7 +27,7 @@ pub async fn grant(server: &Server, id: i64, ttl_secs: i64, who: &Principal) -> 
         let chosen = if id == 0 { rand::rng().random_range(1..=i64::MAX) } else { id };
         let command = proposal::Command::LeaseGrant(LeaseGrant { id: chosen, ttl_secs });
         quota::admit(server, quota::cost(&command)).await?;
-        match server.propose.submit(command, who).await {
+        match server.propose.submit(command, principal).await {
             Err(Error::Rejected(Rejection::LeaseExists)) if id == 0 => continue,
             Ok(Applied::LeaseGrant { revision, id, ttl_secs, .. }) => return Ok((revision, id, ttl_secs)),
             Ok(other) => return Ok((other.revision(), chosen, ttl_secs)),
@@ -41,11 +41,11 @@ impl pb::lease_server::Lease for Api {
     type LeaseKeepAliveStream = KeepAliveStream;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let step = steps::lease_grant(&request);
+        let span = steps::lease_grant(&request);
         let (credentials, request) = unpack(request);
-        let who = self.access.require_authenticated(&credentials).await?;
-        let granted = grant(&self.server, request.id, request.ttl, &who).await;
-        steps::granted(step, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
+        let principal = self.access.require_authenticated(&credentials).await?;
+        let granted = grant(&self.server, request.id, request.ttl, &principal).await;
+        steps::granted(span, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
         let (revision, id, ttl) = granted?;
         Ok(Response::new(pb::LeaseGrantResponse { header: self.header(revision), id, ttl, error: String::new() }))
     }
@@ -53,8 +53,8 @@ impl pb::lease_server::Lease for Api {
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let _step = steps::lease_revoke(&request);
         let (credentials, request) = unpack(request);
-        let who = self.access.require_authenticated(&credentials).await?;
-        let applied = self.server.propose.submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &who).await?;
+        let principal = self.access.require_authenticated(&credentials).await?;
+        let applied = self.server.propose.submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &principal).await?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(applied.revision()) }))
     }
 
@@ -74,8 +74,8 @@ impl pb::lease_server::Lease for Api {
         if let Some(permit) = permit {
             self.access.confirm(permit)?;
             // The leader may know keys that this member hasn't seen.
-            let told = || found.iter().flat_map(|lease| &lease.keys);
-            let _ = self.access.leases(&credentials, |may| told().all(|key| may.may_read(key, &[]))).await?;
+            let lease_keys = || found.iter().flat_map(|lease| &lease.keys);
+            let _ = self.access.leases(&credentials, |may| lease_keys().all(|key| may.may_read(key, &[]))).await?;
         }
         let header = self.header(0);
         Ok(Response::new(match found {

@@ -106,10 +106,10 @@ fn limits_round_trip_or_are_rejected() {
         (pb::Limit { kind: 99, ..Default::default() }, None),
     ] {
         let kept = decode_limit(given.clone()).ok();
-        let told = kept.map(|limit| {
+        let decoded = kept.map(|limit| {
             let kind = rusd_storage::command::limit::Kind::try_from(limit.kind).expect("known");
             encode_limit(LimitExceeded { kind, name: limit.name }, limit.most)
         });
-        assert_eq!(told, back, "{given:?}");
+        assert_eq!(decoded, back, "{given:?}");
     }
 }

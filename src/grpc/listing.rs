@@ -63,10 +63,10 @@ impl ChunkReceiver {
     /// # Errors
     /// The rest cannot be read, or the client was too slow.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        self.chunks.poll_recv(cx).map(|piece| match piece {
-            Some(piece) if piece.len() as u64 <= self.left => {
-                self.left -= piece.len() as u64;
-                Some(Ok(piece))
+        self.chunks.poll_recv(cx).map(|chunk| match chunk {
+            Some(chunk) if chunk.len() as u64 <= self.left => {
+                self.left -= chunk.len() as u64;
+                Some(Ok(chunk))
             }
             None if self.left == 0 => None,
             _ => Some(Err(Status::unavailable("the range could not be read to its end"))),
@@ -129,7 +129,7 @@ struct RangeMetadata {
 
 /// Serves a range that is large, on disk, sorted or filtered. Without `allow_chunked` a large
 /// response is buffered too.
-pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeOutput, Status> {
+pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeOutput, Status> {
     let store = api.server.state.store();
     if range.count_only {
         let result = blocking_read(move || Ok(store.range(&range)?)).await?;
@@ -144,35 +144,35 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeOutpu
         (true, false) => LARGE_BYTES,
         (true, true) => PAGE_BYTES,
     };
-    let weighed = store.clone();
-    let weigh = move || {
+    let measured_store = store.clone();
+    let measure = move || {
         if whole {
-            return Ok((None, ResponseSize { bytes: weight::of_search(&weighed, &wanted, limit, usize::MAX), ..ResponseSize::default() }));
+            return Ok((None, ResponseSize { bytes: weight::of_search(&measured_store, &wanted, limit, usize::MAX), ..ResponseSize::default() }));
         }
-        let bytes = weighed.estimate_bytes(&wanted, large);
+        let bytes = measured_store.estimate_bytes(&wanted, large);
         if bytes < large {
             return Ok((None, ResponseSize { bytes, ..ResponseSize::default() }));
         }
         let mut size = ResponseSize::default();
-        let listing = weighed.listing(&wanted, &mut |shape| size.add(&shape))?;
+        let listing = measured_store.listing(&wanted, &mut |shape| size.add(&shape))?;
         Ok((Some(listing), size))
     };
     // Measure a single key inline, so that only the read goes to another thread.
-    let alone = range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
-    let (listing, size) = match alone {
+    let single_key_bytes = range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
+    let (listing, size) = match single_key_bytes {
         Some(bytes) => (None, ResponseSize { keys: 1, bytes, longest: bytes }),
-        None => blocking_read(weigh).await?,
+        None => blocking_read(measure).await?,
     };
     if let Some(listing) = listing {
-        if in_pieces && size.is_large() {
+        if allow_chunked && size.is_large() {
             let reserved = api.reserve_for(Buffering::Chunked, HELD_BYTES + (CHUNKS_AHEAD + 3) * size.longest).await?;
-            let frame = RangeMetadata { revision: listing.revision(), count: listing.count(), more: size.keys < listing.count() };
-            return Ok(RangeOutput::Chunked(send_chunked(api, KeySource::Store(listing), size, &frame, reserved)));
+            let metadata = RangeMetadata { revision: listing.revision(), count: listing.count(), more: size.keys < listing.count() };
+            return Ok(RangeOutput::Chunked(send_chunked(api, KeySource::Store(listing), size, &metadata, reserved)));
         }
         if size.bytes > i32::MAX as usize {
             // grpc-go's message, as in etcd.
-            let refusal = format!("grpc: trying to send message larger than max ({} vs. {})", size.bytes, i32::MAX);
-            return Err(Status::resource_exhausted(refusal));
+            let message = format!("grpc: trying to send message larger than max ({} vs. {})", size.bytes, i32::MAX);
+            return Err(Status::resource_exhausted(message));
         }
     }
     let reserved = api.reserve_for(Buffering::Whole, size.bytes).await?;
@@ -180,58 +180,58 @@ pub async fn find(api: &Api, range: Range, in_pieces: bool) -> Result<RangeOutpu
         let mut result = store.range(&range)?;
         let mut size = ResponseSize::default();
         result.kvs.iter().for_each(|kv| size.add(&KvShape::of(kv)));
-        let large = (in_pieces && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
+        let large = (allow_chunked && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
         Ok((result.revision, pb::RangeResponse::from(result), large))
     };
     let (revision, rest, large) = blocking_read(read).await?;
     Ok(match large {
         Some((kvs, size)) => {
-            let frame = RangeMetadata { revision, count: rest.count, more: rest.more };
-            RangeOutput::Chunked(send_chunked(api, KeySource::Memory(kvs.into_iter()), size, &frame, reserved))
+            let metadata = RangeMetadata { revision, count: rest.count, more: rest.more };
+            RangeOutput::Chunked(send_chunked(api, KeySource::Memory(kvs.into_iter()), size, &metadata, reserved))
         }
         None => RangeOutput::Whole(with_reservation(pb::RangeResponse { header: api.header(revision), ..rest }, Some(reserved))),
     })
 }
 
 /// Sends keys as fast as the client reads them.
-fn send_chunked(api: &Api, source: KeySource, size: ResponseSize, frame: &RangeMetadata, reserved: Arc<Reservation>) -> ChunkReceiver {
-    let head = pb::RangeResponse { header: api.header(frame.revision), ..Default::default() };
-    let tail = pb::RangeResponse { more: frame.more, count: frame.count, ..Default::default() };
+fn send_chunked(api: &Api, source: KeySource, size: ResponseSize, metadata: &RangeMetadata, reserved: Arc<Reservation>) -> ChunkReceiver {
+    let head = pb::RangeResponse { header: api.header(metadata.revision), ..Default::default() };
+    let tail = pb::RangeResponse { more: metadata.more, count: metadata.count, ..Default::default() };
     let length = u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("checked above");
     let mut first = BytesMut::with_capacity(PREFIX_BYTES + head.encoded_len());
     first.put_u8(0);
     first.put_u32(length);
     head.encode(&mut first).expect("the buffer has capacity");
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
-    let (sender, pieces) = mpsc::channel(CHUNKS_AHEAD);
-    let patience = SEND_TIMEOUT * (1 + length / BYTES_PER_SEND_TIMEOUT);
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let time_left = SEND_TIMEOUT * (1 + length / BYTES_PER_SEND_TIMEOUT);
     tokio::spawn(async move {
         tokio::select! {
-            () = send(source, (first, last), patience, &reserved, sender) => {}
+            () = send(source, (first, last), time_left, &reserved, sender) => {}
             () = reserved.evicted() => tracing::warn!("large range evicted to free memory: its client was too slow"),
         }
     });
-    ChunkReceiver { chunks: pieces, left: u64::from(length) + PREFIX_BYTES as u64 }
+    ChunkReceiver { chunks, left: u64::from(length) + PREFIX_BYTES as u64 }
 }
 
 /// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
 /// the client detects from the message length.
-async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut patience: Duration, reserved: &Reservation, pieces: mpsc::Sender<Bytes>) {
-    let mut piece = first;
-    while send_chunk(piece, &mut patience, reserved, &pieces).await {
+async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut time_left: Duration, reserved: &Reservation, chunks: mpsc::Sender<Bytes>) {
+    let mut chunk = first;
+    while send_chunk(chunk, &mut time_left, reserved, &chunks).await {
         let read = blocking_read(move || {
             let kvs = source.next()?;
-            let piece = pb::RangeResponse { kvs: kvs.into_iter().map(Into::into).collect(), ..Default::default() };
-            Ok((source, piece.encode_to_vec()))
+            let chunk = pb::RangeResponse { kvs: kvs.into_iter().map(Into::into).collect(), ..Default::default() };
+            Ok((source, chunk.encode_to_vec()))
         });
-        piece = match read.await {
-            Ok((_, piece)) if piece.is_empty() => {
-                send_chunk(last, &mut patience, reserved, &pieces).await;
+        chunk = match read.await {
+            Ok((_, chunk)) if chunk.is_empty() => {
+                send_chunk(last, &mut time_left, reserved, &chunks).await;
                 return;
             }
-            Ok((rest, piece)) => {
+            Ok((rest, chunk)) => {
                 source = rest;
-                piece.into()
+                chunk.into()
             }
             Err(error) => return tracing::warn!(%error, "large range aborted"),
         };
@@ -240,12 +240,12 @@ async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut patience
 
 /// Sends a chunk within `time_left`, and deducts the wait from it. Returns false if the receiver is
 /// gone or the client was too slow.
-async fn send_chunk(piece: Bytes, patience: &mut Duration, reserved: &Reservation, pieces: &mpsc::Sender<Bytes>) -> bool {
-    let (length, begin) = (piece.len(), Instant::now());
+async fn send_chunk(chunk: Bytes, time_left: &mut Duration, reserved: &Reservation, chunks: &mpsc::Sender<Bytes>) -> bool {
+    let (length, begin) = (chunk.len(), Instant::now());
     reserved.mark_pending();
-    let taken = tokio::time::timeout(*patience, pieces.send(piece)).await;
+    let taken = tokio::time::timeout(*time_left, chunks.send(chunk)).await;
     reserved.sent(length);
-    *patience = patience.saturating_sub(begin.elapsed());
+    *time_left = time_left.saturating_sub(begin.elapsed());
     if taken.is_err() {
         tracing::warn!("large range timed out: its client was too slow");
     }
@@ -274,8 +274,8 @@ mod tests {
                 let [create_revision, mod_revision, version, lease] = numbers;
                 let shape = KvShape { key: key.len(), value: value.len(), create_revision, mod_revision, version, lease };
                 let kv = KeyValue { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease };
-                let answer = pb::RangeResponse { kvs: vec![kv], ..Default::default() };
-                assert_eq!(field_len(&shape), answer.encoded_len());
+                let response = pb::RangeResponse { kvs: vec![kv], ..Default::default() };
+                assert_eq!(field_len(&shape), response.encoded_len());
             }
         }
     }

@@ -21,29 +21,29 @@ impl Api {
     pub(super) async fn local_txn(&self, txn: Txn, credentials: &Credentials) -> Result<(Response, Option<Arc<Reservation>>), Status> {
         let permit = self.access.read(credentials, |may| may_read_txn(&txn, may)).await?;
         let store = self.server.state.store();
-        let at_hand = can_run_inline(&store, &txn);
-        let (txn, bytes) = if at_hand {
+        let inline = can_run_inline(&store, &txn);
+        let (txn, bytes) = if inline {
             let bytes = weight::of_txn(&store, &txn, usize::MAX);
             (txn, bytes)
         } else {
             let store = store.clone();
-            let weigh = move || {
+            let measure = move || {
                 let bytes = weight::of_txn(&store, &txn, usize::MAX);
                 Ok((txn, bytes))
             };
-            blocking_read(weigh).await?
+            blocking_read(measure).await?
         };
         let reserved = self.reserve(bytes).await?;
         let measures = self.server.measures.clone();
-        let answer = move || {
+        let response = move || {
             let mut tally = OperationCounts::default();
-            let answer = read_txn(&store, &txn, &mut tally);
+            let response = read_txn(&store, &txn, &mut tally);
             measures.keys.add(tally);
-            Ok(answer?)
+            Ok(response?)
         };
-        let answer = if at_hand { answer()? } else { blocking_read(answer).await? };
+        let response = if inline { response()? } else { blocking_read(response).await? };
         self.access.confirm(permit)?;
-        Ok((answer, reserved))
+        Ok((response, reserved))
     }
 }
 

@@ -75,8 +75,8 @@ pub struct Api {
 
 impl Api {
     /// Reserves response memory, waiting until some is available.
-    async fn reserve_for(&self, extent: answer_memory::Buffering, bytes: usize) -> Result<Arc<answer_memory::Reservation>, tonic::Status> {
-        let reserved = self.response_budget.reserve(extent, bytes, self.server.config.request_timeout()).await;
+    async fn reserve_for(&self, buffering: answer_memory::Buffering, bytes: usize) -> Result<Arc<answer_memory::Reservation>, tonic::Status> {
+        let reserved = self.response_budget.reserve(buffering, bytes, self.server.config.request_timeout()).await;
         reserved.map_err(|answer_memory::BudgetExhausted| Error::TooManyRequests.into())
     }
 
@@ -94,13 +94,13 @@ impl Api {
     /// Proposes a command as the user of these credentials, and waits until this member has applied
     /// it.
     async fn propose(&self, command: proposal::Command, credentials: &Credentials) -> Result<Response, Error> {
-        let who = self.access.principal(credentials).await?;
+        let principal = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
         // A request that will be rejected must not consume the write rate limit.
-        if limits.has(Kind::Writes) && state.precheck_auth(who.name(), who.auth_revision(), &command) == AuthPrecheck::Allowed {
+        if limits.has(Kind::Writes) && state.precheck_auth(principal.name(), principal.auth_revision(), &command) == AuthPrecheck::Allowed {
             limits.admit(&command)?;
         }
-        self.server.propose.submit(command, &who).await
+        self.server.propose.submit(command, &principal).await
     }
 }
 
@@ -130,10 +130,10 @@ static READ_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * s
 
 /// Runs a large or disk-bound read on a blocking thread.
 async fn blocking_read<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
-    let turn = READ_PERMITS.acquire().await.expect("never closed");
+    let permit = READ_PERMITS.acquire().await.expect("never closed");
     let read = move || {
         // Hold the permit until the read ends, even if the request is cancelled.
-        let _turn = turn;
+        let _turn = permit;
         read()
     };
     blocking(read).await

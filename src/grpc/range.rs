@@ -28,11 +28,11 @@ where
     B: Body + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
-    let pieces = Mutex::new(None);
-    let response = grpc.unary(RangeService { api, chunks: &pieces }, request).await;
-    match pieces.into_inner() {
+    let chunks = Mutex::new(None);
+    let response = grpc.unary(RangeService { api, chunks: &chunks }, request).await;
+    match chunks.into_inner() {
         None => response,
-        Some(pieces) => response.map(|rest| tonic::body::Body::new(ChunkedBody { chunks: pieces, rest })),
+        Some(chunks) => response.map(|rest| tonic::body::Body::new(ChunkedBody { chunks, rest })),
     }
 }
 
@@ -51,8 +51,8 @@ impl<'a> UnaryService<RangeRequest> for RangeService<'a> {
         Box::pin(async move {
             match api.serve_range(request, true).await? {
                 RangeOutput::Whole(response) => Ok(response),
-                RangeOutput::Chunked(pieces) => {
-                    *slot.lock() = Some(pieces);
+                RangeOutput::Chunked(chunks) => {
+                    *slot.lock() = Some(chunks);
                     Ok(Response::new(RangeResponse::default()))
                 }
             }
@@ -71,8 +71,8 @@ impl Body for ChunkedBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(piece) = ready!(self.chunks.poll(cx)) {
-            return Poll::Ready(Some(piece.map(Frame::data)));
+        if let Some(chunk) = ready!(self.chunks.poll(cx)) {
+            return Poll::Ready(Some(chunk.map(Frame::data)));
         }
         // The message is complete. Skip tonic's empty placeholder message.
         while let Some(frame) = ready!(Pin::new(&mut self.rest).poll_frame(cx)) {

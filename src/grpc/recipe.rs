@@ -156,8 +156,8 @@ impl Recipe {
         if lease != 0 {
             return Ok(lease);
         }
-        let who = self.api.access.require_authenticated(&self.credentials).await?;
-        Ok(lease::grant(&self.api.server, 0, SESSION_TTL_SECS, &who).await?.1)
+        let principal = self.api.access.require_authenticated(&self.credentials).await?;
+        Ok(lease::grant(&self.api.server, 0, SESSION_TTL_SECS, &principal).await?.1)
     }
 
     /// Waits until all keys under the prefix created at or before `create_max` are deleted.

@@ -77,9 +77,9 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
     // Require read permission for the whole prefix.
     let (key, range_end) = prefix_range(&request.prefix);
     let permit = api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
-    let place = SEARCH_PERMITS.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+    let search_permit = SEARCH_PERMITS.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
     let key = if request.after.is_empty() { key } else { key.max(successor(&request.after)) };
-    let hunt = SearchScan {
+    let scan = SearchScan {
         store: api.server.state.store(),
         range: Range { key, range_end, ..Range::default() },
         prefix: request.prefix.len(),
@@ -93,9 +93,9 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
     };
     let (sender, messages) = mpsc::channel(1);
     tokio::spawn(async move {
-        let _place = place;
+        let _place = search_permit;
         tokio::select! {
-            () = run(hunt, &sender) => {}
+            () = run(scan, &sender) => {}
             () = sender.closed() => {}
         }
     });
@@ -110,22 +110,22 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
                 Some(Err(status)) => Err(status),
                 None => Err(Status::resource_exhausted("search aborted: its client was too slow")),
             };
-            let goes_on = message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
-            Some((message, goes_on.then_some(messages)))
+            let should_continue = message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
+            Some((message, should_continue.then_some(messages)))
         }
     })))
 }
 
 /// Searches until the end, an error, or a client timeout.
-async fn run(mut hunt: SearchScan, messages: &mpsc::Sender<Result<SearchResponse, Status>>) {
-    let gone = CancellationToken::new();
+async fn run(mut scan: SearchScan, messages: &mpsc::Sender<Result<SearchResponse, Status>>) {
+    let cancelled = CancellationToken::new();
     // Dropping this future must stop the blocking thread.
-    let _gone = gone.clone().drop_guard();
+    let _gone = cancelled.clone().drop_guard();
     loop {
-        let token = gone.clone();
+        let token = cancelled.clone();
         let worked = blocking(move || {
-            let message = hunt.advance(&token)?;
-            Ok((hunt, message))
+            let message = scan.advance(&token)?;
+            Ok((scan, message))
         });
         let (rest, message) = match worked.await {
             Ok((rest, message)) => ((!message.done).then_some(rest), Ok(message)),
@@ -133,7 +133,7 @@ async fn run(mut hunt: SearchScan, messages: &mpsc::Sender<Result<SearchResponse
         };
         let sent = tokio::time::timeout(SEND_TIMEOUT, messages.send(message)).await;
         match rest {
-            Some(rest) if matches!(sent, Ok(Ok(()))) => hunt = rest,
+            Some(rest) if matches!(sent, Ok(Ok(()))) => scan = rest,
             _ => return,
         }
     }
@@ -170,31 +170,31 @@ struct SearchScan {
 impl SearchScan {
     /// Scans for a few hundred milliseconds, or longer if much is read from disk, and returns the
     /// matches. Returns none once `cancelled`.
-    fn advance(&mut self, gone: &CancellationToken) -> Result<SearchResponse, Error> {
-        let (began, mut pace) = (Instant::now(), SearchThrottle::new(gone));
+    fn advance(&mut self, cancelled: &CancellationToken) -> Result<SearchResponse, Error> {
+        let (began, mut throttle) = (Instant::now(), SearchThrottle::new(cancelled));
         let mut search = self.store.search(&self.range)?;
-        let mut finds = Matches::new(self.left);
+        let mut matches = Matches::new(self.left);
         let (prefix, key_part, value_part) = (self.prefix, &mut self.key_part, &mut self.value_part);
         let mut wants = |key: &[u8]| key_part.find(&key[prefix..]).is_some();
-        while search.rest().is_some() && pace.should_continue() {
-            search.scan_next(&mut wants, &mut |sight| {
-                finds.check(sight, value_part);
-                pace.yield_if_due();
+        while search.rest().is_some() && throttle.should_continue() {
+            search.scan_next(&mut wants, &mut |candidate| {
+                matches.check(candidate, value_part);
+                throttle.yield_if_due();
             });
             // Without a value pattern, every pending key is a match.
-            let results = finds.len() + if value_part.is_empty() { search.waiting() } else { 0 };
-            let is_much = search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
+            let results = matches.len() + if value_part.is_empty() { search.waiting() } else { 0 };
+            let is_batch_full = search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
             // With many pending values, each message costs a read of nearly every frame.
-            let pause = if search.waiting() < DISK_KEYS { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL * 5 };
-            if results >= self.left || finds.is_full() || is_much || began.elapsed() >= pause {
+            let interval = if search.waiting() < DISK_KEYS { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL * 5 };
+            if results >= self.left || matches.is_full() || is_batch_full || began.elapsed() >= interval {
                 break;
             }
         }
         let (are_few, is_portion, reading) = (self.disk_keys == DISK_KEYS, search.waiting() >= DISK_KEYS, Instant::now());
-        let mut goes_on = || pace.should_continue() && (are_few || reading.elapsed() < DISK_TIME_MAX);
-        let is_read = search.read(&mut |sight| finds.check(sight, value_part), &mut goes_on)?;
+        let mut should_continue = || throttle.should_continue() && (are_few || reading.elapsed() < DISK_TIME_MAX);
+        let is_read = search.read(&mut |candidate| matches.check(candidate, value_part), &mut should_continue)?;
         self.range.revision = search.revision();
-        self.searched.bytes += finds.read_bytes;
+        self.searched.bytes += matches.read_bytes;
         self.searched.took += began.elapsed();
         if !is_read {
             // Retry the same keys.
@@ -205,7 +205,7 @@ impl SearchScan {
             self.disk_keys = DISK_KEYS_MAX / (CONCURRENT_SEARCHES_MAX - SEARCH_PERMITS.available_permits()).max(1);
         }
         self.searched.keys += search.keys() as u64;
-        let (found, is_cut) = finds.into_found();
+        let (found, is_cut) = matches.into_found();
         let rest = match found.last().filter(|_| is_cut) {
             Some(last) => {
                 self.last = last.key.clone();

@@ -44,17 +44,17 @@ pub type SnapshotResponses = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, 
 
 /// Starts a snapshot of this member's applied state.
 pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
-    let turn = tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
-    let turn = turn.map_err(|_| Error::TooManyRequests)?.expect("never closed");
-    let moment = api.server.consensus.pinned_state().await?;
-    let header = api.header_since_v3_8(moment.revision());
+    let permit = tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
+    let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("never closed");
+    let pinned = api.server.consensus.pinned_state().await?;
+    let header = api.header_since_v3_8(pinned.revision());
     let (sender, receiver) = mpsc::channel(BLOBS_AHEAD);
     // The outcome has its own channel, because the blob queue may be full.
     let (end, ended) = oneshot::channel();
     let (runtime, measures) = (Handle::current(), api.server.measures.clone());
     tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        let failure = match send(moment, header, &sender, &runtime) {
+        let _turn = permit;
+        let failure = match send(pinned, header, &sender, &runtime) {
             Ok((bytes, took)) => {
                 measures.snapshots.sent.took(took);
                 tracing::info!(bytes, ?took, "sent a snapshot to a client");
@@ -80,9 +80,9 @@ fn status_of(error: ExportError) -> Status {
     }
 }
 
-fn send(moment: PinnedState, header: Option<ResponseHeader>, sender: &BlobSender, runtime: &Handle) -> Result<(u64, Duration), ExportError> {
+fn send(pinned: PinnedState, header: Option<ResponseHeader>, sender: &BlobSender, runtime: &Handle) -> Result<(u64, Duration), ExportError> {
     let began = Instant::now();
-    let export = Export::measure(moment, &|| !sender.is_closed())?;
+    let export = Export::measure(pinned, &|| !sender.is_closed())?;
     let (bytes, version) = (export.bytes(), export.storage_version());
     let (waited, blob) = (Duration::ZERO, Vec::with_capacity(BLOB_BYTES));
     let blobs = BlobWriter { header, sender, runtime, version, bytes, left: bytes, waited, blob };
@@ -111,14 +111,14 @@ impl BlobWriter<'_> {
         let (header, version) = (self.header, self.version.clone());
         let response = SnapshotResponse { header, remaining_bytes: self.left, blob: Bytes::from(blob), version };
         let sent = match self.sender.try_reserve() {
-            Ok(place) => {
-                place.send(Ok(response));
+            Ok(slot) => {
+                slot.send(Ok(response));
                 return Ok(());
             }
             Err(_) => {
                 let (began, allowed) = (Instant::now(), STALL_TIMEOUT + Duration::from_secs((self.bytes - self.left) / MIN_BYTES_PER_SEC));
-                let patience = STALL_TIMEOUT.min(allowed.saturating_sub(self.waited));
-                let sent = self.runtime.block_on(tokio::time::timeout(patience, self.sender.send(Ok(response))));
+                let timeout = STALL_TIMEOUT.min(allowed.saturating_sub(self.waited));
+                let sent = self.runtime.block_on(tokio::time::timeout(timeout, self.sender.send(Ok(response))));
                 self.waited += began.elapsed();
                 sent
             }

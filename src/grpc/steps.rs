@@ -16,8 +16,8 @@ pub fn parent_span<T>(request: &Request<T>) -> Option<ParentSpan> {
 
 /// Starts a child span, if the RPC is traced.
 fn begin<T>(request: &Request<T>, name: &'static str, attributes: impl FnOnce(&T) -> Vec<KeyValue>) -> Option<Span> {
-    let branch = request.extensions().get::<ParentSpan>()?;
-    Some(branch.begin(name, attributes(request.get_ref())))
+    let parent_span = request.extensions().get::<ParentSpan>()?;
+    Some(parent_span.begin(name, attributes(request.get_ref())))
 }
 
 pub fn range(request: &Request<pb::RangeRequest>) -> Option<Span> {
@@ -106,9 +106,9 @@ pub fn lease_grant(request: &Request<pb::LeaseGrantRequest>) -> Option<Span> {
 }
 
 /// Records the granted lease, whose ID the server may have chosen.
-pub fn granted(step: Option<Span>, id: i64, ttl_secs: i64) {
-    if let Some(mut step) = step {
-        step.set_attributes([KeyValue::new("id", id), KeyValue::new("ttl", ttl_secs)]);
+pub fn granted(span: Option<Span>, id: i64, ttl_secs: i64) {
+    if let Some(mut span) = span {
+        span.set_attributes([KeyValue::new("id", id), KeyValue::new("ttl", ttl_secs)]);
     }
 }
 
@@ -117,12 +117,12 @@ pub fn lease_revoke(request: &Request<pb::LeaseRevokeRequest>) -> Option<Span> {
 }
 
 /// Starts the span of one keep-alive.
-pub fn lease_renew(branch: Option<&ParentSpan>, id: i64) -> Option<Span> {
-    branch.map(|branch| branch.begin("lease_renew", vec![KeyValue::new("id", id)]))
+pub fn lease_renew(parent_span: Option<&ParentSpan>, id: i64) -> Option<Span> {
+    parent_span.map(|parent_span| parent_span.begin("lease_renew", vec![KeyValue::new("id", id)]))
 }
 
 /// Starts the span of a watch, which lasts as long as the watch.
-pub fn watch(branch: Option<&ParentSpan>, create: &pb::WatchCreateRequest) -> Option<Span> {
+pub fn watch(parent_span: Option<&ParentSpan>, create: &pb::WatchCreateRequest) -> Option<Span> {
     let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
     // As in etcd, a single zero byte means an open-ended range, and is omitted.
     let end: &[u8] = if create.range_end[..] == [0] { &[] } else { &create.range_end };
@@ -136,12 +136,12 @@ pub fn watch(branch: Option<&ParentSpan>, create: &pb::WatchCreateRequest) -> Op
             KeyValue::new("fragment", create.fragment),
         ]
     };
-    branch.map(|branch| branch.begin("watch", attributes()))
+    parent_span.map(|parent_span| parent_span.begin("watch", attributes()))
 }
 
 /// Keeps a span open for the lifetime of a stream.
-pub fn during<T>(step: Option<Span>, stream: impl Stream<Item = T>) -> impl Stream<Item = T> {
+pub fn during<T>(span: Option<Span>, stream: impl Stream<Item = T>) -> impl Stream<Item = T> {
     stream.inspect(move |_| {
-        let _ = &step;
+        let _ = &span;
     })
 }

@@ -24,7 +24,7 @@ pub fn mirror_compression(headers: &mut HeaderMap) {
 }
 
 /// Translates a tonic decode error into grpc-go's; `None` for any other status.
-pub fn decode_error(status: &Status, reading: MessageKind) -> Option<Status> {
+pub fn decode_error(status: &Status, message_kind: MessageKind) -> Option<Status> {
     if !matches!(status.code(), Code::Internal | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented) {
         return None;
     }
@@ -35,7 +35,7 @@ pub fn decode_error(status: &Status, reading: MessageKind) -> Option<Status> {
     too_large(message)
         .map(Status::resource_exhausted)
         .or_else(|| too_large_unpacked(message).map(Status::resource_exhausted))
-        .or_else(|| malformed(message, reading).map(Status::internal))
+        .or_else(|| malformed(message, message_kind).map(Status::internal))
         .or_else(|| unknown_encoding(message).map(Status::unimplemented))
         .or_else(|| (message == "Unexpected EOF decoding stream.").then(|| Status::unknown("unexpected EOF")))
 }
@@ -60,10 +60,10 @@ fn nested_too_deep(message: &str) -> bool {
     message.contains("RequestOp.request") && message.contains("recursion limit reached")
 }
 
-fn malformed(message: &str, reading: MessageKind) -> Option<String> {
+fn malformed(message: &str, message_kind: MessageKind) -> Option<String> {
     let message = message.strip_suffix(", while sending request").unwrap_or(message);
     if let Some(detail) = message.strip_prefix("failed to decode Protobuf message: ") {
-        let doing = match reading {
+        let doing = match message_kind {
             MessageKind::Request => "error unmarshalling request",
             MessageKind::Stream => "failed to unmarshal the received message",
         };
@@ -90,11 +90,11 @@ fn unknown_encoding(message: &str) -> Option<String> {
 }
 
 /// Returns the error for an unknown method. `has_service` reports whether its service exists.
-pub fn unknown_path(path: &str, knows: impl FnOnce(&str) -> bool) -> Status {
+pub fn unknown_path(path: &str, has_service: impl FnOnce(&str) -> bool) -> Status {
     let bare = path.strip_prefix('/').unwrap_or(path);
     Status::unimplemented(match bare.rsplit_once('/') {
         None => format!("malformed method name: {path:?}"),
-        Some((service, method)) if knows(service) => format!("unknown method {method} for service {service}"),
+        Some((service, method)) if has_service(service) => format!("unknown method {method} for service {service}"),
         Some((service, _)) => format!("unknown service {service}"),
     })
 }
@@ -135,8 +135,8 @@ mod tests {
     use crate::pb::etcdserverpb::{RequestOp, TxnRequest, request_op};
     use prost::Message as _;
 
-    fn translated(status: Status, reading: MessageKind) -> (Code, String) {
-        let status = decode_error(&status, reading).expect("a known decode error");
+    fn translated(status: Status, message_kind: MessageKind) -> (Code, String) {
+        let status = decode_error(&status, message_kind).expect("a known decode error");
         (status.code(), status.message().to_string())
     }
 

@@ -32,7 +32,7 @@ impl pb::watch_server::Watch for Api {
     type WatchStream = WatchResponses;
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<tonic::Response<WatchResponses>, Status> {
-        let branch = steps::parent_span(&request);
+        let parent_span = steps::parent_span(&request);
         let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let (credentials, requests) = unpack(request);
         let config = &self.server.config;
@@ -42,7 +42,7 @@ impl pb::watch_server::Watch for Api {
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
         let requests = Some(RequestReader::new(requests));
-        let session = WatchSession { api: self.clone(), credentials, caller, stream, requests, parent_span: branch, steps: HashMap::new() };
+        let session = WatchSession { api: self.clone(), credentials, caller, stream, requests, parent_span, steps: HashMap::new() };
         let responses = futures::stream::unfold(Some(session), |session| async move {
             let mut session = session?;
             match session.next().await {
@@ -82,9 +82,9 @@ impl WatchSession {
                     Ok(None) => self.requests = None,
                     // The request is malformed, or the client disconnected.
                     Err(status) => {
-                        let nonsense = transport::decode_error(&status, MessageKind::Stream);
-                        let nonsense = nonsense.inspect(|_| self.api.metrics.count_stream_failure("watch"));
-                        return Err(nonsense.unwrap_or_else(|| Status::new(Code::Cancelled, "etcdserver: watch canceled")));
+                        let malformed = transport::decode_error(&status, MessageKind::Stream);
+                        let malformed = malformed.inspect(|_| self.api.metrics.count_stream_failure("watch"));
+                        return Err(malformed.unwrap_or_else(|| Status::new(Code::Cancelled, "etcdserver: watch canceled")));
                     }
                 },
                 () = self.stream.wait() => {}
@@ -103,9 +103,9 @@ impl WatchSession {
                     Ok(_) => {
                         self.identify_client().await;
                         self.caller.iter().for_each(|caller| caller.client().samples.record("Watch", key, false));
-                        let step = steps::watch(self.parent_span.as_ref(), &create);
+                        let span = steps::watch(self.parent_span.as_ref(), &create);
                         let id = self.stream.create(decode(create));
-                        self.steps.extend(id.zip(step));
+                        self.steps.extend(id.zip(span));
                     }
                     Err(error) => self.stream.reject(reason(&error.into())),
                 }
@@ -126,9 +126,9 @@ impl WatchSession {
         if let Some(caller) = &self.caller
             && self.api.server.state.is_auth_enabled()
             && caller.client().user.is_empty()
-            && let Ok(who) = self.api.access.principal(&self.credentials).await
+            && let Ok(principal) = self.api.access.principal(&self.credentials).await
         {
-            caller.logged_in(who.name());
+            caller.logged_in(principal.name());
         }
     }
 }

@@ -6,8 +6,8 @@ use rusd_storage::command::{Operation, PROPOSAL_BYTES_MAX, Range, SortTarget, Tx
 use rusd_storage::mvcc::Store;
 
 /// Estimates the bytes of keys and values in a command's response. Stops counting at `cap`.
-pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
-    let sum = SizeEstimator { store, cap: enough };
+pub fn of_command(store: &Store, command: &Command, cap: usize) -> usize {
+    let sum = SizeEstimator { store, cap };
     match command {
         Command::Put(put) if put.prev_kv => sum.keys(&put.key, &Bytes::new(), 0),
         Command::DeleteRange(delete) if delete.prev_kv => sum.keys(&delete.key, &delete.range_end, 0),
@@ -18,40 +18,40 @@ pub fn of_command(store: &Store, command: &Command, enough: usize) -> usize {
 
 /// Estimates the memory needed to sort or filter a range whose own limit has been cleared. All keys
 /// are scanned, but only `limit` values are read unless the sort is by value.
-pub fn of_search(store: &Store, range: &Range, limit: i64, enough: usize) -> usize {
+pub fn of_search(store: &Store, range: &Range, limit: i64, cap: usize) -> usize {
     let by_value = range.sort_target == SortTarget::Value as i32;
     let values = usize::try_from(limit).ok().filter(|limit| *limit > 0 && !by_value).map(|limit| limit.saturating_mul(PROPOSAL_BYTES_MAX));
-    let Some(values) = values else { return store.estimate_bytes(range, enough) };
-    let all = store.estimate_bytes(range, enough.min(values));
+    let Some(values) = values else { return store.estimate_bytes(range, cap) };
+    let all = store.estimate_bytes(range, cap.min(values));
     if all < values {
         return all;
     }
-    store.estimate_bytes(&Range { keys_only: true, ..range.clone() }, enough).saturating_add(values)
+    store.estimate_bytes(&Range { keys_only: true, ..range.clone() }, cap).saturating_add(values)
 }
 
 /// Estimates the bytes of keys and values in a txn's response. Stops counting at `cap`.
-pub fn of_txn(store: &Store, txn: &Txn, enough: usize) -> usize {
-    SizeEstimator { store, cap: enough }.txn(txn, 0)
+pub fn of_txn(store: &Store, txn: &Txn, cap: usize) -> usize {
+    SizeEstimator { store, cap }.txn(txn, 0)
 }
 
 /// Returns the bytes of existing values that a txn rewrites (`ignore_value`). Stops counting at
 /// `cap`. A 1 MiB request can name thousands of large values, and every member holds all changes of
 /// a revision in memory at once.
-pub fn rewritten(store: &Store, txn: &Txn, enough: usize) -> usize {
-    fn branch(store: &Store, operations: &[Operation], enough: usize, bytes: usize) -> usize {
+pub fn rewritten(store: &Store, txn: &Txn, cap: usize) -> usize {
+    fn branch(store: &Store, operations: &[Operation], cap: usize, bytes: usize) -> usize {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
-            _ if bytes >= enough => bytes,
+            _ if bytes >= cap => bytes,
             Some(operation::Operation::Put(put)) if put.ignore_value => {
                 bytes + store.estimate_bytes(&Range { key: put.key.clone(), ..Range::default() }, usize::MAX)
             }
-            Some(operation::Operation::Txn(nested)) => both(store, &nested.0, enough, bytes),
+            Some(operation::Operation::Txn(nested)) => both(store, &nested.0, cap, bytes),
             _ => bytes,
         })
     }
-    fn both(store: &Store, txn: &Txn, enough: usize, bytes: usize) -> usize {
-        branch(store, &txn.success, enough, bytes).max(branch(store, &txn.failure, enough, bytes))
+    fn both(store: &Store, txn: &Txn, cap: usize, bytes: usize) -> usize {
+        branch(store, &txn.success, cap, bytes).max(branch(store, &txn.failure, cap, bytes))
     }
-    both(store, txn, enough, 0)
+    both(store, txn, cap, 0)
 }
 
 struct SizeEstimator<'a> {

@@ -150,13 +150,13 @@ impl<I: AsyncRead + Unpin> ConnObserver<I> {
     /// polled after each poll of the connection, because it wakes the same task.
     pub fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.0.lock();
-        let is_wanted = std::mem::take(&mut state.has_reader);
+        let has_reader = std::mem::take(&mut state.has_reader);
         if state.head.is_none() {
             return Poll::Pending;
         }
-        while !state.is_closed && !is_wanted && state.ahead.len() < READ_AHEAD_BYTES_MAX {
-            let mut piece = [0; 1 << 10];
-            let mut more = ReadBuf::new(&mut piece);
+        while !state.is_closed && !has_reader && state.ahead.len() < READ_AHEAD_BYTES_MAX {
+            let mut chunk = [0; 1 << 10];
+            let mut more = ReadBuf::new(&mut chunk);
             let read = ready!(Pin::new(&mut state.io).poll_read(cx, &mut more));
             state.is_closed = read.is_err() || more.filled().is_empty();
             state.ahead.extend_from_slice(more.filled());
@@ -179,8 +179,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for MonitoredConn<I> {
             }
             return Poll::Ready(read);
         }
-        if let Some(limit) = state.head.as_mut().and_then(|head| head.deadline.as_mut()) {
-            ready!(limit.as_mut().poll(cx));
+        if let Some(deadline) = state.head.as_mut().and_then(|head| head.deadline.as_mut()) {
+            ready!(deadline.as_mut().poll(cx));
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request header")));
         }
         Poll::Pending
@@ -244,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_protocol_is_known_after_the_preface_or_a_mismatch() {
-        for (pieces, expected) in [
+        for (chunks, expected) in [
             (&[&PREFACE[..10]][..], false),
             (&[&PREFACE[..10], &PREFACE[10..]], true),
             (&[b"P"], false),
@@ -252,9 +252,9 @@ mod tests {
             (&[b"GET"], true),
             (&[], false),
         ] {
-            let (beginning, observer) = MonitoredConn::new(());
-            pieces.iter().for_each(|piece| beginning.0.lock().note(piece));
-            assert_eq!(observer.is_protocol_known(), expected, "{pieces:?}");
+            let (conn, observer) = MonitoredConn::new(());
+            chunks.iter().for_each(|chunk| conn.0.lock().note(chunk));
+            assert_eq!(observer.is_protocol_known(), expected, "{chunks:?}");
         }
     }
 
@@ -266,10 +266,10 @@ mod tests {
         let mut buffer = [0; 16];
         client.write_all(b"GET / HTTP/1.1\r\n\r\nmore than that").await.expect("room");
         assert_eq!(server.read(&mut buffer).await.expect("a begin"), 16);
-        let left = || std::future::poll_fn(|cx| observer.poll_closed(cx));
-        assert!(futures::poll!(std::pin::pin!(left())).is_pending(), "the client is still connected");
+        let closed = || std::future::poll_fn(|cx| observer.poll_closed(cx));
+        assert!(futures::poll!(std::pin::pin!(closed())).is_pending(), "the client is still connected");
         drop(client);
-        left().await;
+        closed().await;
         let mut rest = Vec::new();
         server.read_to_end(&mut rest).await.expect("an end");
         assert_eq!(rest, b"\r\nmore than that", "read-ahead loses no bytes");

@@ -32,14 +32,14 @@ struct ConnLimiter {
 
 impl ConnLimiter {
     fn of(files: usize) -> Self {
-        let places = files.saturating_sub(RESERVED_FDS).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
-        let clients_max = places - places / 8;
-        Self { all: Arc::new(Semaphore::new(places)), clients: Arc::new(Semaphore::new(clients_max)), clients_max }
+        let capacity = files.saturating_sub(RESERVED_FDS).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
+        let clients_max = capacity - capacity / 8;
+        Self { all: Arc::new(Semaphore::new(capacity)), clients: Arc::new(Semaphore::new(clients_max)), clients_max }
     }
 
-    async fn acquire(&self, guest: ConnKind) -> ConnPermit {
+    async fn acquire(&self, kind: ConnKind) -> ConnPermit {
         let mut permits = Vec::with_capacity(2);
-        let wanted = if guest == ConnKind::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
+        let wanted = if kind == ConnKind::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
         for semaphore in wanted {
             permits.push(Arc::clone(semaphore).acquire_owned().await.expect("never closed"));
         }
@@ -48,8 +48,8 @@ impl ConnLimiter {
 }
 
 /// Waits for a connection permit.
-pub async fn acquire(guest: ConnKind) -> ConnPermit {
-    LIMITER.acquire(guest).await
+pub async fn acquire(kind: ConnKind) -> ConnPermit {
+    LIMITER.acquire(kind).await
 }
 
 /// Returns the number of client connections.
@@ -75,15 +75,15 @@ mod tests {
     /// acquisitions.
     #[test]
     fn clients_leave_capacity_for_peers() {
-        let crowd = ConnLimiter::of(RESERVED_FDS + 160);
+        let limiter = ConnLimiter::of(RESERVED_FDS + 160);
         let mut clients = Vec::new();
-        while let Some(permit) = crowd.acquire(ConnKind::Client).now_or_never() {
+        while let Some(permit) = limiter.acquire(ConnKind::Client).now_or_never() {
             clients.push(permit);
         }
         assert_eq!(clients.len(), 140);
-        let peers: Vec<_> = std::iter::from_fn(|| crowd.acquire(ConnKind::Other).now_or_never()).collect();
+        let peers: Vec<_> = std::iter::from_fn(|| limiter.acquire(ConnKind::Other).now_or_never()).collect();
         assert_eq!(peers.len(), 20);
         clients.pop();
-        assert!(crowd.acquire(ConnKind::Client).now_or_never().is_some(), "a released permit is available again");
+        assert!(limiter.acquire(ConnKind::Client).now_or_never().is_some(), "a released permit is available again");
     }
 }

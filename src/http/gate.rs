@@ -30,18 +30,18 @@ impl AccessControl {
     }
 
     /// Returns `None` to admit a request, or the response that rejects it.
-    pub fn check(&self, visit: &ConnInfo, request: &mut Request) -> Option<Response> {
-        let renewed = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
-        if let Some(Ok(path)) = renewed.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}"))) {
+    pub fn check(&self, conn: &ConnInfo, request: &mut Request) -> Option<Response> {
+        let legacy_rest = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
+        if let Some(Ok(path)) = legacy_rest.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}"))) {
             let mut parts = request.uri().clone().into_parts();
             parts.path_and_query = Some(path);
             *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         }
-        if !visit.is_tls {
+        if !conn.is_tls {
             return self.check_host(request);
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
-        (self.has_cert_user(visit) && request.uri().path().starts_with(GATEWAY)).then(|| plain_text(StatusCode::BAD_REQUEST, text))
+        (self.has_cert_user(conn) && request.uri().path().starts_with(GATEWAY)).then(|| plain_text(StatusCode::BAD_REQUEST, text))
     }
 
     /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
@@ -68,9 +68,9 @@ impl AccessControl {
     }
 
     /// Whether the client certificate names a user, as whom a gRPC request would be authenticated.
-    fn has_cert_user(&self, visit: &ConnInfo) -> bool {
+    fn has_cert_user(&self, conn: &ConnInfo) -> bool {
         let config = &self.server.config;
-        let named = visit.remote.certificate.as_ref().is_some_and(|certificate| !certificate.common_name.is_empty());
+        let named = conn.remote.certificate.as_ref().is_some_and(|certificate| !certificate.common_name.is_empty());
         named && config.gateway && config.security.clients.settings.client_cert_auth && self.server.state.is_auth_enabled()
     }
 

@@ -287,12 +287,12 @@ mod tests {
     async fn health_checks_alarms_then_the_leader() {
         let nospace = || Fake { alarms: vec![1], ..Fake::default() };
         let leaderless = || Fake { leaderless: true, ..Fake::default() };
-        let well = reply(200, r#"{"health":"true","reason":""}"#);
-        assert_eq!(get_path(Fake::default(), "/health").await, well);
+        let healthy = reply(200, r#"{"health":"true","reason":""}"#);
+        assert_eq!(get_path(Fake::default(), "/health").await, healthy);
         assert_eq!(get_path(nospace(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
-        assert_eq!(get_path(nospace(), "/health?exclude=NOSPACE").await, well);
+        assert_eq!(get_path(nospace(), "/health?exclude=NOSPACE").await, healthy);
         assert_eq!(get_path(leaderless(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"));
-        assert_eq!(get_path(leaderless(), "/health?serializable=true").await, well);
+        assert_eq!(get_path(leaderless(), "/health?serializable=true").await, healthy);
     }
 
     #[tokio::test]

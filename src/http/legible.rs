@@ -85,8 +85,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for H2Compat<I> {
                     return Poll::Ready(Ok(()));
                 }
             } else {
-                let mut piece = [0; READ_BYTES];
-                let mut more = ReadBuf::new(&mut piece);
+                let mut chunk = [0; READ_BYTES];
+                let mut more = ReadBuf::new(&mut chunk);
                 ready!(Pin::new(&mut this.io).poll_read(cx, &mut more))?;
                 this.held.extend_from_slice(more.filled());
                 // At EOF the held bytes can never be completed.
@@ -189,8 +189,8 @@ fn rewrite(block: &mut [u8], flags: &mut u8) -> Option<()> {
                     // An empty authority is never valid, so rename the field to `set-cookie`, which
                     // has the same length and no meaning in a request. This works only if it
                     // follows method, scheme and path.
-                    if let Some(HpackString { range: place, is_huffman: false }) = name.filter(|_| value.range.is_empty()) {
-                        block[place].copy_from_slice(b"set-cookie");
+                    if let Some(HpackString { range, is_huffman: false }) = name.filter(|_| value.range.is_empty()) {
+                        block[range].copy_from_slice(b"set-cookie");
                     }
                     return Some(());
                 }
@@ -229,11 +229,11 @@ impl HpackString {
 
 /// Parses a string literal's length and skips its content.
 fn text(block: &[u8], at: &mut usize) -> Option<HpackString> {
-    let is_coded = block.get(*at)? & 0x80 != 0;
+    let is_huffman = block.get(*at)? & 0x80 != 0;
     let length = number(block, at, 7)?;
-    let place = *at..*at + length;
-    *at = place.end;
-    (place.end <= block.len()).then_some(HpackString { range: place, is_huffman: is_coded })
+    let range = *at..*at + length;
+    *at = range.end;
+    (range.end <= block.len()).then_some(HpackString { range, is_huffman })
 }
 
 /// Decodes an HPACK integer with a prefix of `bits` (RFC 7541, 5.1). h2 rejects those longer than
@@ -244,9 +244,9 @@ fn number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
         *at += 1;
         byte
     };
-    let most = (1 << bits) - 1;
-    let mut value = next()? & most;
-    if value < most {
+    let prefix_max = (1 << bits) - 1;
+    let mut value = next()? & prefix_max;
+    if value < prefix_max {
         return Some(value);
     }
     for shift in [0, 7, 14, 21] {
@@ -274,13 +274,13 @@ fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
     for byte in bytes {
         for bit in (0..8).rev() {
             (code, first) = (code << 1 | u32::from(byte >> bit & 1), first << 1);
-            let letters = *CODE_COUNTS.get(length)?;
+            let symbols = *CODE_COUNTS.get(length)?;
             length += 1;
-            if code - first < letters {
+            if code - first < symbols {
                 text.push(SYMBOLS.get((shorter + code - first) as usize).copied().unwrap_or(0));
                 (code, first, shorter, length) = (0, 0, 0, 0);
             } else {
-                (first, shorter) = (first + letters, shorter + letters);
+                (first, shorter) = (first + symbols, shorter + symbols);
             }
         }
     }
@@ -290,11 +290,11 @@ fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Fills `bytes` exactly with the codes of this many symbols. Codes of five to eight bits suffice:
 /// a string is Huffman-coded only if that shortens it, and no code is under five bits.
-fn huffman_fill(letters: usize, bytes: &mut [u8]) {
+fn huffman_fill(symbols: usize, bytes: &mut [u8]) {
     const SOME: [(u32, u32); 4] = [(0b0_0011, 5), (0b10_0011, 6), (0b111_0101, 7), (0b1111_1100, 8)];
-    let Some(mut beyond) = (bytes.len() * 8).checked_sub(letters * 5).filter(|beyond| *beyond <= letters * 3) else { return };
+    let Some(mut beyond) = (bytes.len() * 8).checked_sub(symbols * 5).filter(|beyond| *beyond <= symbols * 3) else { return };
     let (mut codes, mut bits, mut at) = (0, 0, 0);
-    for _ in 0..letters {
+    for _ in 0..symbols {
         let more = beyond.min(3);
         beyond -= more;
         let (code, length) = SOME[more];
@@ -320,15 +320,15 @@ mod tests {
     use tokio::sync::mpsc;
 
     /// Returns a symbol's code and its length.
-    fn code(letter: u8) -> (u32, usize) {
-        let at = SYMBOLS.iter().position(|known| *known == letter).expect("a known symbol");
+    fn code(symbol: u8) -> (u32, usize) {
+        let at = SYMBOLS.iter().position(|known| *known == symbol).expect("a known symbol");
         let (mut first, mut shorter) = (0, 0);
-        for (length, letters) in (1..).zip(CODE_COUNTS) {
+        for (length, symbols) in (1..).zip(CODE_COUNTS) {
             first <<= 1;
-            if at < shorter + letters as usize {
+            if at < shorter + symbols as usize {
                 return (first + (at - shorter) as u32, length);
             }
-            (first, shorter) = (first + letters, shorter + letters as usize);
+            (first, shorter) = (first + symbols, shorter + symbols as usize);
         }
         unreachable!("every symbol has a code")
     }
@@ -359,12 +359,12 @@ mod tests {
         assert_eq!(huffman_decode(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "non-ASCII symbols are only counted");
         assert_eq!(huffman_decode(&[0b1111_1110]), None, "a code without its end");
         assert_eq!(huffman_decode(&[0xff; 5]), None, "no symbol has this code");
-        for letters in 1_usize..40 {
-            for bytes in (letters * 5).div_ceil(8)..=letters {
+        for symbols in 1_usize..40 {
+            for bytes in (symbols * 5).div_ceil(8)..=symbols {
                 let mut some = vec![0; bytes];
-                huffman_fill(letters, &mut some);
+                huffman_fill(symbols, &mut some);
                 let text = huffman_decode(&some).expect("it is well-formed");
-                assert!(text.len() == letters && Authority::try_from(&text[..]).is_ok(), "{letters} in {bytes}: {text:?}");
+                assert!(text.len() == symbols && Authority::try_from(&text[..]).is_ok(), "{symbols} in {bytes}: {text:?}");
             }
         }
     }
@@ -390,15 +390,15 @@ mod tests {
             literal
         }
 
-        fn call(&mut self, number: u32, authority: &str, is_coded: bool, is_named: bool) -> Vec<u8> {
-            let text = |text: &str, is_coded: bool| match is_coded {
+        fn call(&mut self, number: u32, authority: &str, is_huffman: bool, is_named: bool) -> Vec<u8> {
+            let text = |text: &str, is_huffman: bool| match is_huffman {
                 true => [vec![0x80 | encoded(text).len() as u8], encoded(text)].concat(),
                 false => [&[text.len() as u8], text.as_bytes()].concat(),
             };
-            let name = if is_named { [vec![0x40], text(":authority", is_coded)].concat() } else { vec![0x41] };
+            let name = if is_named { [vec![0x40], text(":authority", is_huffman)].concat() } else { vec![0x41] };
             let authority = match authority {
                 "" if !is_named => vec![0x81],
-                _ => self.field([name, text(authority, is_coded)].concat(), 10 + authority.len()),
+                _ => self.field([name, text(authority, is_huffman)].concat(), 10 + authority.len()),
             };
             let changes = number.to_string();
             let changing = self.field([vec![0x40], text("x", false), text(&changes, false)].concat(), 1 + changes.len());
@@ -413,9 +413,9 @@ mod tests {
 
     /// Sends enough requests to fill the table several times, over one connection with reads of
     /// this size.
-    async fn all_arrive(authority: &str, is_coded: bool, is_named: bool, piece: usize) {
+    async fn all_arrive(authority: &str, is_huffman: bool, is_named: bool, chunk: usize) {
         const CALLS: u32 = 200;
-        let (client, server) = tokio::io::duplex(piece);
+        let (client, server) = tokio::io::duplex(chunk);
         let (sender, mut arrived) = mpsc::unbounded_channel();
         let service = service_fn(move |request: Request<Incoming>| {
             let sender = sender.clone();
@@ -429,12 +429,12 @@ mod tests {
         let server =
             hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(H2Compat::new(server)), service);
         let server = tokio::spawn(server);
-        let (mut answers, mut questions) = tokio::io::split(client);
-        let reader = tokio::spawn(async move { tokio::io::copy(&mut answers, &mut tokio::io::sink()).await });
-        questions.write_all(&[PREFACE, &frame(4, 0, 0, &[])].concat()).await.expect("it reads");
+        let (mut responses, mut requests) = tokio::io::split(client);
+        let reader = tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
+        requests.write_all(&[PREFACE, &frame(4, 0, 0, &[])].concat()).await.expect("it reads");
         let mut table = Client::default();
         for number in 0..CALLS {
-            questions.write_all(&table.call(number, authority, is_coded, is_named)).await.expect("it reads");
+            requests.write_all(&table.call(number, authority, is_huffman, is_named)).await.expect("it reads");
             let (seen, body) = arrived.recv().await.unwrap_or_else(|| panic!("{authority:?} ends the connection"));
             assert_eq!((seen, &body[..]), (number.to_string(), &b"x"[..]), "{authority:?}");
         }
@@ -459,10 +459,10 @@ mod tests {
             "two words",
             "localhost:2379",
         ] {
-            for (is_named, piece) in [(false, 1 << 16), (true, 1 << 16), (false, 1), (true, 11)] {
-                all_arrive(authority, false, is_named, piece).await;
+            for (is_named, chunk) in [(false, 1 << 16), (true, 1 << 16), (false, 1), (true, 11)] {
+                all_arrive(authority, false, is_named, chunk).await;
                 if encoded(authority).len() < authority.len() {
-                    all_arrive(authority, true, is_named, piece).await;
+                    all_arrive(authority, true, is_named, chunk).await;
                 }
             }
         }

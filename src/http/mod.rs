@@ -45,15 +45,15 @@ const DRAIN_BYTES_MAX: usize = 256 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
-pub fn client_router(api: Api, front: &Middleware) -> Router {
+pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let server = api.server.clone();
-    let pages = metrics_router(api).merge(version_router(server.clone())).merge(vars::router(server.clone()));
-    let pages = pages.merge(revisions_router(server.clone())).merge(ui::router(server.clone()));
+    let routes = metrics_router(api).merge(version_router(server.clone())).merge(vars::router(server.clone()));
+    let routes = routes.merge(revisions_router(server.clone())).merge(ui::router(server.clone()));
     let has_ui = server.config.ui.access != UiAccess::Off;
-    let pages = pages.fallback(move |request: Request| not_found_with_hint(request, has_ui));
-    let pages = if server.config.enable_pprof { pages.merge(profiles::router()) } else { pages };
-    let gateway = server.config.gateway.then(|| Gateway::new(front.clone()));
-    Router::new().fallback(handle_client_request).with_state(ClientRoutes { access_control: AccessControl::new(server), gateway, routes: pages })
+    let routes = routes.fallback(move |request: Request| not_found_with_hint(request, has_ui));
+    let routes = if server.config.enable_pprof { routes.merge(profiles::router()) } else { routes };
+    let gateway = server.config.gateway.then(|| Gateway::new(middleware.clone()));
+    Router::new().fallback(handle_client_request).with_state(ClientRoutes { access_control: AccessControl::new(server), gateway, routes })
 }
 
 /// The client port's HTTP routes and their access control.
@@ -65,29 +65,29 @@ struct ClientRoutes {
 }
 
 async fn handle_client_request(
-    State(ClientRoutes { access_control: gate, gateway, routes: pages }): State<ClientRoutes>,
-    Extension(visit): Extension<ConnInfo>,
+    State(ClientRoutes { access_control, gateway, routes }): State<ClientRoutes>,
+    Extension(conn): Extension<ConnInfo>,
     mut request: Request,
 ) -> Response {
-    let elsewhere = paths::redirect(&request, gateway.as_ref().map(|_| gate::GATEWAY));
+    let redirect = paths::redirect(&request, gateway.as_ref().map(|_| gate::GATEWAY));
     if paths::unescape(&mut request).is_err() {
         let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::CONNECTION, "close")];
         return (StatusCode::BAD_REQUEST, headers, "400 Bad Request").into_response();
     }
-    if let Some(refusal) = gate.check(&visit, &mut request) {
+    if let Some(rejection) = access_control.check(&conn, &mut request) {
         drain_body(request.into_body()).await;
-        return refusal;
+        return rejection;
     }
-    let origin = gate.allowed(request.headers().get(header::ORIGIN));
-    let asks_gateway = request.uri().path().starts_with(gate::GATEWAY) && request.method() != Method::OPTIONS;
-    let mut response = match gateway.filter(|_| asks_gateway && elsewhere.is_none()) {
-        Some(gateway) => gateway.answer(&visit, request).await,
+    let origin = access_control.allowed(request.headers().get(header::ORIGIN));
+    let is_for_gateway = request.uri().path().starts_with(gate::GATEWAY) && request.method() != Method::OPTIONS;
+    let mut response = match gateway.filter(|_| is_for_gateway && redirect.is_none()) {
+        Some(gateway) => gateway.answer(&conn, request).await,
         None => {
             drain_body(std::mem::take(request.body_mut())).await;
-            match elsewhere {
+            match redirect {
                 _ if request.method() == Method::OPTIONS => StatusCode::OK.into_response(),
-                Some(elsewhere) => elsewhere,
-                None => pages.oneshot(request).await.into_response(),
+                Some(redirect) => redirect,
+                None => routes.oneshot(request).await.into_response(),
             }
         }
     };
@@ -119,9 +119,9 @@ pub fn metrics_router(api: Api) -> Router {
 
 /// Serves the plain HTTP endpoints of the peer port.
 pub fn peer_router(server: Arc<Server>) -> Router {
-    let later = Router::new().route("/leases", any(retry_lease_request)).route("/leases/internal", any(retry_lease_request));
+    let leases = Router::new().route("/leases", any(retry_lease_request)).route("/leases/internal", any(retry_lease_request));
     let downgrade = Router::new().route("/downgrade/enabled", get(is_downgrading)).layer(axum::middleware::from_fn(only_get));
-    Router::new().route("/members", get(members)).merge(downgrade).with_state(server.clone()).merge(version_router(server)).merge(later)
+    Router::new().route("/members", get(members)).merge(downgrade).with_state(server.clone()).merge(version_router(server)).merge(leases)
 }
 
 /// Makes an etcd member retry a lease request. It sends one here if this member was its leader just
@@ -161,17 +161,17 @@ async fn not_found_with_hint(request: Request, has_ui: bool) -> Response {
     if !is_interactive(request.headers()) {
         return not_found().await;
     }
-    let for_people = if has_ui { "Web UI: /ui\n" } else { "" };
+    let ui_hint = if has_ui { "Web UI: /ui\n" } else { "" };
     let text = "404 page not found\n\n\
         This is rusd, an etcd v3 server. Keys are read and written over gRPC, by `etcdctl` for example, and with curl:\n\
         curl http://localhost:2379/v3/kv/put -d '{\"key\":\"Zm9v\",\"value\":\"YmFy\"}'\n\
         Other endpoints: /health, /livez, /readyz, /version and /metrics.\n";
-    plain_text(StatusCode::NOT_FOUND, format!("{text}{for_people}"))
+    plain_text(StatusCode::NOT_FOUND, format!("{text}{ui_hint}"))
 }
 
 /// Responds to clients that mistook the peer port for the client port.
-pub async fn wrong_port(request: Request, clients_at: String) -> Response {
-    let text = format!("this is the peer port; clients are served at {clients_at}");
+pub async fn wrong_port(request: Request, client_urls: String) -> Response {
+    let text = format!("this is the peer port; clients are served at {client_urls}");
     let is_grpc = request.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
         return tonic::Status::unimplemented(text).into_http::<Body>();
@@ -184,8 +184,8 @@ pub async fn wrong_port(request: Request, clients_at: String) -> Response {
 
 /// Whether the client looks interactive: a browser, curl or wget.
 fn is_interactive(headers: &HeaderMap) -> bool {
-    let has = |name, words: &[&str]| {
-        headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| words.iter().any(|word| text.contains(word)))
+    let has = |name, needles: &[&str]| {
+        headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| needles.iter().any(|needle| text.contains(needle)))
     };
     has(header::ACCEPT, &["text/html"]) || has(header::USER_AGENT, &["curl/", "Wget/"])
 }

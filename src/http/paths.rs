@@ -53,10 +53,10 @@ fn unescaped(part: &str) -> Result<String, MalformedPath> {
 
 /// Redirects a request to its canonical path; `None` if it is canonical already. The root of
 /// `subtree` is canonical with a trailing slash.
-pub fn redirect(request: &Request, folder: Option<&str>) -> Option<Response> {
+pub fn redirect(request: &Request, subtree: Option<&str>) -> Option<Response> {
     let path = request.uri().path();
     let mut clean = clean(path);
-    if folder.is_some_and(|folder| folder.strip_suffix('/') == Some(&clean)) {
+    if subtree.is_some_and(|subtree| subtree.strip_suffix('/') == Some(&clean)) {
         clean.push('/');
     }
     if clean == path {
@@ -91,7 +91,7 @@ fn clean(path: &str) -> String {
 fn escape_html(text: &str) -> String {
     [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")]
         .iter()
-        .fold(text.to_owned(), |text, (letter, name)| text.replace(*letter, name))
+        .fold(text.to_owned(), |text, (character, name)| text.replace(*character, name))
 }
 
 #[test]

@@ -52,8 +52,8 @@ impl PingPolicy {
     /// Returns a tracker for a new connection, if the policy applies to it.
     pub fn tracker(self, is_tls: bool) -> Option<PingTracker> {
         match self {
-            Self::Always(apart) => Some(PingTracker::new(apart)),
-            Self::WithoutTls(apart) if !is_tls => Some(PingTracker::new(apart)),
+            Self::Always(min_interval) => Some(PingTracker::new(min_interval)),
+            Self::WithoutTls(min_interval) if !is_tls => Some(PingTracker::new(min_interval)),
             Self::WithoutTls(_) | Self::Never => None,
         }
     }
@@ -118,9 +118,9 @@ pub struct PingTracker {
 }
 
 impl PingTracker {
-    fn new(apart: Duration) -> Self {
+    fn new(min_interval: Duration) -> Self {
         let (received, sent) = (FrameParser::default(), FrameParser::default());
-        Self { min_interval: apart, preface: PREFACE, received, sent, open: BTreeSet::new(), last_stream_id: 0, last: None, sent_data: false, strikes: 0 }
+        Self { min_interval, preface: PREFACE, received, sent, open: BTreeSet::new(), last_stream_id: 0, last: None, sent_data: false, strikes: 0 }
     }
 
     /// Parses bytes from the client. Returns false if they are not HTTP/2.
@@ -147,9 +147,9 @@ impl PingTracker {
     /// Parses bytes sent to the client.
     fn send(&mut self, mut data: &[u8]) {
         while let Some(frame) = self.sent.next(&mut data) {
-            let answers = matches!(frame.kind, DATA | HEADERS);
-            self.sent_data |= answers;
-            if frame.kind == RST_STREAM || (answers && frame.flags & END_STREAM != 0) {
+            let is_response = matches!(frame.kind, DATA | HEADERS);
+            self.sent_data |= is_response;
+            if frame.kind == RST_STREAM || (is_response && frame.flags & END_STREAM != 0) {
                 self.open.remove(&frame.stream);
             }
         }
@@ -161,8 +161,8 @@ impl PingTracker {
             self.strikes = 0;
             return;
         }
-        let apart = if self.open.is_empty() { IDLE_PING_INTERVAL } else { self.min_interval };
-        if last.is_some_and(|last| now.duration_since(last) < apart) {
+        let min_interval = if self.open.is_empty() { IDLE_PING_INTERVAL } else { self.min_interval };
+        if last.is_some_and(|last| now.duration_since(last) < min_interval) {
             self.strikes = self.strikes.saturating_add(1);
         }
     }
@@ -196,8 +196,8 @@ pub struct PingEnforcer<I> {
 
 impl<I> PingEnforcer<I> {
     /// Wraps a connection that has not been read from. Without `pings` there is no enforcement.
-    pub fn new(io: I, pings: Option<PingTracker>, sequel: Continuation) -> Self {
-        Self { io: Some(io), pings, continuation: sequel }
+    pub fn new(io: I, pings: Option<PingTracker>, continuation: Continuation) -> Self {
+        Self { io: Some(io), pings, continuation }
     }
 
     fn io(&mut self) -> io::Result<Pin<&mut I>>
@@ -214,15 +214,15 @@ fn too_many_pings() -> io::Error {
 
 /// Sends GOAWAY and drains the connection until the client closes it. Closing with unread data
 /// causes a TCP reset, and the client might never see the frame.
-async fn send_goaway(mut io: impl AsyncRead + AsyncWrite + Unpin, words: Vec<u8>) {
-    let told = async {
-        io.write_all(&words).await?;
+async fn send_goaway(mut io: impl AsyncRead + AsyncWrite + Unpin, frame: Vec<u8>) {
+    let linger = async {
+        io.write_all(&frame).await?;
         io.shutdown().await?;
         let mut rest = [0; 1 << 10];
         while io.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    let _ = tokio::time::timeout(GOAWAY_TIMEOUT, told).await;
+    let _ = tokio::time::timeout(GOAWAY_TIMEOUT, linger).await;
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for PingEnforcer<I> {
@@ -236,8 +236,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for PingEnfor
         } else if pings.are_too_many()
             && let Some(io) = this.io.take()
         {
-            let farewell = send_goaway(io, pings.goaway());
-            *this.continuation.lock() = Some(Box::pin(farewell));
+            let goaway = send_goaway(io, pings.goaway());
+            *this.continuation.lock() = Some(Box::pin(goaway));
             return Poll::Ready(Err(too_many_pings()));
         }
         Poll::Ready(Ok(()))
@@ -302,9 +302,9 @@ mod tests {
         let mut eager = begun();
         eager.receive(&call);
         assert_eq!(pings_tolerated(&mut eager, 999, |_| {}), 3);
-        let mut answered = begun();
-        answered.receive(&call);
-        assert_eq!(pings_tolerated(&mut answered, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
+        let mut sent_data = begun();
+        sent_data.receive(&call);
+        assert_eq!(pings_tolerated(&mut sent_data, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
     }
 
     #[test]
@@ -330,8 +330,8 @@ mod tests {
         let bytes = [frame(DATA, 0, 7, 30), frame(PING, 0, 0, 8), frame(4, 0, 0, 0), frame(PING, ACK, 0, 8)].concat();
         for size in 1..=bytes.len() {
             let (mut frames, mut kinds) = (FrameParser::default(), Vec::new());
-            for mut piece in bytes.chunks(size) {
-                while let Some(frame) = frames.next(&mut piece) {
+            for mut chunk in bytes.chunks(size) {
+                while let Some(frame) = frames.next(&mut chunk) {
                     kinds.push((frame.kind, frame.flags, frame.stream));
                 }
             }

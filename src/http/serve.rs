@@ -68,53 +68,53 @@ pub struct ConnInfo {
 impl ConnInfo {
     /// Sets the work that runs in the connection's task after the last response: an upgraded
     /// protocol.
-    pub fn continue_with(&self, sequel: impl Future<Output = ()> + Send + 'static) {
-        *self.continuation.lock() = Some(Box::pin(sequel));
+    pub fn continue_with(&self, continuation: impl Future<Output = ()> + Send + 'static) {
+        *self.continuation.lock() = Some(Box::pin(continuation));
     }
 
     /// Returns the extensions that make this available to HTTP handlers.
     fn extensions(&self) -> Extensions {
-        let mut introduction = Extensions::new();
-        introduction.insert(self.clone());
-        introduction
+        let mut extensions = Extensions::new();
+        extensions.insert(self.clone());
+        extensions
     }
 }
 
 /// Serves clients until the shutdown.
-pub async fn serve(port: Listener, front: Middleware, terms: ServeOptions) {
-    let streams = front.max_concurrent_streams();
-    let service = move |visit: &ConnInfo| {
-        let front = front.for_connection(&visit.remote, visit.local, visit.extensions());
-        hyper::service::service_fn(move |request: Request<Incoming>| front.answer(request.map(RequestBody::Connection)))
+pub async fn serve(port: Listener, middleware: Middleware, options: ServeOptions) {
+    let streams = middleware.max_concurrent_streams();
+    let service = move |conn: &ConnInfo| {
+        let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
+        hyper::service::service_fn(move |request: Request<Incoming>| middleware.answer(request.map(RequestBody::Connection)))
     };
-    serve_with(port, service, builder(&terms, streams), terms).await;
+    serve_with(port, service, builder(&options, streams), options).await;
 }
 
 /// Serves clients without gRPC.
-pub async fn serve_http(port: Listener, pages: Router, terms: ServeOptions) {
-    let service = move |visit: &ConnInfo| {
-        let (pages, introduction) = (pages.clone(), visit.extensions());
+pub async fn serve_http(port: Listener, router: Router, options: ServeOptions) {
+    let service = move |conn: &ConnInfo| {
+        let (router, extensions) = (router.clone(), conn.extensions());
         hyper::service::service_fn(move |request: Request<Incoming>| {
             let mut request = request.map(Body::new);
-            request.extensions_mut().extend(introduction.clone());
-            pages.clone().oneshot(request)
+            request.extensions_mut().extend(extensions.clone());
+            router.clone().oneshot(request)
         })
     };
-    serve_with(port, service, builder(&terms, MAX_CONCURRENT_STREAMS), terms).await;
+    serve_with(port, service, builder(&options, MAX_CONCURRENT_STREAMS), options).await;
 }
 
 /// Serves a plain HTTP router.
-pub async fn serve_router(port: Listener, router: Router, terms: ServeOptions) {
-    serve_with_stream_limit(port, router, MAX_CONCURRENT_STREAMS, terms).await;
+pub async fn serve_router(port: Listener, router: Router, options: ServeOptions) {
+    serve_with_stream_limit(port, router, MAX_CONCURRENT_STREAMS, options).await;
 }
 
 /// Serves a router with a limit on concurrent streams per connection.
-pub async fn serve_with_stream_limit(port: Listener, router: Router, streams: u32, terms: ServeOptions) {
+pub async fn serve_with_stream_limit(port: Listener, router: Router, streams: u32, options: ServeOptions) {
     let service = move |_: &ConnInfo| {
         let router = router.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| router.clone().oneshot(request.map(Body::new)))
     };
-    serve_with(port, service, builder(&terms, streams), terms).await;
+    serve_with(port, service, builder(&options, streams), options).await;
 }
 
 /// Serves a port until the shutdown. `service` makes the service for one connection.
@@ -133,17 +133,17 @@ async fn serve_with<S, B>(
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
-            let place = crowd::acquire(guest).await;
-            (place, port.accept().await)
+            let permit = crowd::acquire(guest).await;
+            (permit, port.accept().await)
         };
-        let (place, arrival) = tokio::select! {
+        let (permit, arrival) = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = accept => accepted,
         };
         let (service, builder, shutdown) = (service.clone(), builder.clone(), shutdown.clone());
         let connection = async move {
             serve_one(arrival, service, builder, endpoint, pings, shutdown).await;
-            drop(place);
+            drop(permit);
         };
         // Box the future, because wrapping it would double its size, and there are thousands of
         // mostly idle connections.
@@ -157,7 +157,7 @@ async fn serve_with<S, B>(
     }
 }
 
-fn builder(terms: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
+fn builder(options: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -180,9 +180,9 @@ fn builder(terms: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
         .max_header_list_size(MAX_HEADER_BYTES)
         .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)
         .max_local_error_reset_streams(MAX_ERROR_RESETS)
-        .keep_alive_interval(terms.keep_alive.interval)
-        .keep_alive_timeout(terms.keep_alive.timeout);
-    if terms.conn_kind == ConnKind::Other {
+        .keep_alive_interval(options.keep_alive.interval)
+        .keep_alive_timeout(options.keep_alive.timeout);
+    if options.conn_kind == ConnKind::Other {
         builder.http2().max_frame_size(MAX_PEER_FRAME_BYTES);
     }
     builder
@@ -207,38 +207,38 @@ async fn serve_one<S, B>(
         None => return,
     };
     let (remote, local) = (stream.remote().clone(), stream.local_address());
-    let visit = ConnInfo { remote, local, is_tls: stream.is_tls(), disconnected: CancellationToken::new(), continuation: Arc::default() };
-    let (service, pings) = (service(&visit), pings.tracker(visit.is_tls));
-    let (io, client) = MonitoredConn::new(PingEnforcer::new(H2Compat::new(Cork::new(stream)), pings, visit.continuation.clone()));
+    let conn = ConnInfo { remote, local, is_tls: stream.is_tls(), disconnected: CancellationToken::new(), continuation: Arc::default() };
+    let (service, pings) = (service(&conn), pings.tracker(conn.is_tls));
+    let (io, client) = MonitoredConn::new(PingEnforcer::new(H2Compat::new(Cork::new(stream)), pings, conn.continuation.clone()));
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
-    let undecided = async {
+    let detection_timeout = async {
         tokio::time::sleep(HEADER_TIMEOUT).await;
         if client.is_protocol_known() {
             std::future::pending().await
         }
     };
     let ended = tokio::select! {
-        ended = drive(connection.as_mut(), &client, &visit.disconnected) => ended,
-        () = undecided => return,
+        ended = drive(connection.as_mut(), &client, &conn.disconnected) => ended,
+        () = detection_timeout => return,
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            drive(connection.as_mut(), &client, &visit.disconnected).await
+            drive(connection.as_mut(), &client, &conn.disconnected).await
         }
     };
-    let sequel = visit.continuation.lock().take();
-    match (ended, sequel) {
-        (_, Some(sequel)) => sequel.await,
+    let continuation = conn.continuation.lock().take();
+    match (ended, continuation) {
+        (_, Some(continuation)) => continuation.await,
         (Err(error), None) => tracing::debug!(%error, "connection failed"),
         (Ok(()), None) => {}
     }
 }
 
 /// Drives a connection to completion, and signals when its client disconnects.
-async fn drive<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &ConnObserver<I>, left: &CancellationToken) -> C::Output {
+async fn drive<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &ConnObserver<I>, disconnected: &CancellationToken) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
-        if ended.is_pending() && !left.is_cancelled() && client.poll_closed(cx).is_ready() {
-            left.cancel();
+        if ended.is_pending() && !disconnected.is_cancelled() && client.poll_closed(cx).is_ready() {
+            disconnected.cancel();
         }
         ended
     })
@@ -291,15 +291,15 @@ mod tests {
         let port = Port::bind(&url::Url::parse("http://127.0.0.1:0").expect("a URL"), false).expect("a free port");
         let (address, shutdown) = (port.to_string(), CancellationToken::new());
         let router = Router::new().route("/", axum::routing::get(|| async { "hello" }));
-        let (guest, grace, keep_alive) = (ConnKind::Other, Duration::from_millis(200), KeepAlive::default());
-        let terms = ServeOptions { endpoint: "client", conn_kind: guest, shutdown: shutdown.clone(), grace, keep_alive, pings: PingPolicy::Never };
-        let server = tokio::spawn(serve_router(port.listen().expect("a runtime"), router, terms));
+        let (conn_kind, grace, keep_alive) = (ConnKind::Other, Duration::from_millis(200), KeepAlive::default());
+        let options = ServeOptions { endpoint: "client", conn_kind, shutdown: shutdown.clone(), grace, keep_alive, pings: PingPolicy::Never };
+        let server = tokio::spawn(serve_router(port.listen().expect("a runtime"), router, options));
 
         let mut idle = TcpStream::connect(&address).await.expect("it accepts");
-        let mut asking = TcpStream::connect(&address).await.expect("it accepts");
-        asking.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.expect("it reads");
+        let mut active = TcpStream::connect(&address).await.expect("it accepts");
+        active.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.expect("it reads");
         let mut text = String::new();
-        asking.read_to_string(&mut text).await.expect("a response");
+        active.read_to_string(&mut text).await.expect("a response");
         assert!(text.starts_with("HTTP/1.1 200") && text.ends_with("hello"), "{text}");
 
         shutdown.cancel();

@@ -13,9 +13,9 @@ use std::io::{self, Write};
 pub fn response(headers: &HeaderMap, kind: &'static str, text: impl Into<Bytes>) -> Response {
     let (kind, text) = ((header::CONTENT_TYPE, kind), text.into());
     if prefers_gzip(headers)
-        && let Ok(squeezed) = run_blocking(|| gzip(&text))
+        && let Ok(compressed) = run_blocking(|| gzip(&text))
     {
-        return ([kind, (header::CONTENT_ENCODING, "gzip")], squeezed).into_response();
+        return ([kind, (header::CONTENT_ENCODING, "gzip")], compressed).into_response();
     }
     ([kind], text).into_response()
 }

@@ -99,19 +99,19 @@ pub fn router(server: Arc<Server>) -> Router {
         return Router::new();
     }
     let about = Router::new().route("/ui/about.json", get(about)).with_state(server.clone());
-    let pages = FILES.iter().fold(about, |pages, (name, text)| {
+    let routes = FILES.iter().fold(about, |routes, (name, text)| {
         let file = Asset::new(name, text);
-        let answer = get(move |headers: HeaderMap| std::future::ready(file.respond(&headers)));
-        let pages = if *name == PAGE { pages.route("/ui", answer.clone()) } else { pages };
-        pages.route(&format!("/ui/{name}"), answer)
+        let respond = get(move |headers: HeaderMap| std::future::ready(file.respond(&headers)));
+        let routes = if *name == PAGE { routes.route("/ui", respond.clone()) } else { routes };
+        routes.route(&format!("/ui/{name}"), respond)
     });
     // Asset URLs are relative to `/ui`, so that a reverse proxy may add a path prefix.
-    pages.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, check_access))
+    routes.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, check_access))
 }
 
 /// Enforces access control and adds the security headers.
-async fn check_access(State(server): State<Arc<Server>>, Extension(visit): Extension<ConnInfo>, request: Request, next: Next) -> Response {
-    let mut response = match denial_reason(&server, &visit, request.headers()) {
+async fn check_access(State(server): State<Arc<Server>>, Extension(conn): Extension<ConnInfo>, request: Request, next: Next) -> Response {
+    let mut response = match denial_reason(&server, &conn, request.headers()) {
         None => next.run(request).await,
         Some(refusal) => plain_text(StatusCode::FORBIDDEN, refusal),
     };
@@ -122,9 +122,9 @@ async fn check_access(State(server): State<Arc<Server>>, Extension(visit): Exten
 }
 
 /// Returns why access is denied; `None` if it is allowed.
-fn denial_reason(server: &Server, visit: &ConnInfo, headers: &HeaderMap) -> Option<&'static str> {
-    let is_open = server.config.ui.access == UiAccess::On || visit.is_tls || server.state.is_auth_enabled();
-    if !is_open && !is_local_client(&visit.remote, headers) {
+fn denial_reason(server: &Server, conn: &ConnInfo, headers: &HeaderMap) -> Option<&'static str> {
+    let is_open = server.config.ui.access == UiAccess::On || conn.is_tls || server.state.is_auth_enabled();
+    if !is_open && !is_local_client(&conn.remote, headers) {
         return Some(
             "The web UI is restricted to localhost, because the client port has neither TLS nor authentication; --rusd-ui=on allows all clients.\n",
         );
@@ -140,8 +140,8 @@ fn is_local_client(remote: &RemotePeer, headers: &HeaderMap) -> bool {
         Address::Tcp(address) => is_loopback(address.ip()),
         Address::Unix => true,
     };
-    let told = FORWARDING_HEADERS.iter().flat_map(|name| headers.get_all(*name));
-    is_connected && told.map(|value| value.to_str().unwrap_or_default()).all(lists_only_loopback)
+    let forwarded = FORWARDING_HEADERS.iter().flat_map(|name| headers.get_all(*name));
+    is_connected && forwarded.map(|value| value.to_str().unwrap_or_default()).all(lists_only_loopback)
 }
 
 fn is_loopback(address: IpAddr) -> bool {
@@ -178,7 +178,7 @@ struct Asset {
 
 impl Asset {
     fn new(name: &str, text: &'static str) -> Self {
-        let kind = CONTENT_TYPES.iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, kind)| *kind);
+        let kind = CONTENT_TYPES.iter().find(|(extension, _)| name.ends_with(extension)).map(|(_, kind)| *kind);
         let kind = kind.unwrap_or_else(|| panic!("no content type for {name}"));
         // A weak ETag, because the content is sent both compressed and uncompressed.
         let tag = format!("W/\"{}\"", STANDARD.encode(Sha1::digest(text)));

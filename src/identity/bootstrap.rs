@@ -70,8 +70,8 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
         Discovery::Domain(domain) => {
             let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
             let dialer = dialer.clone().with_server_name(server_name.as_deref());
-            let begun = identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
-            StoredIdentity { peers_server_name: server_name, ..begun }
+            let identified = identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
+            StoredIdentity { peers_server_name: server_name, ..identified }
         }
         _ => identify_empty(config, dialer).await?,
     };
@@ -96,8 +96,8 @@ pub async fn identify_empty(config: &Config, dialer: &Dialer) -> Result<StoredId
 /// # Errors
 /// A peer lists this member as started. Then it was wiped, and has lost its votes and entries.
 pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &str) -> Result<Option<StoredIdentity>, BootstrapError> {
-    let others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
-    let urls: Vec<String> = others.flat_map(|founder| founder.peer_urls.clone()).collect();
+    let others = stored.founders.iter().filter(|initial| initial.id != stored.member_id);
+    let urls: Vec<String> = others.flat_map(|initial| initial.peer_urls.clone()).collect();
     // Initial members that start together don't respond to each other yet, so the timeout must be
     // short. A peer that is too distant for it rejects this member at its first ping.
     let remotes = remote::all(dialer, &urls, BOOTSTRAP_TIMEOUT).await;
@@ -116,25 +116,25 @@ pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &
 /// none.
 fn reserved_member<'r>(stored: &StoredIdentity, token: &str, remotes: &'r [RemoteCluster]) -> Result<Option<(&'r RemoteCluster, u64)>, BootstrapError> {
     let has_started = |member: &RemoteMember| !member.client_urls.is_empty();
-    let own = stored.founders.iter().find(|founder| founder.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
-    let is_kept = |member: &&RemoteMember| {
+    let own = stored.founders.iter().find(|initial| initial.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
+    let is_reserved = |member: &&RemoteMember| {
         member.id != stored.member_id && member.name.is_empty() && !has_started(member) && same_urls(&member.peer_urls, own)
     };
     let running = || remotes.iter().filter(|remote| remote.members.iter().any(has_started));
-    let place = running().find_map(|remote| Some((remote, remote.members.iter().find(is_kept)?.id)));
-    let place = place.filter(|(cluster, _)| running().all(|remote| remote.cluster_id == cluster.cluster_id));
+    let reserved = running().find_map(|remote| Some((remote, remote.members.iter().find(is_reserved)?.id)));
+    let reserved = reserved.filter(|(cluster, _)| running().all(|remote| remote.cluster_id == cluster.cluster_id));
     // A lagging peer may still list the member that was replaced.
-    let id = place.map_or(stored.member_id, |(_, id)| id);
+    let id = reserved.map_or(stored.member_id, |(_, id)| id);
     // The id derives from a member's URLs at bootstrap. After these were changed to TLS, only the
     // URLs show that it is the same member. They mean nothing if that cluster has another token:
     // then an operator is bootstrapping a new cluster over the old one, member by member.
     let has_our_token = token == DEFAULT_TOKEN
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
         || running().flat_map(|remote| &remote.members).any(|member| was_bootstrapped_with(member, token));
-    let is_this = |member: &&RemoteMember| member.id == id || (place.is_none() && has_our_token && same_urls(&member.peer_urls, own));
+    let is_this = |member: &&RemoteMember| member.id == id || (reserved.is_none() && has_our_token && same_urls(&member.peer_urls, own));
     match running().flat_map(|remote| &remote.members).filter(|member| has_started(member)).find(is_this) {
         Some(member) => Err(BootstrapError::AlreadyBootstrapped(member.id)),
-        None => Ok(place),
+        None => Ok(reserved),
     }
 }
 
@@ -417,30 +417,30 @@ mod tests {
             };
             RemoteCluster { cluster_id, members: members.iter().map(member).collect(), protocol: Some((1, 1)) }
         };
-        let place =
-            |remotes: &[RemoteCluster]| reserved_member(&stored, "t", remotes).map(|place| place.map(|(_, id)| id)).map_err(|error| error.to_string());
+        let reserved =
+            |remotes: &[RemoteCluster]| reserved_member(&stored, "t", remotes).map(|reserved| reserved.map(|(_, id)| id)).map_err(|error| error.to_string());
         let kept = || remote(9, &[(1, 0, true), (2, 1, true), (7, 2, false)]);
-        assert_eq!(place(&[kept(), kept()]), Ok(Some(7)));
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "a lagging peer doesn't list it yet");
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true), (old, 2, true)]), kept()]), Ok(Some(7)), "nor that it was removed");
-        assert_eq!(place(&[kept(), remote(8, &[(3, 1, true)])]), Ok(None), "b belongs to another cluster");
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true)])]), Ok(None), "it was only removed");
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]), Ok(None), "another token: a new cluster");
+        assert_eq!(reserved(&[kept(), kept()]), Ok(Some(7)));
+        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "a lagging peer doesn't list it yet");
+        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (old, 2, true)]), kept()]), Ok(Some(7)), "nor that it was removed");
+        assert_eq!(reserved(&[kept(), remote(8, &[(3, 1, true)])]), Ok(None), "b belongs to another cluster");
+        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true)])]), Ok(None), "it was only removed");
+        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]), Ok(None), "another token: a new cluster");
         let replaced = remote(stored.cluster_id, &[(1, 0, true), (2, 1, true), (7, 2, true)]);
-        assert_eq!(place(&[replaced]), Err(bootstrapped(7)), "all were replaced since, but the cluster is the same");
-        let founder = crate::identity::member_id(&[urls[0].to_owned()], "t", None);
-        assert_eq!(place(&[remote(9, &[(founder, 0, true), (7, 2, true)])]), Err(bootstrapped(7)), "its URLs were others once");
-        assert_eq!(place(&[]), Ok(None));
+        assert_eq!(reserved(&[replaced]), Err(bootstrapped(7)), "all were replaced since, but the cluster is the same");
+        let initial = crate::identity::member_id(&[urls[0].to_owned()], "t", None);
+        assert_eq!(reserved(&[remote(9, &[(initial, 0, true), (7, 2, true)])]), Err(bootstrapped(7)), "its URLs were others once");
+        assert_eq!(reserved(&[]), Ok(None));
         // A cluster that is being bootstrapped with the same flags, or with another token.
-        assert_eq!(place(&[remote(9, &[(1, 0, true), (2, 1, false), (old, 2, false)])]), Ok(None));
-        let mut founded = kept();
-        founded.members[2].name = "c".into();
-        assert_eq!(place(&[founded]), Ok(None));
-        assert_eq!(place(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]), Ok(None), "no member serves yet");
+        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, false), (old, 2, false)])]), Ok(None));
+        let mut bootstrapping = kept();
+        bootstrapping.members[2].name = "c".into();
+        assert_eq!(reserved(&[bootstrapping]), Ok(None));
+        assert_eq!(reserved(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]), Ok(None), "no member serves yet");
         for (id, lists) in
             [(old, vec![remote(9, &[(1, 0, true), (old, 2, true)])]), (7, vec![kept(), remote(9, &[(1, 0, true), (7, 2, true)])])]
         {
-            let refusal = place(&lists).expect_err("wiped");
+            let refusal = reserved(&lists).expect_err("wiped");
             assert!(refusal.starts_with(&format!("member {id:x} has already been bootstrapped")), "{refusal}");
         }
     }
@@ -456,8 +456,8 @@ mod tests {
             let body = if request[..read].starts_with(b"GET /version") { r#"{"etcdcluster":"3.7.0"}"# } else { &list };
             let (protocol, length) = (remote::protocol_header(1), body.len());
             let head = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 9\r\nConnection: close\r\n";
-            let answer = format!("{head}{}: {protocol}\r\nContent-Length: {length}\r\n\r\n{body}", remote::PROTOCOL_HEADER);
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let response = format!("{head}{}: {protocol}\r\nContent-Length: {length}\r\n\r\n{body}", remote::PROTOCOL_HEADER);
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     }
 

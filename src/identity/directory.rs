@@ -130,11 +130,11 @@ fn holds_wal(directory: &Path) -> bool {
 /// # Errors
 /// The flags match another initial member.
 pub fn reject_other_member(config: &Config, directory: &Path, stored: &StoredIdentity) -> Result<(), BootstrapError> {
-    let mut others = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
+    let mut others = stored.founders.iter().filter(|member| member.id != stored.member_id);
     if !others.any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls) {
         return Ok(());
     }
-    let own = stored.founders.iter().find(|founder| founder.id == stored.member_id);
+    let own = stored.founders.iter().find(|member| member.id == stored.member_id);
     Err(BootstrapError::OtherMembersDataDir {
         path: directory.into(),
         stored: stored.member_id,

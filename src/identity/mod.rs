@@ -157,15 +157,15 @@ fn first_eight(hash: Sha1) -> u64 {
 impl StoredIdentity {
     /// The identity of a member of the new cluster `cluster`; `None` if `name` isn't in it.
     pub fn of_new_cluster(name: &str, cluster: &[(String, Vec<String>)], token: &str) -> Option<Self> {
-        let founder = |(name, urls): &(String, Vec<String>)| InitialMember {
+        let member = |(name, urls): &(String, Vec<String>)| InitialMember {
             id: member_id(urls, token, None),
             name: name.clone(),
             peer_urls: urls.clone(),
         };
-        let mut founders: Vec<InitialMember> = cluster.iter().map(founder).collect();
-        founders.sort_by_key(|founder| founder.id);
-        let member_id = founders.iter().find(|founder| founder.name == name)?.id;
-        let cluster_id = cluster_id(&founders.iter().map(|founder| founder.id).collect::<Vec<_>>());
+        let mut founders: Vec<InitialMember> = cluster.iter().map(member).collect();
+        founders.sort_by_key(|member| member.id);
+        let member_id = founders.iter().find(|member| member.name == name)?.id;
+        let cluster_id = cluster_id(&founders.iter().map(|member| member.id).collect::<Vec<_>>());
         Some(Self { joins: false, ..Self::of_running_cluster(member_id, cluster_id, founders) })
     }
 

@@ -78,14 +78,14 @@ pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> 
 
 /// Whether requests to all these URLs time out, without even an error.
 pub async fn is_unresponsive(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
-    let asked = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members(dialer, url)));
-    futures::future::join_all(asked).await.iter().all(Result::is_err)
+    let requests = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members(dialer, url)));
+    futures::future::join_all(requests).await.iter().all(Result::is_err)
 }
 
 /// Queries all URLs concurrently. Returns the responses that arrive within `timeout`.
 pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Vec<RemoteCluster> {
-    let asked = peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url)));
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
+    let requests = peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url)));
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Returns major and minor of the cluster version, from the first peer that knows a decided one.
@@ -121,13 +121,13 @@ pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duratio
 
 /// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
 /// `connect_timeout` applies to each URL.
-pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, patience: Duration) -> Channel {
-    let dialer = dialer.for_clients().with_connect_timeout(patience);
-    let limit = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, connect_timeout: Duration) -> Channel {
+    let dialer = dialer.for_clients().with_connect_timeout(connect_timeout);
+    let total_timeout = connect_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
         async move {
-            let connected = tokio::time::timeout(limit, dialer.dial(&urls)).await;
+            let connected = tokio::time::timeout(total_timeout, dialer.dial(&urls)).await;
             connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())).map(TokioIo::new)
         }
     }))
@@ -156,9 +156,9 @@ fn parts(endpoint: &str) -> (&str, &str) {
     endpoint.split_once("://").or_else(file).unwrap_or(("", endpoint))
 }
 
-async fn with_timeout<T>(url: &str, timeout: Duration, ask: impl Future<Output = Result<T, PeerHttpError>>) -> Option<T> {
-    match tokio::time::timeout(timeout, ask).await {
-        Ok(Ok(answer)) => return Some(answer),
+async fn with_timeout<T>(url: &str, timeout: Duration, request: impl Future<Output = Result<T, PeerHttpError>>) -> Option<T> {
+    match tokio::time::timeout(timeout, request).await {
+        Ok(Ok(reply)) => return Some(reply),
         Ok(Err(error)) => tracing::debug!(url, %error, "HTTP request to a peer failed"),
         Err(_) => tracing::debug!(url, "HTTP request to a peer timed out"),
     }
@@ -244,14 +244,14 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn peer(answer: &'static str) -> String {
+    async fn peer(reply: &'static str) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = [0; 1024];
                 let _ = stream.read(&mut request).await;
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let _ = stream.write_all(reply.as_bytes()).await;
             }
         });
         url
@@ -286,9 +286,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_version_counts_once_it_is_decided() {
-        let answer = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\"}";
+        let reply = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\"}";
         let decided = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\"}";
-        let urls = [peer("garbage").await, peer(answer).await, peer(decided).await];
+        let urls = [peer("garbage").await, peer(reply).await, peer(decided).await];
         assert_eq!(cluster_version(&Dialer::default(), &urls, Duration::from_secs(5)).await, Some((3, 7)));
         assert_eq!(cluster_version(&Dialer::default(), &urls[..2], Duration::from_secs(5)).await, None);
     }

@@ -51,9 +51,9 @@ impl Journal {
 
 /// Returns the syslog priority of a line. A level that tracing lacks is fatal.
 fn priority(line: &[u8]) -> u8 {
-    let begin = String::from_utf8_lossy(&line[..line.len().min(LEVEL_PREFIX_BYTES)]).to_lowercase();
+    let prefix = String::from_utf8_lossy(&line[..line.len().min(LEVEL_PREFIX_BYTES)]).to_lowercase();
     let levels = [("debug", 7), ("info", 6), ("warn", 4), ("error", 3)];
-    levels.into_iter().find(|(level, _)| begin.contains(level)).map_or(2, |(_, priority)| priority)
+    levels.into_iter().find(|(level, _)| prefix.contains(level)).map_or(2, |(_, priority)| priority)
 }
 
 #[cfg(test)]

@@ -52,9 +52,9 @@ impl Line {
             // Writing to a String can't fail.
             let _ = write!(line, ",{}:{value}", string(name));
             // Collectors rely on the id field, so the name goes into a separate one.
-            let beside = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
-            if let Some(known) = members::names_of(value).filter(|_| !self.fields.contains_key(&beside)) {
-                let _ = write!(line, ",{}:{}", string(&beside), string(&known));
+            let name_field = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
+            if let Some(known) = members::names_of(value).filter(|_| !self.fields.contains_key(&name_field)) {
+                let _ = write!(line, ",{}:{}", string(&name_field), string(&known));
             }
         }
         line.push('}');
@@ -62,11 +62,11 @@ impl Line {
     }
 
     /// Formats it for the console. `member_name` distinguishes members that share a terminal.
-    pub fn to_console(&self, whose: Option<&str>) -> String {
+    pub fn to_console(&self, member_name: Option<&str>) -> String {
         let message = members::annotate_ids(&self.message);
         let message = message.as_ref().unwrap_or(&self.message).replace('\n', " ");
-        let whose = whose.map(|name| format!("[{}] ", members::quote_name(name))).unwrap_or_default();
-        let mut line = format!("{} {:<5} {whose}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
+        let member_name = member_name.map(|name| format!("[{}] ", members::quote_name(name))).unwrap_or_default();
+        let mut line = format!("{} {:<5} {member_name}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
         for (name, value) in &self.fields {
             // Other fields may hold user data.
             let error = value.as_str().filter(|_| name == "error").and_then(members::annotate_ids).map(Value::from);
@@ -99,7 +99,7 @@ fn console_value(value: &Value) -> String {
         return members::annotate_ids(&ids).unwrap_or(ids);
     }
     match value {
-        Value::String(text) if !text.is_empty() && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control()) => {
+        Value::String(text) if !text.is_empty() && !text.contains(|character: char| character.is_whitespace() || character.is_control()) => {
             text.clone()
         }
         other => other.to_string(),

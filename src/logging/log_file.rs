@@ -47,9 +47,9 @@ impl LogFile {
     pub fn rotated(path: &str, rotation: Rotation) -> Self {
         let mut log = Self { rotation: Some(rotation), ..Self::closed(path) };
         if rotation.compress || rotation.days_max > 0 || rotation.files_max > 0 {
-            let (cleaner, wishes) = sync_channel(1);
+            let (cleaner, requests) = sync_channel(1);
             let older = RotatedFiles::of(&log.path, rotation);
-            let work = move || wishes.iter().for_each(|()| older.clean());
+            let work = move || requests.iter().for_each(|()| older.clean());
             log.cleaner = std::thread::Builder::new().name("log files".into()).spawn(work).ok().map(|_| cleaner);
         }
         log
@@ -98,9 +98,9 @@ impl LogFile {
         let Some(rotation) = self.rotation else { return Ok(()) };
         if self.file.is_none() {
             let Ok(file) = OpenOptions::new().append(true).open(&self.path) else { return self.rotate(rotation) };
-            let attributes = file.metadata()?;
-            (self.file, self.bytes) = (Some(file), attributes.len());
-            if !attributes.is_file() {
+            let metadata = file.metadata()?;
+            (self.file, self.bytes) = (Some(file), metadata.len());
+            if !metadata.is_file() {
                 // Terminals and pipes are never rotated.
                 self.rotation = None;
                 return Ok(());
@@ -231,14 +231,14 @@ impl RotatedFiles {
 
 /// Compresses a file, and removes the original once that has succeeded.
 fn compress_file(path: &Path) -> io::Result<()> {
-    let mut packed = path.as_os_str().to_owned();
-    packed.push(COMPRESSED_SUFFIX);
+    let mut compressed_path = path.as_os_str().to_owned();
+    compressed_path.push(COMPRESSED_SUFFIX);
     let written = (|| {
         let mut plain = File::open(path)?;
-        let attributes = plain.metadata()?;
-        let mode = attributes.mode() & 0o7777;
-        let target = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&packed)?;
-        let _ = fchown(&target, Some(attributes.uid()), Some(attributes.gid()));
+        let metadata = plain.metadata()?;
+        let mode = metadata.mode() & 0o7777;
+        let target = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&compressed_path)?;
+        let _ = fchown(&target, Some(metadata.uid()), Some(metadata.gid()));
         let mut encoder = GzEncoder::new(target, Compression::default());
         io::copy(&mut plain, &mut encoder)?;
         encoder.finish().map(drop)
@@ -246,7 +246,7 @@ fn compress_file(path: &Path) -> io::Result<()> {
     match written {
         Ok(()) => fs::remove_file(path),
         Err(error) => {
-            let _ = fs::remove_file(&packed);
+            let _ = fs::remove_file(&compressed_path);
             Err(error)
         }
     }

@@ -41,24 +41,24 @@ pub(super) fn names_of(value: &Value) -> Option<String> {
 /// Puts each member's name before its id; `None` if the string has no ids.
 pub(super) fn annotate_ids(text: &str) -> Option<String> {
     let known = MEMBER_NAMES.read();
-    let (mut told, mut count) = (String::new(), 0);
+    let (mut annotated, mut count) = (String::new(), 0);
     for piece in text.split_inclusive(is_separator) {
         let word = piece.trim_end_matches(is_separator);
         match member(&known, word).map(|(id, name)| (id, quote_name(name))) {
             // The message may include the name already.
-            Some((id, name)) if !told.ends_with(&format!("{name} (")) => {
+            Some((id, name)) if !annotated.ends_with(&format!("{name} (")) => {
                 count += 1;
                 // Writing to a String can't fail.
-                let _ = write!(told, "{name} ({id:x}){}", &piece[word.len()..]);
+                let _ = write!(annotated, "{name} ({id:x}){}", &piece[word.len()..]);
             }
-            _ => told.push_str(piece),
+            _ => annotated.push_str(piece),
         }
     }
-    (count > 0).then_some(told)
+    (count > 0).then_some(annotated)
 }
 
-fn is_separator(letter: char) -> bool {
-    !letter.is_ascii_alphanumeric()
+fn is_separator(character: char) -> bool {
+    !character.is_ascii_alphanumeric()
 }
 
 /// Looks up a token that may be a hexadecimal or decimal id.
@@ -74,7 +74,7 @@ fn member<'a>(known: &'a BTreeMap<u64, String>, word: &str) -> Option<(u64, &'a 
 
 /// Quotes a name if its end would otherwise be ambiguous.
 pub(super) fn quote_name(name: &str) -> String {
-    let is_plain = |letter: char| !letter.is_whitespace() && !letter.is_control() && !"\"()[]".contains(letter);
+    let is_plain = |character: char| !character.is_whitespace() && !character.is_control() && !"\"()[]".contains(character);
     if name.chars().all(is_plain) { name.to_owned() } else { Value::from(name).to_string() }
 }
 
@@ -87,11 +87,11 @@ mod tests {
         let (b, c) = (0x7de0_1234_5678_9abc_u64, 0x91bc_a7b1_c5e3_0042_u64);
         register_members([(b, "b".to_owned()), (c, "my c".to_owned())]);
         register_members([(b, String::new())]);
-        let told = |text: &str| annotate_ids(text).unwrap_or_else(|| "none".into());
-        assert_eq!(told(&format!("{b:x}")), format!("b ({b:x})"));
-        assert_eq!(told(&format!("lost {b:x}, {c:x}.")), format!("lost b ({b:x}), \"my c\" ({c:x})."));
-        assert_eq!(told(&format!("[{b}]")), format!("[b ({b:x})]"), "Rust's own lists are decimal");
-        assert_eq!(told(&format!("{}", b + 1)), "none");
+        let annotated = |text: &str| annotate_ids(text).unwrap_or_else(|| "none".into());
+        assert_eq!(annotated(&format!("{b:x}")), format!("b ({b:x})"));
+        assert_eq!(annotated(&format!("lost {b:x}, {c:x}.")), format!("lost b ({b:x}), \"my c\" ({c:x})."));
+        assert_eq!(annotated(&format!("[{b}]")), format!("[b ({b:x})]"), "Rust's own lists are decimal");
+        assert_eq!(annotated(&format!("{}", b + 1)), "none");
         assert_eq!(annotate_ids(&format!("b ({b:x}) has other data")), None, "it has its name already");
         assert_eq!(annotate_ids("café 12345678"), None);
 

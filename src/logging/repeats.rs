@@ -66,9 +66,9 @@ struct Suppressed {
 }
 
 impl Suppressed {
-    fn add(held: &mut Option<Self>, line: Line) {
-        let count = held.as_ref().map_or(0, |held| held.count);
-        *held = Some(Self { line: truncated(line), count: count + 1 });
+    fn add(suppressed: &mut Option<Self>, line: Line) {
+        let count = suppressed.as_ref().map_or(0, |suppressed| suppressed.count);
+        *suppressed = Some(Self { line: truncated(line), count: count + 1 });
     }
 
     /// Returns the summary line.
@@ -113,29 +113,29 @@ impl LogRateLimiter {
         if !self.sites.contains_key(&line.caller) {
             self.sites.insert(line.caller.clone(), CallSite { bucket: TokenBucket(now), kinds: Vec::new(), suppressed: None, due: now });
         }
-        let place = self.sites.get_mut(&line.caller)?;
-        let kind = place.kinds.iter_mut().find(|kind| kind.digest == digest);
+        let site = self.sites.get_mut(&line.caller)?;
+        let kind = site.kinds.iter_mut().find(|kind| kind.digest == digest);
         if let Some(kind) = kind {
             if !kind.bucket.wait(&KIND_LIMIT, now).is_zero() {
                 Suppressed::add(&mut kind.suppressed, line);
                 return None;
             }
-            if place.bucket.wait(&SITE_LIMIT, now).is_zero() {
+            if site.bucket.wait(&SITE_LIMIT, now).is_zero() {
                 kind.bucket.spend(&KIND_LIMIT, now);
-                place.bucket.spend(&SITE_LIMIT, now);
+                site.bucket.spend(&SITE_LIMIT, now);
                 // Suppressed lines of this kind may be due right now.
-                let earlier = kind.suppressed.take().map_or(0, |held| held.count);
+                let earlier = kind.suppressed.take().map_or(0, |suppressed| suppressed.count);
                 return Some(Suppressed { line, count: earlier + 1 }.into_line(REPEATED));
             }
-        } else if place.bucket.wait(&SITE_LIMIT, now).is_zero() {
-            place.bucket.spend(&SITE_LIMIT, now);
-            place.remember(digest, now);
+        } else if site.bucket.wait(&SITE_LIMIT, now).is_zero() {
+            site.bucket.spend(&SITE_LIMIT, now);
+            site.remember(digest, now);
             return Some(line);
         }
-        if place.suppressed.is_none() {
-            place.due = now + SUMMARY_INTERVAL;
+        if site.suppressed.is_none() {
+            site.due = now + SUMMARY_INTERVAL;
         }
-        Suppressed::add(&mut place.suppressed, line);
+        Suppressed::add(&mut site.suppressed, line);
         None
     }
 
@@ -154,22 +154,22 @@ impl LogRateLimiter {
 
     /// Returns each pending summary's remaining delay and original time.
     fn waits(&self, now: Instant) -> impl Iterator<Item = (Duration, DateTime<Local>)> {
-        self.sites.values().flat_map(move |place| {
-            let kinds = place.kinds.iter().filter_map(move |kind| Some((kind.bucket.wait(&KIND_LIMIT, now), kind.suppressed.as_ref()?.line.time)));
-            kinds.chain(place.suppressed.as_ref().map(|held| (place.due.saturating_duration_since(now), held.line.time)))
+        self.sites.values().flat_map(move |site| {
+            let kinds = site.kinds.iter().filter_map(move |kind| Some((kind.bucket.wait(&KIND_LIMIT, now), kind.suppressed.as_ref()?.line.time)));
+            kinds.chain(site.suppressed.as_ref().map(|suppressed| (site.due.saturating_duration_since(now), suppressed.line.time)))
         })
     }
 
     fn take(&mut self, now: Instant, is_wanted: impl Fn(DateTime<Local>) -> bool) -> Vec<Line> {
         let mut lines = Vec::new();
-        for place in self.sites.values_mut() {
-            for kind in &mut place.kinds {
-                if let Some(held) = kind.suppressed.take_if(|held| is_wanted(held.line.time)) {
+        for site in self.sites.values_mut() {
+            for kind in &mut site.kinds {
+                if let Some(suppressed) = kind.suppressed.take_if(|suppressed| is_wanted(suppressed.line.time)) {
                     kind.bucket.spend(&KIND_LIMIT, now);
-                    lines.push(held.into_line(REPEATED));
+                    lines.push(suppressed.into_line(REPEATED));
                 }
             }
-            lines.extend(place.suppressed.take_if(|held| is_wanted(held.line.time)).map(|held| held.into_line(LEFT_OUT)));
+            lines.extend(site.suppressed.take_if(|suppressed| is_wanted(suppressed.line.time)).map(|suppressed| suppressed.into_line(LEFT_OUT)));
         }
         lines.sort_by_key(|line| line.time);
         lines
@@ -185,9 +185,9 @@ impl CallSite {
             let Some((oldest, _)) = quiet.min_by_key(|(_, kind)| kind.bucket.0) else { return };
             self.kinds.swap_remove(oldest);
         }
-        let mut left = TokenBucket(now);
-        left.spend(&KIND_LIMIT, now);
-        self.kinds.push(Kind { digest, bucket: left, suppressed: None });
+        let mut bucket = TokenBucket(now);
+        bucket.spend(&KIND_LIMIT, now);
+        self.kinds.push(Kind { digest, bucket, suppressed: None });
     }
 }
 
@@ -209,9 +209,9 @@ pub fn digest(line: &Line) -> u64 {
 }
 
 fn digest_text(text: &str, hasher: &mut DefaultHasher) {
-    let is_gap = |letter: char| letter.is_whitespace() || "\"'`,;()=>".contains(letter);
-    for word in text.split(is_gap).map(|word| word.trim_end_matches([':', '.', '-'])) {
-        let may_vary = word.starts_with(|letter: char| letter.is_ascii_digit() || letter == '[');
+    let is_separator = |character: char| character.is_whitespace() || "\"'`,;()=>".contains(character);
+    for word in text.split(is_separator).map(|word| word.trim_end_matches([':', '.', '-'])) {
+        let may_vary = word.starts_with(|character: char| character.is_ascii_digit() || character == '[');
         match may_vary.then(|| word.parse::<SocketAddr>().ok()).flatten() {
             Some(address) => address.ip().hash(hasher),
             None if may_vary && is_quantity(word) => "1".hash(hasher),
@@ -224,8 +224,8 @@ fn digest_text(text: &str, hasher: &mut DefaultHasher) {
 /// a time of day.
 fn is_quantity(word: &str) -> bool {
     let is_id = word.parse::<u64>().is_ok_and(|number| number >= MIN_ID) || word.parse::<IpAddr>().is_ok();
-    let is_part = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let is_time = word.matches(':').count() == 2 && word.chars().all(|letter| letter.is_ascii_digit() || ":.-+TZ".contains(letter));
+    let is_part = |character: char| character.is_ascii_digit() || character == '.';
+    let is_time = word.matches(':').count() == 2 && word.chars().all(|character| character.is_ascii_digit() || ":.-+TZ".contains(character));
     !is_id && (is_time || word.matches('.').count() < 2 && word.split(is_part).all(|unit| UNITS.contains(&unit)))
 }
 
@@ -256,15 +256,15 @@ mod tests {
 
     /// Logs `count` messages, polling for summaries as the writer does. Returns the lines written
     /// meanwhile, and those of the following minute.
-    fn flood(count: u32, pause: Duration, message: impl Fn(u32) -> String) -> (Vec<Line>, Vec<Line>) {
+    fn flood(count: u32, interval: Duration, message: impl Fn(u32) -> String) -> (Vec<Line>, Vec<Line>) {
         let (mut repeats, begin, mut written) = (LogRateLimiter::default(), Instant::now(), Vec::new());
         for number in 0..count {
-            let now = begin + pause * number;
+            let now = begin + interval * number;
             written.extend(repeats.due(now).0);
             let line = line(&message(number), &[("took", "1ms".into())]);
             written.extend(repeats.admit(digest(&line), line, now));
         }
-        let (rest, next) = repeats.due(begin + pause * count + SUMMARY_INTERVAL);
+        let (rest, next) = repeats.due(begin + interval * count + SUMMARY_INTERVAL);
         assert!(next.is_none() && repeats.all().is_empty(), "nothing waits for longer than a minute");
         assert_eq!(written.iter().chain(&rest).map(events).sum::<u64>(), u64::from(count), "each is counted, and once");
         (written, rest)

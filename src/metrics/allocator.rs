@@ -59,12 +59,12 @@ fn allocated_total() -> Option<u64> {
 
 /// Advances jemalloc's epoch, which refreshes its cached statistics.
 fn refresh() {
-    let mut any = 1_u64;
+    let mut epoch = 1_u64;
     // SAFETY: the name is a C string, and `epoch` has the size passed to jemalloc. On failure the
     // old statistics remain.
     #[allow(unsafe_code)]
     unsafe {
-        tikv_jemalloc_sys::mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut any).cast(), size_of::<u64>());
+        tikv_jemalloc_sys::mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut epoch).cast(), size_of::<u64>());
     }
 }
 

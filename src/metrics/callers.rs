@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &ClientStats) {
-    let names_users = sources.server.config.extensive_metrics;
+    let label_users = sources.server.config.extensive_metrics;
     for (name, help, cost) in [
         ("rusd_client_writes_total", "Number of puts, deletes and transactions, for the top clients.", ClientCounter::Writes),
         ("rusd_client_written_bytes_total", "Bytes of write requests, for the top clients.", ClientCounter::WrittenBytes),
@@ -25,10 +25,10 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &ClientStats
             ClientCounter::LateEvents,
         ),
     ] {
-        let (told, others) = if names_users { callers.top_clients(cost) } else { callers.top_hosts(cost) };
+        let (top, others) = if label_users { callers.top_clients(cost) } else { callers.top_hosts(cost) };
         let mut family = page.counters(name, help);
-        for (client, count) in &told {
-            let user = if names_users { client.user.as_str() } else { "" };
+        for (client, count) in &top {
+            let user = if label_users { client.user.as_str() } else { "" };
             family.add(&[("client", &client.host), ("user", user)], *count);
         }
         if others > 0 {
@@ -39,9 +39,9 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &ClientStats
         ("rusd_client_waiting_events", "Number of watch events queued for delivery, for the top clients.", sources.hub.pending_events_by_client()),
         ("rusd_client_watchers", "Number of open watches, for the top clients.", sources.hub.watchers_by_client()),
     ] {
-        let (told, others) = by_client(streams, names_users);
+        let (top, others) = by_client(streams, label_users);
         let mut family = page.gauges(name, help);
-        for ((host, user), count) in &told {
+        for ((host, user), count) in &top {
             family.add(&[("client", host), ("user", user)], *count as f64);
         }
         if others > 0 {
@@ -54,10 +54,10 @@ pub(super) fn read(page: &mut Page, sources: &Sources<'_>, callers: &ClientStats
 type ClientLabels = (String, String);
 
 /// Aggregates streams by client host and user.
-fn by_client(streams: Vec<(Arc<Client>, usize)>, names_users: bool) -> (Vec<(ClientLabels, usize)>, usize) {
+fn by_client(streams: Vec<(Arc<Client>, usize)>, label_users: bool) -> (Vec<(ClientLabels, usize)>, usize) {
     let mut clients: HashMap<(String, String), usize> = HashMap::new();
     for (client, events) in streams {
-        let user = if names_users { client.user.clone() } else { String::new() };
+        let user = if label_users { client.user.clone() } else { String::new() };
         *clients.entry((client.host.clone(), user)).or_default() += events;
     }
     let mut clients: Vec<_> = clients.into_iter().collect();

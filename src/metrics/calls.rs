@@ -269,10 +269,10 @@ mod tests {
     fn cancellation_at_the_deadline_is_deadline_exceeded() {
         let metrics = Metrics::new(false, Vec::new());
         let method = metrics.method("/etcdserverpb.KV/Range").expect("it is etcd's");
-        let given_up = |deadline| InFlightRpc::new(method.clone(), deadline).cancellation_code();
-        assert_eq!(given_up(None), Code::Cancelled);
-        assert_eq!(given_up(Some(Instant::now() + Duration::from_secs(60))), Code::Cancelled);
-        assert_eq!(given_up(Some(Instant::now())), Code::DeadlineExceeded);
+        let cancellation_code = |deadline| InFlightRpc::new(method.clone(), deadline).cancellation_code();
+        assert_eq!(cancellation_code(None), Code::Cancelled);
+        assert_eq!(cancellation_code(Some(Instant::now() + Duration::from_secs(60))), Code::Cancelled);
+        assert_eq!(cancellation_code(Some(Instant::now())), Code::DeadlineExceeded);
     }
 
     #[test]

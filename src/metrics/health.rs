@@ -31,9 +31,9 @@ impl Health {
     /// Counts one check of an endpoint, `livez` or `readyz`.
     pub fn count_check(&self, page: &'static str, check: &'static str, passed: bool) {
         let mut checks = self.checks.lock();
-        let checked = checks.entry((check, page)).or_default();
-        *(if passed { &mut checked.successes } else { &mut checked.errors }) += 1;
-        checked.passed_last = passed;
+        let count_check = checks.entry((check, page)).or_default();
+        *(if passed { &mut count_check.successes } else { &mut count_check.errors }) += 1;
+        count_check.passed_last = passed;
     }
 
     pub(super) fn read(&self, page: &mut Page) {
@@ -41,13 +41,13 @@ impl Health {
         page.counter("etcd_server_health_success", "The total number of successful health checks", &self.successes);
         let checks = self.checks.lock();
         let mut family = page.gauges("etcd_server_healthcheck", "The result of each kind of healthcheck.");
-        for ((check, path), checked) in checks.iter() {
-            family.add(&[("name", check), ("type", path)], f64::from(u8::from(checked.passed_last)));
+        for ((check, path), count_check) in checks.iter() {
+            family.add(&[("name", check), ("type", path)], f64::from(u8::from(count_check.passed_last)));
         }
         drop(family);
         let mut family = page.counters("etcd_server_healthchecks_total", "The total number of each kind of healthcheck.");
-        for ((check, path), checked) in checks.iter() {
-            for (status, count) in [("error", checked.errors), ("success", checked.successes)] {
+        for ((check, path), count_check) in checks.iter() {
+            for (status, count) in [("error", count_check.errors), ("success", count_check.successes)] {
                 if count > 0 {
                     family.add(&[("name", check), ("status", status), ("type", path)], count);
                 }

@@ -12,12 +12,12 @@ use rusd_storage::command::limit::Kind;
 use std::collections::BTreeMap;
 
 pub(super) fn read(page: &mut Page, server: &Server, callers: &ClientStats) {
-    let names_users = server.config.extensive_metrics;
-    let has_users = server.state.is_auth_enabled();
-    let names_keys = names_users && !has_users;
+    let label_users = server.config.extensive_metrics;
+    let auth_enabled = server.state.is_auth_enabled();
+    let label_keys = label_users && !auth_enabled;
     let name = |limit: &LimitExceeded| match limit.kind {
-        Kind::Size | Kind::Writes if !names_keys => String::new(),
-        Kind::User if !names_users => String::new(),
+        Kind::Size | Kind::Writes if !label_keys => String::new(),
+        Kind::User if !label_users => String::new(),
         _ => limit.name.escape_ascii().to_string(),
     };
     let mut refused: BTreeMap<(&str, String), u64> = BTreeMap::new();
@@ -28,7 +28,7 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &ClientStats) {
     refused.iter().for_each(|((kind, name), count)| family.add(&[("kind", kind), ("name", name)], *count));
     drop(family);
     let mut shares: BTreeMap<(&str, String), f64> = BTreeMap::new();
-    let hidden = |kind| has_users && matches!(kind, Kind::Size | Kind::Writes);
+    let hidden = |kind| auth_enabled && matches!(kind, Kind::Size | Kind::Writes);
     for used in server.limits.used().iter().filter(|used| !hidden(used.limit.kind)) {
         let share = shares.entry((kind_name(used.limit.kind), name(&used.limit))).or_default();
         *share = share.max(used.used as f64 / used.max.max(1) as f64);

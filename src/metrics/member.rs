@@ -9,8 +9,8 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     let status = server.consensus.status();
     let mut flag = |name, help, on: bool| page.gauge(name, help, f64::from(u8::from(on)));
     flag("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", status.leader != 0);
-    let leads = status.leader == server.identity.member_id;
-    flag("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", leads);
+    let is_leader = status.leader == server.identity.member_id;
+    flag("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", is_leader);
     flag("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", status.is_learner);
     let changes = server.consensus.leader_changes();
     page.count("etcd_server_leader_changes_seen_total", "The number of leader changes seen.", changes);
@@ -106,8 +106,8 @@ fn info_metrics(page: &mut Page, server: &Server) {
 fn features(page: &mut Page, server: &Server) {
     let mut family = page.gauges("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not.");
     for (name, enabled) in &server.config.gates {
-        let ripe = GATES.iter().any(|(known, default)| known == name && (*default || *name == "AllBeta"));
-        let stage = if ripe { "BETA" } else { "ALPHA" };
+        let is_beta = GATES.iter().any(|(known, default)| known == name && (*default || *name == "AllBeta"));
+        let stage = if is_beta { "BETA" } else { "ALPHA" };
         family.add(&[("name", name), ("stage", stage)], f64::from(u8::from(*enabled)));
     }
 }

@@ -104,13 +104,13 @@ struct Series<'a> {
 impl Series<'_> {
     /// Writes a sample. `suffix` is appended to the family's name, and `label` to the series'
     /// labels.
-    fn sample(&mut self, part: &str, label: Option<(&str, &dyn Display)>, value: f64) {
+    fn sample(&mut self, suffix: &str, label: Option<(&str, &dyn Display)>, value: f64) {
         let comma = if self.labels.is_empty() { "" } else { "," };
         // Writing to a string can't fail.
         let _ = match label {
-            Some((name, label)) => writeln!(self.text, "{}{part}{{{}{comma}{name}=\"{label}\"}} {value}", self.name, self.labels),
-            None if self.labels.is_empty() => writeln!(self.text, "{}{part} {value}", self.name),
-            None => writeln!(self.text, "{}{part}{{{}}} {value}", self.name, self.labels),
+            Some((name, label)) => writeln!(self.text, "{}{suffix}{{{}{comma}{name}=\"{label}\"}} {value}", self.name, self.labels),
+            None if self.labels.is_empty() => writeln!(self.text, "{}{suffix} {value}", self.name),
+            None => writeln!(self.text, "{}{suffix}{{{}}} {value}", self.name, self.labels),
         };
     }
 }

@@ -102,8 +102,8 @@ impl Totals {
     fn since(&self, before: &Self, state: Sample) -> Sample {
         let (reads, writes) = (self.reads.saturating_sub(before.reads), self.writes.saturating_sub(before.writes));
         // The member also reads and writes internally. Report no latency if no client did.
-        let read = |part| if reads == 0 { 0 } else { quantile(&before.read_times, &self.read_times, part) };
-        let write = |part| if writes == 0 { 0 } else { quantile(&before.write_times, &self.write_times, part) };
+        let read = |fraction| if reads == 0 { 0 } else { quantile(&before.read_times, &self.read_times, fraction) };
+        let write = |fraction| if writes == 0 { 0 } else { quantile(&before.write_times, &self.write_times, fraction) };
         Sample {
             reads,
             writes,
@@ -132,14 +132,14 @@ fn merge(all: &[&Outcomes]) -> HistogramSnapshot {
 
 /// Returns a quantile, in microseconds, of the observations between two readings. Interpolates
 /// linearly within a bucket, like Prometheus' `histogram_quantile`.
-fn quantile(before: &HistogramSnapshot, now: &HistogramSnapshot, part: f64) -> u64 {
-    let wanted = now.count.saturating_sub(before.count) as f64 * part;
+fn quantile(before: &HistogramSnapshot, now: &HistogramSnapshot, fraction: f64) -> u64 {
+    let wanted = now.count.saturating_sub(before.count) as f64 * fraction;
     let (mut lower, mut below) = (0.0, 0.0);
     if wanted == 0.0 {
         return 0;
     }
-    for (place, (bound, count)) in now.buckets.iter().enumerate() {
-        let upto = count.saturating_sub(before.buckets.get(place).map_or(0, |(_, count)| *count)) as f64;
+    for (position, (bound, count)) in now.buckets.iter().enumerate() {
+        let upto = count.saturating_sub(before.buckets.get(position).map_or(0, |(_, count)| *count)) as f64;
         if upto >= wanted {
             lower += (bound - lower) * (wanted - below) / (upto - below);
             break;

@@ -73,8 +73,8 @@ impl ClientVersions {
         if let Some(counts) = others.get(version) {
             return counts.of(unary).inc();
         }
-        let told = others.len() < MAX_OTHER_VERSIONS && version.len() <= MAX_VERSION_BYTES;
-        others.entry(if told { version } else { OVERFLOW_LABEL }.to_string()).or_default().of(unary).inc();
+        let has_own_series = others.len() < MAX_OTHER_VERSIONS && version.len() <= MAX_VERSION_BYTES;
+        others.entry(if has_own_series { version } else { OVERFLOW_LABEL }.to_string()).or_default().of(unary).inc();
     }
 
     fn read(&self, page: &mut Page) {

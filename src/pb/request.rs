@@ -355,8 +355,8 @@ mod tests {
 
     /// Few of these keys are equal, so that about half of the txns are valid.
     fn any_key() -> impl Strategy<Value = Bytes> {
-        let letter = prop::sample::select(b"abcdefgh".to_vec());
-        prop::collection::vec(letter, 1..4).prop_map(Bytes::from)
+        let character = prop::sample::select(b"abcdefgh".to_vec());
+        prop::collection::vec(character, 1..4).prop_map(Bytes::from)
     }
 
     fn any_operation() -> impl Strategy<Value = Operation> {

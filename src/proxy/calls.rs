@@ -142,16 +142,16 @@ impl BoundProxy {
     pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
         let Self { ports, clients, members, sync_interval } = self;
         let (pages, keep_alive) = (pages::router(members.clone()), clients.keep_alive);
-        let terms = |guest, pings| ServeOptions { endpoint: "client", conn_kind: guest, shutdown: stop.clone(), grace: SHUTDOWN_GRACE, keep_alive, pings };
-        let calls = pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
-        let calls = if clients.enable_pprof { calls.merge(profiles::router()) } else { calls };
+        let options = |conn_kind, pings| ServeOptions { endpoint: "client", conn_kind, shutdown: stop.clone(), grace: SHUTDOWN_GRACE, keep_alive, pings };
+        let grpc_routes = pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
+        let grpc_routes = if clients.enable_pprof { grpc_routes.merge(profiles::router()) } else { grpc_routes };
         let mut served = Vec::new();
-        let for_calls =
-            ports.client.into_iter().map(|port| (port, &calls, terms(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval))));
-        let for_metrics = ports.metrics.into_iter().map(|port| (port, &pages, terms(ConnKind::Other, PingPolicy::Never)));
-        for (port, router, terms) in for_calls.chain(for_metrics) {
+        let client_ports =
+            ports.client.into_iter().map(|port| (port, &grpc_routes, options(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval))));
+        let metrics_ports = ports.metrics.into_iter().map(|port| (port, &pages, options(ConnKind::Other, PingPolicy::Never)));
+        for (port, router, options) in client_ports.chain(metrics_ports) {
             let address = port.to_string();
-            served.push(serve::serve_with_stream_limit(port.listen()?, router.clone(), clients.max_concurrent_streams, terms));
+            served.push(serve::serve_with_stream_limit(port.listen()?, router.clone(), clients.max_concurrent_streams, options));
             tracing::info!(address, "listening for gRPC proxy client requests");
         }
         tracing::info!(endpoints = members.balancer.urls().join(","), "started gRPC proxy");

@@ -132,12 +132,12 @@ async fn forward(mut client: TcpStream, pool: &EndpointPool) {
         tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
     let ((from_client, mut to_client), (from_member, mut to_member)) = (client.split(), member.split());
-    let mut questions = BufReader::with_capacity(BUFFER_BYTES, from_client);
-    let mut answers = BufReader::with_capacity(BUFFER_BYTES, from_member);
+    let mut client_reader = BufReader::with_capacity(BUFFER_BYTES, from_client);
+    let mut member_reader = BufReader::with_capacity(BUFFER_BYTES, from_member);
     // An error only means that one side has disconnected.
     let _ = tokio::select! {
-        ended = copy_buf(&mut questions, &mut to_member) => ended,
-        ended = copy_buf(&mut answers, &mut to_client) => ended,
+        ended = copy_buf(&mut client_reader, &mut to_member) => ended,
+        ended = copy_buf(&mut member_reader, &mut to_client) => ended,
     };
     let _ = tokio::join!(to_client.shutdown(), to_member.shutdown());
 }
@@ -155,7 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn configuration_errors_match_etcd() {
-        for (listen, endpoints, sentence) in [
+        for (listen, endpoints, expected) in [
             ("x", &["a:1"][..], "failed to validate listen address: x"),
             (":0", &["a:1"], "failed to resolve listen host: "),
             ("127.0.0.1:0", &["foo"], "error parsing endpoint \"foo\""),
@@ -169,7 +169,7 @@ mod tests {
                 "SRV or endpoint (127.0.0.1:23790->127.0.0.1:23790) should not resolve to the gateway listen addr (localhost:23790)",
             ),
         ] {
-            assert_eq!(bind_error(listen, endpoints).await, sentence);
+            assert_eq!(bind_error(listen, endpoints).await, expected);
         }
         let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = taken.local_addr().expect("it is bound").to_string();

@@ -46,9 +46,9 @@ pub(super) async fn forward(State(members): State<Arc<Upstream>>, request: Reque
         ContentType::Other => return (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
     }
     let metrics = members.metrics.clone();
-    let answer = front::counted(&metrics, request, |request| Box::pin(async move { Ok(members.call(request).await) }));
-    let Ok(answer) = answer.await;
-    answer.map(axum::body::Body::new)
+    let response = front::counted(&metrics, request, |request| Box::pin(async move { Ok(members.call(request).await) }));
+    let Ok(response) = response.await;
+    response.map(axum::body::Body::new)
 }
 
 impl Upstream {
@@ -60,17 +60,17 @@ impl Upstream {
         let channel = self.balancer.next();
         if let Some(namespace) = &self.namespace {
             request = match namespace.call(channel.clone(), request).await {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 Err(request) => request,
             };
         }
         match channel.oneshot(request).await {
-            Ok(mut answer) => {
+            Ok(mut response) => {
                 // A trailers-only response has its status in the headers. Expose it for the
                 // metrics.
-                let refusal = Status::from_header_map(answer.headers());
-                refusal.map(|status| answer.extensions_mut().insert(status));
-                answer.map(|body| Body::new(ForwardedBody(Some(body))))
+                let error_status = Status::from_header_map(response.headers());
+                error_status.map(|status| response.extensions_mut().insert(status));
+                response.map(|body| Body::new(ForwardedBody(Some(body))))
             }
             Err(error) => upstream_error(Status::from_error(error.into())).into_http(),
         }
@@ -80,11 +80,11 @@ impl Upstream {
 /// Lists the proxy as the only member, as etcd's proxy does, so that clients that sync their
 /// endpoints keep using it.
 async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Body> {
-    let answer = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
+    let response = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
         let members = vec![proxy.clone()];
         std::future::ready(Ok::<_, Status>(tonic::Response::new(MemberListResponse { members, ..Default::default() })))
     });
-    tonic::server::Grpc::new(pb::Codec::default()).unary(answer, request).await
+    tonic::server::Grpc::new(pb::Codec::default()).unary(response, request).await
 }
 
 /// A response body that ends with an error status if the member disconnects.

@@ -40,8 +40,8 @@ type Rewrite<T> = fn(&Namespace, &mut T);
 
 impl Namespace {
     /// Creates the namespace of this prefix.
-    pub fn new(prefix: &str, request_bytes_max: usize, answer_bytes_max: usize) -> Self {
-        Self { prefix: prefix.as_bytes().into(), request_bytes_max, response_bytes_max: answer_bytes_max }
+    pub fn new(prefix: &str, request_bytes_max: usize, response_bytes_max: usize) -> Self {
+        Self { prefix: prefix.as_bytes().into(), request_bytes_max, response_bytes_max }
     }
 
     /// Forwards an RPC whose messages have keys. Returns the request if it is for any other method.
@@ -65,7 +65,7 @@ impl Namespace {
 
     /// Forwards an RPC. On the wire a unary message is a stream of one, so every method is served
     /// as a bidirectional stream.
-    async fn forward<Q, A>(&self, channel: Channel, request: http::Request<Body>, ask: Rewrite<Q>, rewrite_response: Rewrite<A>) -> http::Response<Body>
+    async fn forward<Q, A>(&self, channel: Channel, request: http::Request<Body>, rewrite_request: Rewrite<Q>, rewrite_response: Rewrite<A>) -> http::Response<Body>
     where
         Q: Message + Default + Send + Sync + 'static,
         A: Message + Default + Send + Sync + 'static,
@@ -73,7 +73,7 @@ impl Namespace {
         let Some(path) = request.uri().path_and_query().cloned() else {
             return Status::unimplemented("no path").into_http();
         };
-        let method = RewritingMethod { namespace: self.clone(), channel, path, rewrite_request: ask, rewrite_response };
+        let method = RewritingMethod { namespace: self.clone(), channel, path, rewrite_request, rewrite_response };
         let grpc = tonic::server::Grpc::new(pb::Codec::<A, Q>::default()).accept_compressed(Gzip);
         grpc.max_decoding_message_size(self.request_bytes_max).max_encoding_message_size(usize::MAX).streaming(method, request).await
     }
@@ -134,8 +134,8 @@ impl Namespace {
         self.key(&mut request.prefix);
     }
 
-    fn strip_prefixes(&self, answer: &mut PrefixesResponse) {
-        for part in answer.whole.iter_mut().chain(&mut answer.parts).filter(|part| part.name.starts_with(&self.prefix)) {
+    fn strip_prefixes(&self, response: &mut PrefixesResponse) {
+        for part in response.whole.iter_mut().chain(&mut response.parts).filter(|part| part.name.starts_with(&self.prefix)) {
             part.name.advance(self.prefix.len());
         }
     }
@@ -147,8 +147,8 @@ impl Namespace {
         }
     }
 
-    fn strip_search(&self, answer: &mut SearchResponse) {
-        let keys = answer.found.iter_mut().map(|found| &mut found.key).chain([&mut answer.next]);
+    fn strip_search(&self, response: &mut SearchResponse) {
+        let keys = response.found.iter_mut().map(|found| &mut found.key).chain([&mut response.next]);
         keys.filter(|key| key.starts_with(&self.prefix)).for_each(|key| key.advance(self.prefix.len()));
     }
 
@@ -158,24 +158,24 @@ impl Namespace {
         }
     }
 
-    fn strip_range(&self, answer: &mut RangeResponse) {
-        answer.kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
+    fn strip_range(&self, response: &mut RangeResponse) {
+        response.kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn strip_range_stream(&self, answer: &mut RangeStreamResponse) {
-        answer.range_response.iter_mut().for_each(|range| self.strip_range(range));
+    fn strip_range_stream(&self, response: &mut RangeStreamResponse) {
+        response.range_response.iter_mut().for_each(|range| self.strip_range(range));
     }
 
-    fn strip_put(&self, answer: &mut PutResponse) {
-        answer.prev_kv.iter_mut().for_each(|kv| self.strip_kv(kv));
+    fn strip_put(&self, response: &mut PutResponse) {
+        response.prev_kv.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn strip_delete(&self, answer: &mut DeleteRangeResponse) {
-        answer.prev_kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
+    fn strip_delete(&self, response: &mut DeleteRangeResponse) {
+        response.prev_kvs.iter_mut().for_each(|kv| self.strip_kv(kv));
     }
 
-    fn strip_txn(&self, answer: &mut TxnResponse) {
-        for op in answer.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+    fn strip_txn(&self, response: &mut TxnResponse) {
+        for op in response.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match op {
                 OpResponse::ResponseRange(range) => self.strip_range(range),
                 OpResponse::ResponsePut(put) => self.strip_put(put),
@@ -185,15 +185,15 @@ impl Namespace {
         }
     }
 
-    fn strip_watch(&self, answer: &mut WatchResponse) {
-        let kvs = answer.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
+    fn strip_watch(&self, response: &mut WatchResponse) {
+        let kvs = response.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
         kvs.for_each(|kv| self.strip_kv(kv));
     }
 
     /// A lease may also have keys outside the namespace.
-    fn strip_lease(&self, answer: &mut LeaseTimeToLiveResponse) {
-        answer.keys.retain(|key| key.starts_with(&self.prefix));
-        answer.keys.iter_mut().for_each(|key| key.advance(self.prefix.len()));
+    fn strip_lease(&self, response: &mut LeaseTimeToLiveResponse) {
+        response.keys.retain(|key| key.starts_with(&self.prefix));
+        response.keys.iter_mut().for_each(|key| key.advance(self.prefix.len()));
     }
 }
 
@@ -218,7 +218,7 @@ where
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Self::Future {
-        let (namespace, ask, rewrite_response, path) = (self.namespace.clone(), self.rewrite_request, self.rewrite_response, self.path.clone());
+        let (namespace, rewrite_request, rewrite_response, path) = (self.namespace.clone(), self.rewrite_request, self.rewrite_response, self.path.clone());
         let member = tonic::client::Grpc::new(self.channel.clone()).max_encoding_message_size(usize::MAX);
         let mut member = member.max_decoding_message_size(namespace.response_bytes_max);
         Box::pin(async move {
@@ -230,15 +230,15 @@ where
             let first = messages.message().await.map_err(for_client)?;
             // A later error just ends the request stream.
             let others = messages.scan((), |(), message| std::future::ready(message.ok()));
-            let asking = namespace.clone();
+            let request_namespace = namespace.clone();
             let messages = futures::stream::iter(first).chain(others).map(move |mut message| {
-                ask(&asking, &mut message);
+                rewrite_request(&request_namespace, &mut message);
                 message
             });
             member.ready().await.map_err(|error| upstream_error(Status::from_error(error.into())))?;
-            let answers = member.streaming(Request::from_parts(metadata, extensions, messages), path, pb::Codec::<Q, A>::default()).await;
-            Ok(answers.map_err(for_client)?.map(|answers| {
-                let changed = answers.map_err(for_client).map_ok(move |mut message| {
+            let responses = member.streaming(Request::from_parts(metadata, extensions, messages), path, pb::Codec::<Q, A>::default()).await;
+            Ok(responses.map_err(for_client)?.map(|responses| {
+                let changed = responses.map_err(for_client).map_ok(move |mut message| {
                     rewrite_response(&namespace, &mut message);
                     message
                 });
@@ -279,8 +279,8 @@ mod tests {
 
     #[test]
     fn a_lease_shows_only_keys_of_the_namespace() {
-        let mut answer = LeaseTimeToLiveResponse { keys: ["a/k", "b/k", "a"].map(Bytes::from).to_vec(), ..Default::default() };
-        Namespace::new("a/", 0, 0).strip_lease(&mut answer);
-        assert_eq!(answer.keys, ["k"]);
+        let mut response = LeaseTimeToLiveResponse { keys: ["a/k", "b/k", "a"].map(Bytes::from).to_vec(), ..Default::default() };
+        Namespace::new("a/", 0, 0).strip_lease(&mut response);
+        assert_eq!(response.keys, ["k"]);
     }
 }

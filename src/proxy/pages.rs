@@ -38,8 +38,8 @@ pub fn router(members: Arc<Upstream>) -> Router {
 async fn is_healthy(State(members): State<Arc<Upstream>>) -> Response {
     let request = RangeRequest { key: "a".into(), keys_only: true, ..Default::default() };
     let mut member = KvClient::new(members.balancer.next());
-    let asked = tokio::time::timeout(HEALTH_TIMEOUT, member.range(request)).await;
-    health::page(match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
+    let result = tokio::time::timeout(HEALTH_TIMEOUT, member.range(request)).await;
+    health::page(match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
         Ok(_) => None,
         Err(status) if status.code() == Code::PermissionDenied => None,
         Err(status) if status.message() == UNAUTHENTICATED && fetch(&members, "/health", HEALTH_TIMEOUT).await.is_some() => None,
@@ -60,6 +60,6 @@ async fn proxy_metrics(State(members): State<Arc<Upstream>>, headers: HeaderMap)
     squeezed::response(&headers, METRICS_CONTENT_TYPE, members.metrics.render_proxy())
 }
 
-async fn fetch(members: &Upstream, path: &str, patience: Duration) -> Option<bytes::Bytes> {
-    remote::page(&members.dialer, &members.balancer.urls(), path, patience).await
+async fn fetch(members: &Upstream, path: &str, timeout: Duration) -> Option<bytes::Bytes> {
+    remote::page(&members.dialer, &members.balancer.urls(), path, timeout).await
 }

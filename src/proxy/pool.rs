@@ -71,16 +71,16 @@ impl EndpointPool {
     fn choose(&self) -> Option<&Target> {
         let active = || self.members.iter().filter(|member| member.is_active.load(Ordering::Relaxed));
         let first = active().map(|member| member.server.priority).min()?;
-        let (heavy, light): (Vec<&Target>, Vec<&Target>) =
+        let (weighted_members, unweighted_members): (Vec<&Target>, Vec<&Target>) =
             active().filter(|member| member.server.priority == first).partition(|member| member.server.weight > 0);
         let mut random = rand::rng();
-        if heavy.is_empty() || (!light.is_empty() && random.random_range(0..ZERO_WEIGHT_ODDS) == 0) {
+        if weighted_members.is_empty() || (!unweighted_members.is_empty() && random.random_range(0..ZERO_WEIGHT_ODDS) == 0) {
             // Another task may have deactivated the last one meanwhile.
-            return light.get(self.next_index.fetch_add(1, Ordering::Relaxed) % light.len().max(1)).copied();
+            return unweighted_members.get(self.next_index.fetch_add(1, Ordering::Relaxed) % unweighted_members.len().max(1)).copied();
         }
-        let all: u32 = heavy.iter().map(|member| u32::from(member.server.weight)).sum();
+        let all: u32 = weighted_members.iter().map(|member| u32::from(member.server.weight)).sum();
         let mut left = random.random_range(0..all);
-        heavy.into_iter().find(|member| {
+        weighted_members.into_iter().find(|member| {
             let weight = u32::from(member.server.weight);
             let is_chosen = left < weight;
             left = left.saturating_sub(weight);
@@ -92,8 +92,8 @@ impl EndpointPool {
     pub async fn retry_inactive(&self) {
         loop {
             tokio::time::sleep(self.interval).await;
-            let gone = self.members.iter().filter(|member| !member.is_active.load(Ordering::Relaxed));
-            futures::future::join_all(gone.map(|member| self.try_reactivate(member))).await;
+            let inactive = self.members.iter().filter(|member| !member.is_active.load(Ordering::Relaxed));
+            futures::future::join_all(inactive.map(|member| self.try_reactivate(member))).await;
         }
     }
 

@@ -58,15 +58,15 @@ struct Route {
 
 impl Balancer {
     /// Creates a balancer for these URLs. It connects lazily.
-    pub fn new(dialer: &Dialer, urls: &[String], questions: KeepaliveConfig) -> Self {
+    pub fn new(dialer: &Dialer, urls: &[String], keepalive: KeepaliveConfig) -> Self {
         let endpoint = Endpoint::from_static("http://localhost")
             .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(PROXY_CONNECTION_WINDOW_BYTES)
             .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
             .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
-            .http2_keep_alive_interval(questions.interval.max(KEEPALIVE_INTERVAL_MIN))
-            .keep_alive_timeout(questions.timeout)
-            .keep_alive_while_idle(questions.when_idle);
+            .http2_keep_alive_interval(keepalive.interval.max(KEEPALIVE_INTERVAL_MIN))
+            .keep_alive_timeout(keepalive.timeout)
+            .keep_alive_while_idle(keepalive.when_idle);
         let balancer = Self { backends: RwLock::default(), next_index: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
         balancer.set_endpoints(urls);
         balancer
@@ -74,24 +74,24 @@ impl Balancer {
 
     /// Sends new RPCs to these URLs. Open RPCs are unaffected.
     fn set_endpoints(&self, urls: &[String]) {
-        let way = |first| {
+        let backend = |first| {
             let mut urls = urls.to_vec();
             urls.rotate_left(first);
             let route = Arc::new(Route { dialer: self.dialer.clone(), urls, is_failed_over: false.into() });
             Backend { channel: Mutex::new(route.channel(&self.endpoint)), route }
         };
-        *self.backends.write() = Arc::new((0..urls.len()).map(way).collect());
+        *self.backends.write() = Arc::new((0..urls.len()).map(backend).collect());
     }
 
     /// Returns the current endpoints.
     pub fn urls(&self) -> Vec<String> {
-        self.backends.read().first().map(|way| way.route.urls.clone()).unwrap_or_default()
+        self.backends.read().first().map(|backend| backend.route.urls.clone()).unwrap_or_default()
     }
 
     /// Returns the next channel, round-robin.
     pub fn next(&self) -> Channel {
-        let (turn, ways) = (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
-        ways[turn % ways.len()].channel.lock().clone()
+        let (next_index, backends) = (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
+        backends[next_index % backends.len()].channel.lock().clone()
     }
 
     /// Periodically sets the endpoints to those of all started voters. An interval of 0 disables
@@ -102,8 +102,8 @@ impl Balancer {
         }
         loop {
             tokio::time::sleep(interval).await;
-            let asked = tokio::time::timeout(CONNECT_TIMEOUT, self.members()).await;
-            match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
+            let result = tokio::time::timeout(CONNECT_TIMEOUT, self.members()).await;
+            match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
                 Ok(urls) if urls.is_empty() || same(&urls, &self.urls()) => {}
                 Ok(urls) => {
                     tracing::info!(endpoints = urls.join(","), "endpoints changed");
@@ -116,8 +116,8 @@ impl Balancer {
 
     /// Returns the voters' advertised client URLs.
     async fn members(&self) -> Result<Vec<String>, Status> {
-        let answer = ClusterClient::new(self.next()).member_list(MemberListRequest { linearizable: true }).await?;
-        let members = answer.into_inner().members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
+        let response = ClusterClient::new(self.next()).member_list(MemberListRequest { linearizable: true }).await?;
+        let members = response.into_inner().members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
         Ok(remote::urls_of(&members.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false))
     }
 
@@ -126,12 +126,12 @@ impl Balancer {
     pub async fn fail_back(&self) {
         loop {
             tokio::time::sleep(FAILBACK_INTERVAL).await;
-            let ways = self.backends.read().clone();
-            for way in ways.iter().filter(|way| way.route.is_failed_over.load(Ordering::Relaxed)) {
-                if way.route.connect(&way.route.urls[0]).await.is_ok() {
-                    way.route.is_failed_over.store(false, Ordering::Relaxed);
-                    *way.channel.lock() = way.route.channel(&self.endpoint);
-                    tracing::info!(url = way.route.urls[0], "member reachable again");
+            let backends = self.backends.read().clone();
+            for backend in backends.iter().filter(|backend| backend.route.is_failed_over.load(Ordering::Relaxed)) {
+                if backend.route.connect(&backend.route.urls[0]).await.is_ok() {
+                    backend.route.is_failed_over.store(false, Ordering::Relaxed);
+                    *backend.channel.lock() = backend.route.channel(&self.endpoint);
+                    tracing::info!(url = backend.route.urls[0], "member reachable again");
                 }
             }
         }
@@ -168,8 +168,8 @@ impl Route {
         for (at, url) in self.urls.iter().enumerate() {
             match self.connect(url).await {
                 Ok(stream) => {
-                    let was_detour = self.is_failed_over.swap(at > 0, Ordering::Relaxed);
-                    if at > 0 && !was_detour {
+                    let was_failed_over = self.is_failed_over.swap(at > 0, Ordering::Relaxed);
+                    if at > 0 && !was_failed_over {
                         tracing::warn!(url = self.urls[0], error = %last, instead = url, "member unreachable; failing over to another member");
                     }
                     return Ok(stream);

@@ -49,57 +49,57 @@ struct Refresh {
 
 /// Returns the status of this member and of every peer that has responded recently.
 pub async fn describe_members(server: &Server) -> Descriptions {
-    let over = {
+    let done = {
         let mut newest = server.peer_status.newest.lock();
         match &*newest {
-            Some(round) if round.began.elapsed() < REFRESH_INTERVAL => round.done.clone(),
+            Some(refresh) if refresh.began.elapsed() < REFRESH_INTERVAL => refresh.done.clone(),
             _ => newest.insert(start_refresh(server)).done.clone(),
         }
     };
     // Late peers are reported from the cache.
-    let _ = tokio::time::timeout(WAIT_TIMEOUT, over.cancelled()).await;
+    let _ = tokio::time::timeout(WAIT_TIMEOUT, done.cancelled()).await;
     let presence = server.members.presence();
-    let mut told = Descriptions::new();
-    server.peer_status.responses.lock().retain(|id, (at, answer)| {
+    let mut descriptions = Descriptions::new();
+    server.peer_status.responses.lock().retain(|id, (at, response)| {
         let is_new = at.elapsed() < CACHE_TTL;
         if is_new && presence.seen(*id).is_some() {
-            told.insert(*id, answer.clone());
+            descriptions.insert(*id, response.clone());
         }
         is_new
     });
-    told.insert(server.identity.member_id, run_blocking(|| describe(server)));
-    told
+    descriptions.insert(server.identity.member_id, run_blocking(|| describe(server)));
+    descriptions
 }
 
 /// Starts querying the peers that respond to pings.
 fn start_refresh(server: &Server) -> Refresh {
     let (me, presence) = (server.identity.member_id, server.members.presence());
     let others = server.state.members().into_iter().map(|member| member.id).filter(|id| *id != me && presence.seen(*id).is_some());
-    let (links, answers) = (server.consensus.links().clone(), server.peer_status.responses.clone());
-    let mut asked: FuturesUnordered<_> = others.map(|id| describe_peer(links.clone(), id)).collect();
-    let (began, over) = (Instant::now(), CancellationToken::new());
-    let end = over.clone().drop_guard();
+    let (links, responses) = (server.consensus.links().clone(), server.peer_status.responses.clone());
+    let mut requests: FuturesUnordered<_> = others.map(|id| describe_peer(links.clone(), id)).collect();
+    let (began, done) = (Instant::now(), CancellationToken::new());
+    let end = done.clone().drop_guard();
     let task = tokio::spawn(async move {
         let _end = end;
-        while let Some((id, answer)) = asked.next().await {
-            if let Some(answer) = answer {
-                answers.lock().insert(id, (Instant::now(), answer));
+        while let Some((id, response)) = requests.next().await {
+            if let Some(response) = response {
+                responses.lock().insert(id, (Instant::now(), response));
             }
         }
     });
-    Refresh { began, done: over, _task: AbortOnDropHandle::new(task) }
+    Refresh { began, done, _task: AbortOnDropHandle::new(task) }
 }
 
 /// Queries one member; `None` if it does not respond.
 async fn describe_peer(links: Arc<PeerLinks>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
     let send = |mut client: Client, request| async move { client.describe(request).await };
-    let answer = match links.call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send).await {
-        Ok(answer) => Some(answer),
+    let response = match links.call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send).await {
+        Ok(response) => Some(response),
         // An older release: it is up, and nothing more is known.
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Some(pb::DescribeResponse::default()),
         Err(_) => None,
     };
-    (id, answer)
+    (id, response)
 }
 
 /// Returns this member's status. Scans the frame table, which takes a few milliseconds for a

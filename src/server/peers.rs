@@ -152,8 +152,8 @@ impl LocalMember for PeerHandler {
         }
     }
 
-    async fn hash(&self, question: pb::HashQuestion) -> pb::HashAnswer {
-        corruption::serve_hash(&self.server.state, question).await
+    async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer {
+        corruption::serve_hash(&self.server.state, request).await
     }
 
     fn describe(&self) -> pb::DescribeResponse {
@@ -166,7 +166,7 @@ impl LocalMember for PeerHandler {
 
     async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status> {
         let refused = |refusal: pb::Refusal| pb::LeaseForwardResponse { refusal: refusal as i32, ..Default::default() };
-        let mut answer = pb::LeaseForwardResponse::default();
+        let mut response = pb::LeaseForwardResponse::default();
         if !request.keep_alive.is_empty() {
             let until = if request.soon { RenewWait::Soon } else { RenewWait::All };
             let ttls = match self.leases.renew(request.keep_alive.clone(), until).await {
@@ -174,14 +174,14 @@ impl LocalMember for PeerHandler {
                 Err(error) => return Ok(refused(refusal_of(&error))),
             };
             let renewed = request.keep_alive.iter().zip(ttls);
-            let told = |(id, ttl): (&i64, Option<i64>)| {
+            let to_lease_answer = |(id, ttl): (&i64, Option<i64>)| {
                 let (ttl_secs, ending) = (ttl.unwrap_or(0), ttl.is_none());
                 pb::LeaseAnswer { id: *id, ttl_secs, ending, ..Default::default() }
             };
-            answer.keep_alive = renewed.map(told).collect();
+            response.keep_alive = renewed.map(to_lease_answer).collect();
         }
         for pb::LeaseQuestion { id, keys } in request.time_to_live {
-            answer.time_to_live.push(match self.leases.time_to_live(id, keys).await {
+            response.time_to_live.push(match self.leases.time_to_live(id, keys).await {
                 Ok(Some(TimeToLive { ttl_secs, granted_ttl_secs, keys })) => {
                     pb::LeaseAnswer { id, ttl_secs, granted_ttl_secs, keys, ..Default::default() }
                 }
@@ -189,7 +189,7 @@ impl LocalMember for PeerHandler {
                 Err(error) => return Ok(refused(refusal_of(&error))),
             });
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -224,13 +224,13 @@ impl RemoteLeases {
             return Err(Error::NotLeader);
         }
         let send = |mut client: Client, request| async move { client.lease_forward(request).await };
-        let answer = match self.links.call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send).await {
-            Ok(answer) => answer,
+        let response = match self.links.call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send).await {
+            Ok(response) => response,
             Err(CallError::Timeout(_)) => return Err(Error::Timeout),
             Err(_) => return Err(Error::NoLeader),
         };
-        match answer.refusal() {
-            pb::Refusal::None => Ok(answer),
+        match response.refusal() {
+            pb::Refusal::None => Ok(response),
             pb::Refusal::NotLeader => Err(Error::NotLeader),
             pb::Refusal::TooManyRequests => Err(Error::TooManyRequests),
             _ => Err(Error::Timeout),
@@ -241,19 +241,19 @@ impl RemoteLeases {
 impl LeaderLeases for RemoteLeases {
     fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
-            let (asked, soon) = (ids.len(), until != RenewWait::All);
-            let answer = self.forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() }).await?;
-            let ttls: Vec<_> = answer.keep_alive.into_iter().map(|answer| (!answer.ending).then_some(answer.ttl_secs)).collect();
-            if ttls.len() == asked { Ok(ttls) } else { Err(Error::Timeout) }
+            let (count, soon) = (ids.len(), until != RenewWait::All);
+            let response = self.forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() }).await?;
+            let ttls: Vec<_> = response.keep_alive.into_iter().map(|response| (!response.ending).then_some(response.ttl_secs)).collect();
+            if ttls.len() == count { Ok(ttls) } else { Err(Error::Timeout) }
         })
     }
 
     fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
         Box::pin(async move {
             let time_to_live = vec![pb::LeaseQuestion { id, keys }];
-            let answer = self.forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() }).await?;
-            let answer = answer.time_to_live.into_iter().next().ok_or(Error::Timeout)?;
-            let pb::LeaseAnswer { ttl_secs, granted_ttl_secs, keys, not_found, .. } = answer;
+            let response = self.forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() }).await?;
+            let response = response.time_to_live.into_iter().next().ok_or(Error::Timeout)?;
+            let pb::LeaseAnswer { ttl_secs, granted_ttl_secs, keys, not_found, .. } = response;
             Ok((!not_found).then_some(TimeToLive { ttl_secs, granted_ttl_secs, keys }))
         })
     }

@@ -38,13 +38,13 @@ impl LeaderChange {
     }
 
     /// Backs off after a rejection until either event occurs, for at most `max_delay`.
-    pub async fn backoff(&self, before: LeaderView, most: Duration) {
+    pub async fn backoff(&self, before: LeaderView, max_delay: Duration) {
         // Backoffs are rare; boxing keeps this future out of every request's.
         Box::pin(async {
             tokio::select! {
                 () = until(&self.leader, |now| now != before.leader) => {}
                 () = until(&self.applied_term, |now| now > before.applied_term) => {}
-                () = tokio::time::sleep(most) => {}
+                () = tokio::time::sleep(max_delay) => {}
             }
         })
         .await;
@@ -52,10 +52,10 @@ impl LeaderChange {
 
     /// Waits for the known leader's response, or returns `None` if it is replaced first: a hung
     /// leader never responds. The request must be idempotent.
-    pub async fn unless_replaced<T>(&self, before: LeaderView, answer: impl Future<Output = T>) -> Option<T> {
+    pub async fn unless_replaced<T>(&self, before: LeaderView, response: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            answer = answer => Some(answer),
+            response = response => Some(response),
             () = until(&self.leader, |now| now != before.leader && now != 0) => None,
         }
     }
@@ -80,31 +80,31 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_backoff_ends_at_either_event_even_during_the_attempt() {
         let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
-        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
-        for (moment, value) in [(&leader, 2), (&term, 5)] {
-            let before = turnover.view();
-            let mut pause = pin!(turnover.backoff(before, LONG));
-            assert!(poll!(&mut pause).is_pending());
-            moment.send_replace(value);
-            assert!(poll!(pause).is_ready());
-            assert!(poll!(pin!(turnover.backoff(before, LONG))).is_ready());
+        let leader_change = LeaderChange::new(leader.subscribe(), term.subscribe());
+        for (signal, value) in [(&leader, 2), (&term, 5)] {
+            let before = leader_change.view();
+            let mut backoff = pin!(leader_change.backoff(before, LONG));
+            assert!(poll!(&mut backoff).is_pending());
+            signal.send_replace(value);
+            assert!(poll!(backoff).is_ready());
+            assert!(poll!(pin!(leader_change.backoff(before, LONG))).is_ready());
         }
         drop((leader, term));
         let begun = tokio::time::Instant::now();
-        turnover.backoff(turnover.view(), LONG).await;
+        leader_change.backoff(leader_change.view(), LONG).await;
         assert_eq!(begun.elapsed(), LONG);
     }
 
     #[tokio::test]
     async fn a_response_is_awaited_until_the_leader_changes() {
         let (leader, term) = (watch::Sender::new(1), watch::Sender::new(4));
-        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
-        let before = turnover.view();
-        let mut asked = pin!(turnover.unless_replaced(before, std::future::pending::<()>()));
+        let leader_change = LeaderChange::new(leader.subscribe(), term.subscribe());
+        let before = leader_change.view();
+        let mut request = pin!(leader_change.unless_replaced(before, std::future::pending::<()>()));
         leader.send_replace(0);
-        assert!(poll!(&mut asked).is_pending(), "there is no other leader yet");
+        assert!(poll!(&mut request).is_pending(), "there is no other leader yet");
         leader.send_replace(2);
-        assert_eq!(poll!(asked), Poll::Ready(None));
-        assert_eq!(turnover.unless_replaced(before, async { 7 }).await, Some(7));
+        assert_eq!(poll!(request), Poll::Ready(None));
+        assert_eq!(leader_change.unless_replaced(before, async { 7 }).await, Some(7));
     }
 }

@@ -156,13 +156,13 @@ mod tests {
     async fn a_stream_stays_late_while_its_oldest_batch_is() {
         let caller = Arc::new(ClientStats::default()).connected(rusd_transport::Address::Unix, "slow".into(), "");
         let (begin, delays) = (Instant::now(), DelayMetrics::default());
-        let (mut reader, now) = (DelayTracker::new(Some(caller), begin), begin + 3 * LATE_THRESHOLD);
+        let (mut tracker, now) = (DelayTracker::new(Some(caller), begin), begin + 3 * LATE_THRESHOLD);
         let taken = [begin, now].map(|at| DequeuedEvents { since: PendingSince { at, kept_up: true }, events: 1 });
-        reader.on_dequeue(&taken, now, &delays);
-        reader.on_dequeue(&[], now, &delays);
-        assert_eq!((reader.is_late, delays.kept_up.observed().count), (true, 2));
-        reader.on_dequeue(&taken[1..], now, &delays);
-        assert!(!reader.is_late);
+        tracker.on_dequeue(&taken, now, &delays);
+        tracker.on_dequeue(&[], now, &delays);
+        assert_eq!((tracker.is_late, delays.kept_up.observed().count), (true, 2));
+        tracker.on_dequeue(&taken[1..], now, &delays);
+        assert!(!tracker.is_late);
     }
 
     #[tokio::test(start_paused = true)]

@@ -78,13 +78,13 @@ impl Drop for Event {
 /// Loads the missing previous values in one batch, because each single lookup would read a whole
 /// frame. For a shared event, the first watcher that needs the value loads it.
 pub fn load_previous(events: &[Arc<Event>], history: &dyn History) {
-    let lacking: Vec<&Arc<Event>> = events.iter().filter(|event| event.lacks_previous()).collect();
-    if lacking.is_empty() {
+    let missing: Vec<&Arc<Event>> = events.iter().filter(|event| event.lacks_previous()).collect();
+    if missing.is_empty() {
         return;
     }
-    let wanted: Vec<(Bytes, i64)> = lacking.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
+    let wanted: Vec<(Bytes, i64)> = missing.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
     match history.values_at(&wanted) {
-        Ok(values) => lacking.into_iter().zip(values).for_each(|(event, previous)| event.set_previous(previous)),
+        Ok(values) => missing.into_iter().zip(values).for_each(|(event, previous)| event.set_previous(previous)),
         // The events are sent without previous values, as if those had been compacted.
         Err(error) => error!(%error, "watch: failed to read previous values"),
     }

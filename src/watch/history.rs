@@ -74,13 +74,13 @@ impl History for StateHistory {
 
 impl StateHistory {
     /// Retries if a snapshot install replaced the store meanwhile.
-    fn retry_if_replaced<T>(&self, ask: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
+    fn retry_if_replaced<T>(&self, query: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
         for _ in 0..REPLACED_RETRIES {
-            match ask(&self.0.store()) {
+            match query(&self.0.store()) {
                 Err(ReadError::Storage(StorageError::Replaced)) => std::thread::sleep(REPLACED_RETRY_DELAY),
-                answer => return answer,
+                result => return result,
             }
         }
-        ask(&self.0.store())
+        query(&self.0.store())
     }
 }

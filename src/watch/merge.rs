@@ -39,8 +39,8 @@ impl Merger {
     pub fn admit(&mut self, item: &QueueItem) -> bool {
         // Watches share a batch's event lists, but each merged response has its own.
         self.bytes += item.bytes() + item.events() * size_of::<Arc<Event>>();
-        let stays_apart = matches!(item, QueueItem::EventBatch(round) if round.deliveries.iter().all(|delivery| delivery.watcher.prev_kv));
-        self.bytes <= MAX_INPUT_BYTES && !stays_apart
+        let unmergeable = matches!(item, QueueItem::EventBatch(round) if round.deliveries.iter().all(|delivery| delivery.watcher.prev_kv));
+        self.bytes <= MAX_INPUT_BYTES && !unmergeable
     }
 
     /// Adds the next response, which must not be a fragment.

@@ -101,24 +101,24 @@ impl WatchStream {
 
     /// Opens an empty stream for a client.
     pub fn open_for(caller: Option<Arc<ClientConn>>, hub: Arc<Hub>, options: Options) -> Self {
-        let (outlet, queue) = hub.open(caller.clone());
+        let (stream_queue, queue) = hub.open(caller.clone());
         // etcd's jitter, so that a fleet of streams doesn't tick at once.
         let jitter = rand::rng().random_range(0.0..0.1);
         let tick = options.progress_interval.mul_f64(1.0 + jitter);
         let now = Instant::now();
         let (watches, outbox, next_tick) = (HashMap::new(), VecDeque::new(), now + tick);
-        let (sending, taken, reader) = (None, Vec::new(), DelayTracker::new(caller, now));
+        let (sending, taken, delay_tracker) = (None, Vec::new(), DelayTracker::new(caller, now));
         Self {
             hub,
             options,
-            stream_queue: outlet,
+            stream_queue,
             queue,
             watches,
             next_id: 0,
             outbox,
             sending,
             taken,
-            delay_tracker: reader,
+            delay_tracker,
             is_slow: false,
             notified: 0,
             next_tick,
@@ -129,21 +129,21 @@ impl WatchStream {
     /// Starts a watch and returns its id, or queues a rejection. The create response precedes all
     /// events of the watch.
     pub fn create(&mut self, create: CreateRequest) -> Option<i64> {
-        let refuse = |stream: &mut Self, reason: &str| {
+        let reject = |stream: &mut Self, reason: &str| {
             stream.reject(reason.to_owned());
             None
         };
         if create.start_revision < 0 {
-            return refuse(self, COMPACTED);
+            return reject(self, COMPACTED);
         }
-        let Some(range) = KeyRange::from_request(create.key, create.range_end) else { return refuse(self, EMPTY_RANGE) };
-        let Some(id) = self.choose_id(create.watch_id) else { return refuse(self, DUPLICATE_ID) };
+        let Some(range) = KeyRange::from_request(create.key, create.range_end) else { return reject(self, EMPTY_RANGE) };
+        let Some(id) = self.choose_id(create.watch_id) else { return reject(self, DUPLICATE_ID) };
         // Queued items predate this watch. Clients apply a stream-wide progress notification for R
         // to all watches they know, and would resume after R. So those items must precede the
         // create response.
         self.take_queued();
-        let outlet = self.stream_queue.clone();
-        let asked_start = create.start_revision;
+        let stream_queue = self.stream_queue.clone();
+        let requested_start = create.start_revision;
         let (filters, prev_kv) = (create.filters, create.prev_kv);
         let (fragment, progress_notify) = (create.fragment, create.progress_notify);
         let build = Box::new(move |serial, start| Watcher {
@@ -151,16 +151,16 @@ impl WatchStream {
             id,
             range,
             start,
-            requested_start: asked_start,
+            requested_start,
             compacted: -1,
             filters,
             prev_kv,
             fragment,
             progress_notify,
-            stream_queue: outlet,
+            stream_queue,
             state: Mutex::new(SyncState::Gone),
         });
-        let (watcher, revision) = self.hub.add(NewWatcher { build, start_revision: asked_start });
+        let (watcher, revision) = self.hub.add(NewWatcher { build, start_revision: requested_start });
         self.watches.insert(id, WatchEntry { watcher, idle: true });
         if progress_notify {
             self.notified += 1;
@@ -285,9 +285,9 @@ impl WatchStream {
             self.next_tick += self.tick;
         }
         let notified = || self.watches.values().filter(|entry| entry.watcher.progress_notify);
-        let mut quiet = notified().filter(|entry| entry.idle).map(|entry| &entry.watcher).peekable();
-        if quiet.peek().is_some() {
-            self.hub.notify_progress(&self.stream_queue, quiet);
+        let mut idle = notified().filter(|entry| entry.idle).map(|entry| &entry.watcher).peekable();
+        if idle.peek().is_some() {
+            self.hub.notify_progress(&self.stream_queue, idle);
         }
         for entry in self.watches.values_mut() {
             entry.idle = true;
@@ -302,9 +302,9 @@ impl WatchStream {
 
     pub(super) fn unpack(&mut self, item: QueueItem) {
         match item {
-            QueueItem::EventBatch(round) => {
-                for delivery in round.deliveries {
-                    self.unpack_delivery(delivery, round.revision);
+            QueueItem::EventBatch(batch) => {
+                for delivery in batch.deliveries {
+                    self.unpack_delivery(delivery, batch.revision);
                 }
             }
             QueueItem::Compacted { watcher, compact_revision } => {
@@ -382,8 +382,8 @@ impl WatchStream {
 
 /// The delay sample of a dequeued item.
 fn taken(item: &QueueItem) -> Option<DequeuedEvents> {
-    let QueueItem::EventBatch(round) = item else { return None };
-    Some(DequeuedEvents { since: round.since?, events: item.events() })
+    let QueueItem::EventBatch(batch) = item else { return None };
+    Some(DequeuedEvents { since: batch.since?, events: item.events() })
 }
 
 impl Drop for WatchStream {

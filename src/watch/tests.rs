@@ -194,12 +194,12 @@ impl Drop for Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let told = FakeHistory::new();
-        let hub = Hub::new(told.clone());
+        let history = FakeHistory::new();
+        let hub = Hub::new(history.clone());
         let cancel = CancellationToken::new();
         tokio::spawn(hub.clone().dispatch(cancel.clone()));
         tokio::spawn(hub.clone().catch_up(cancel.clone()));
-        Self { history: told, hub, cancel }
+        Self { history, hub, cancel }
     }
 
     fn stream(&self) -> WatchStream {
@@ -256,14 +256,14 @@ async fn collect(stream: &mut WatchStream, until: i64) -> Vec<i64> {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_now_sees_what_follows_and_only_that() {
-    let scene = Fixture::new();
-    scene.history.put("a");
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    fixture.history.put("a");
+    let mut stream = fixture.stream();
     stream.create(create("a"));
     let created = next(&mut stream).await;
     assert!(created.created && !created.canceled && created.revision == 2 && created.watch_id == 0);
-    scene.history.put("b");
-    scene.history.put("a");
+    fixture.history.put("b");
+    fixture.history.put("a");
     let response = next(&mut stream).await;
     assert_eq!((response.revision, revisions(&response)), (4, vec![4]));
     nothing_more(&mut stream).await;
@@ -271,8 +271,8 @@ async fn a_watch_from_now_sees_what_follows_and_only_that() {
 
 #[tokio::test(start_paused = true)]
 async fn ids_and_rejections_match_etcd() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     let refusal = |response: &Response, reason: &str| {
         assert!(response.created && response.canceled && response.watch_id == -1 && response.compact_revision == 0, "{response:?}");
         assert_eq!(response.cancel_reason, reason);
@@ -300,55 +300,55 @@ async fn ids_and_rejections_match_etcd() {
 
 #[tokio::test(start_paused = true)]
 async fn historical_events_precede_new_ones() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     for _ in 0..5000 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
-    scene.settle().await;
-    let mut stream = scene.stream();
+    fixture.settle().await;
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { start_revision: 3, ..create("a") });
-    scene.history.put("a");
+    fixture.history.put("a");
     assert!(next(&mut stream).await.created);
     let first = next(&mut stream).await;
     assert!(first.events().len() <= 1000 && first.revision >= 5001, "catch-up headers carry the current revision");
     let mut seen = revisions(&first);
-    let last = scene.history.put("a");
+    let last = fixture.history.put("a");
     seen.extend(collect(&mut stream, last).await);
     assert_eq!(seen, (3..=last).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_future_start_hides_what_comes_earlier() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { start_revision: 4, ..create("a") });
     assert!(next(&mut stream).await.created);
     stream.request_progress();
     nothing_more(&mut stream).await;
     for _ in 0..4 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
     assert_eq!(collect(&mut stream, 5).await, [4, 5]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
-    let scene = Fixture::new();
-    let (mut stopped, mut reading) = (scene.stream(), scene.stream());
+    let fixture = Fixture::new();
+    let (mut stopped, mut reading) = (fixture.stream(), fixture.stream());
     stopped.create(create("a"));
     stopped.create(create("b"));
     reading.create(create("a"));
     assert!(next(&mut stopped).await.created && next(&mut stopped).await.created && next(&mut reading).await.created);
     let rounds = 6 * QUEUE_ITEMS as i64;
     for _ in 0..rounds {
-        scene.history.put("a");
-        scene.settle().await;
+        fixture.history.put("a");
+        fixture.settle().await;
         assert_eq!(next(&mut reading).await.events().len(), 1, "the other stream isn't held up");
     }
     let counts = WatchCounts { streams: 2, watchers: 3, lagging: 1, pending_events: QUEUE_ITEMS };
-    assert_eq!(scene.hub.counts(), counts, "only the watch with events lags");
-    let b = scene.history.put("b");
-    let last = scene.history.put("a");
+    assert_eq!(fixture.hub.counts(), counts, "only the watch with events lags");
+    let b = fixture.history.put("b");
+    let last = fixture.history.put("a");
     let mut seen = [Vec::new(), Vec::new()];
     while seen[0].last() != Some(&last) || seen[1].last() != Some(&b) {
         let response = next(&mut stopped).await;
@@ -356,22 +356,22 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     }
     assert_eq!(seen[0], (2..b).chain([last]).collect::<Vec<_>>());
     assert_eq!(seen[1], [b]);
-    scene.settle().await;
-    assert_eq!(scene.hub.counts(), WatchCounts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
+    fixture.settle().await;
+    assert_eq!(fixture.hub.counts(), WatchCounts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_revision_comes_in_one_response() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created);
     let keys: Vec<String> = (0..3000).map(|n| format!("k{n:04}")).collect();
     let changes: Vec<(&str, Option<&str>)> = keys.iter().map(|key| (key.as_str(), Some("some value or other"))).collect();
-    scene.history.write(&changes);
+    fixture.history.write(&changes);
     assert_eq!(next(&mut stream).await.events().len(), 3000);
     // A watcher that catches up gets the same.
-    let mut late = scene.stream();
+    let mut late = fixture.stream();
     late.create(CreateRequest { start_revision: 2, ..prefix("k", "l") });
     assert!(next(&mut late).await.created);
     assert_eq!(next(&mut late).await.events().len(), 3000);
@@ -379,13 +379,13 @@ async fn one_revision_comes_in_one_response() {
 
 #[tokio::test(start_paused = true)]
 async fn fragments_stay_below_the_limit_and_are_flagged() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream_with(1000);
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream_with(1000);
     stream.create(CreateRequest { fragment: true, ..prefix("k", "l") });
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
     let big = "x".repeat(2000);
-    scene.history.write(&[("k1", Some("v")), ("k2", Some("v")), ("k3", Some(&big)), ("k4", Some("v"))]);
+    fixture.history.write(&[("k1", Some("v")), ("k2", Some("v")), ("k3", Some(&big)), ("k4", Some("v"))]);
     let mut parts = Vec::new();
     for _ in 0..3 {
         let response = next(&mut stream).await;
@@ -399,15 +399,15 @@ async fn fragments_stay_below_the_limit_and_are_flagged() {
 
 #[tokio::test(start_paused = true)]
 async fn filters_drop_whole_responses() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { filters: Filters { no_put: true, no_delete: false }, ..create("a") });
     stream.create(CreateRequest { filters: Filters { no_put: false, no_delete: true }, ..create("a") });
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
-    scene.history.put("a");
+    fixture.history.put("a");
     let put = next(&mut stream).await;
     assert_eq!((put.watch_id, revisions(&put)), (1, vec![2]));
-    scene.history.write(&[("a", None)]);
+    fixture.history.write(&[("a", None)]);
     let delete = next(&mut stream).await;
     assert_eq!((delete.watch_id, revisions(&delete)), (0, vec![3]));
     nothing_more(&mut stream).await;
@@ -415,13 +415,13 @@ async fn filters_drop_whole_responses() {
 
 #[tokio::test(start_paused = true)]
 async fn unsynced_watchers_share_history_reads() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     for _ in 0..3000 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
-    scene.settle().await;
-    let before = scene.history.reads.load(Ordering::SeqCst);
-    let mut streams: Vec<WatchStream> = (0..200).map(|_| scene.stream()).collect();
+    fixture.settle().await;
+    let before = fixture.history.reads.load(Ordering::SeqCst);
+    let mut streams: Vec<WatchStream> = (0..200).map(|_| fixture.stream()).collect();
     for stream in &mut streams {
         stream.create(CreateRequest { start_revision: 2, ..create("a") });
         assert!(next(stream).await.created);
@@ -429,26 +429,26 @@ async fn unsynced_watchers_share_history_reads() {
     for stream in &mut streams {
         assert_eq!(collect(stream, 3001).await, (2..=3001).collect::<Vec<_>>());
     }
-    let reads = scene.history.reads.load(Ordering::SeqCst) - before;
+    let reads = fixture.history.reads.load(Ordering::SeqCst) - before;
     assert!(reads < 20, "{reads} reads for 200 watchers of 3 chunks");
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_and_watches_leave_nothing_behind() {
-    let scene = Fixture::new();
-    scene.history.put("a");
+    let fixture = Fixture::new();
+    fixture.history.put("a");
     for _ in 0..3 {
-        let mut streams: Vec<WatchStream> = (0..50).map(|_| scene.stream()).collect();
+        let mut streams: Vec<WatchStream> = (0..50).map(|_| fixture.stream()).collect();
         for (n, stream) in streams.iter_mut().enumerate() {
             for m in 0..20 {
                 stream.create(CreateRequest { start_revision: (m % 3) as i64, ..prefix(&format!("{n}"), "x") });
             }
             stream.cancel(3);
         }
-        scene.history.put("5");
-        scene.settle().await;
-        assert_eq!(scene.hub.counts().watchers, 50 * 19);
-        assert_eq!(scene.hub.watched().iter().map(|(_, watchers)| watchers).sum::<usize>(), 50 * 19);
+        fixture.history.put("5");
+        fixture.settle().await;
+        assert_eq!(fixture.hub.counts().watchers, 50 * 19);
+        assert_eq!(fixture.hub.watched().iter().map(|(_, watchers)| watchers).sum::<usize>(), 50 * 19);
     }
-    assert_eq!((scene.hub.counts(), scene.hub.watched()), (WatchCounts::default(), Vec::new()));
+    assert_eq!((fixture.hub.counts(), fixture.hub.watched()), (WatchCounts::default(), Vec::new()));
 }

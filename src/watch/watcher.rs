@@ -162,7 +162,7 @@ impl QueueItem {
     /// Returns how many bytes the item takes in the queue.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::EventBatch(round) => round.bytes,
+            Self::EventBatch(batch) => batch.bytes,
             Self::Compacted { .. } => 0,
             Self::Progress { watch_ids, .. } => watch_ids.len() * 8,
         }
@@ -171,7 +171,7 @@ impl QueueItem {
     /// Returns how many events the item carries.
     pub(super) fn events(&self) -> usize {
         match self {
-            Self::EventBatch(round) => round.events,
+            Self::EventBatch(batch) => batch.events,
             Self::Compacted { .. } | Self::Progress { .. } => 0,
         }
     }
@@ -197,7 +197,7 @@ pub struct StreamQueue {
 impl StreamQueue {
     pub(super) fn new(slot: usize, caller: Option<Arc<ClientConn>>, events_bytes_max: usize) -> (Arc<Self>, mpsc::Receiver<QueueItem>) {
         let (sender, receiver) = mpsc::channel(QUEUE_ITEMS);
-        let outlet = Self {
+        let stream_queue = Self {
             slot,
             caller,
             sender,
@@ -207,7 +207,7 @@ impl StreamQueue {
             blocked: AtomicBool::new(false),
             events_bytes_max,
         };
-        (Arc::new(outlet), receiver)
+        (Arc::new(stream_queue), receiver)
     }
 
     /// Returns how many events are in the queue.

@@ -77,8 +77,8 @@ struct Stage {
 
 impl ProgressTracker {
     /// Starts a stage at `done` of `total`, in the caller's unit. A `total` of 0 means unknown.
-    pub fn begin(&self, doing: &'static str, done: u64, total: u64) {
-        *self.0.lock() = Some(Stage { activity: doing, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
+    pub fn begin(&self, activity: &'static str, done: u64, total: u64) {
+        *self.0.lock() = Some(Stage { activity, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
     }
 
     /// Sets the progress to `done` and adds `bytes` to the bytes processed.
@@ -163,19 +163,19 @@ mod tests {
 
     #[test]
     fn durations_are_rounded() {
-        let told = [0, 89, 90, 3600, 7500].map(|secs| format_duration(Duration::from_secs(secs)));
-        assert_eq!(told, ["0 s", "89 s", "2 min", "60 min", "2 h 5 min"]);
+        let formatted = [0, 89, 90, 3600, 7500].map(|secs| format_duration(Duration::from_secs(secs)));
+        assert_eq!(formatted, ["0 s", "89 s", "2 min", "60 min", "2 h 5 min"]);
     }
 
     #[test]
     fn progress_is_reported_until_the_end() {
-        let headway = ProgressTracker::default();
-        headway.reached(1, 1);
-        assert_eq!(headway.describe(), None);
-        headway.begin("reading", 0, 10);
-        headway.reached(5, 0);
-        assert_eq!(headway.describe().as_deref(), Some("reading: 50 %"));
-        headway.end();
-        assert_eq!(headway.describe(), None);
+        let progress = ProgressTracker::default();
+        progress.reached(1, 1);
+        assert_eq!(progress.describe(), None);
+        progress.begin("reading", 0, 10);
+        progress.reached(5, 0);
+        assert_eq!(progress.describe().as_deref(), Some("reading: 50 %"));
+        progress.end();
+        assert_eq!(progress.describe(), None);
     }
 }

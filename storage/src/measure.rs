@@ -41,16 +41,16 @@ pub struct Keys {
 
 impl Keys {
     /// Adds the operations of a finished request.
-    pub fn add(&self, tally: OperationCounts) {
-        for (counter, more) in [(&self.ranges, tally.ranges), (&self.puts, tally.puts), (&self.deletes, tally.deletes)] {
+    pub fn add(&self, counts: OperationCounts) {
+        for (counter, more) in [(&self.ranges, counts.ranges), (&self.puts, counts.puts), (&self.deletes, counts.deletes)] {
             if more > 0 {
                 counter.add(more);
             }
         }
-        if tally.put_bytes > 0 {
-            self.put_bytes.add(tally.put_bytes);
+        if counts.put_bytes > 0 {
+            self.put_bytes.add(counts.put_bytes);
         }
-        if tally.ranges + tally.puts + tally.deletes > 1 {
+        if counts.ranges + counts.puts + counts.deletes > 1 {
             self.txns.inc();
         }
     }

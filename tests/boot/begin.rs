@@ -15,12 +15,12 @@ async fn a_restart_ignores_bootstrap_flags() {
     let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("k", "v").await.expect("a put");
     let before = client.status().await.expect("a status").header.expect("a header");
-    let nobody = format!("http://127.0.0.1:{}", ports::free());
+    let unused_url = format!("http://127.0.0.1:{}", ports::free());
     for flags in [
         vec!["--initial-cluster-token=second".to_string()],
         vec!["--initial-cluster-state=existing".into()],
-        vec![format!("--initial-cluster=m0={nobody},other={nobody}")],
-        vec![format!("--initial-advertise-peer-urls={nobody}")],
+        vec![format!("--initial-cluster=m0={unused_url},other={unused_url}")],
+        vec![format!("--initial-advertise-peer-urls={unused_url}")],
         vec!["--initial-cluster=".into(), "--initial-cluster-token=".into()],
     ] {
         assert!(cluster.terminate(0).await.success());
@@ -82,9 +82,9 @@ async fn another_clusters_member_is_refused_by_its_peers() {
     let others = std::mem::replace(&mut cluster.members[2].data_dir, own);
     cluster.start(2);
     eventually("both sides log the mismatch", || async {
-        let told = cluster.log(2).contains("cluster ID mismatch");
+        let logged = cluster.log(2).contains("cluster ID mismatch");
         let refused = (0..2).any(|member| cluster.log(member).contains("OtherCluster"));
-        (told && refused).then_some(())
+        (logged && refused).then_some(())
     })
     .await;
     assert_eq!(cluster.client(2).get("k").await.ok(), None, "it has no peers");

@@ -41,9 +41,9 @@ impl Dns {
         }
         let socket = socket.expect("it works");
         std::thread::spawn(move || {
-            let mut question = [0; 512];
-            while let Ok((length, from)) = socket.recv_from(&mut question) {
-                let _ = socket.send_to(&answer(&zone, &question[..length]), from);
+            let mut query = [0; 512];
+            while let Ok((length, from)) = socket.recv_from(&mut query) {
+                let _ = socket.send_to(&answer(&zone, &query[..length]), from);
             }
         });
         dns
@@ -66,14 +66,14 @@ impl Dns {
 }
 
 /// Builds a response with all records that match the query's name and type.
-fn answer(zone: &[(String, Record)], question: &[u8]) -> Vec<u8> {
+fn answer(zone: &[(String, Record)], query: &[u8]) -> Vec<u8> {
     let (mut name, mut at) = (String::new(), 12);
-    while question[at] != 0 {
-        let end = at + 1 + usize::from(question[at]);
-        name += &format!("{}.", String::from_utf8_lossy(&question[at + 1..end]).to_lowercase());
+    while query[at] != 0 {
+        let end = at + 1 + usize::from(query[at]);
+        name += &format!("{}.", String::from_utf8_lossy(&query[at + 1..end]).to_lowercase());
         at = end;
     }
-    let kind = question[at + 2];
+    let kind = query[at + 2];
     let known: Vec<&Record> = zone.iter().filter(|(known, _)| format!("{known}.") == name).map(|(_, record)| record).collect();
     let data = |record: &Record| match (record, kind) {
         (Record::Localhost, 1) => Some(vec![127, 0, 0, 1]),
@@ -89,7 +89,7 @@ fn answer(zone: &[(String, Record)], question: &[u8]) -> Vec<u8> {
         [Record::ServFail, ..] => 2,
         _ => 0,
     };
-    let mut answer = question[..at + 5].to_vec();
+    let mut answer = query[..at + 5].to_vec();
     answer[2..12].copy_from_slice(&[0x81, 0x80 | code, 0, 1, 0, found.len() as u8, 0, 0, 0, 0]);
     for data in found {
         answer.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 9, 0, data.len() as u8]);

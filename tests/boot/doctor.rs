@@ -52,10 +52,10 @@ impl Report {
     }
 
     /// Panics unless this check has a warning or failure that contains all these fragments.
-    fn expect(&self, name: &str, words: &[&str]) {
-        let is_it = |finding: &Value| words.iter().all(|word| finding.to_string().contains(word));
+    fn expect(&self, name: &str, fragments: &[&str]) {
+        let is_it = |finding: &Value| fragments.iter().all(|word| finding.to_string().contains(word));
         let found = self.findings.iter().any(|(about, finding)| about == name && finding["level"] != "ok" && is_it(finding));
-        assert!(found, "nothing about {name} with {words:?}: {:#?}", self.findings);
+        assert!(found, "nothing about {name} with {fragments:?}: {:#?}", self.findings);
     }
 }
 
@@ -81,9 +81,9 @@ async fn running_members_pass_and_are_not_disturbed() {
             }
         };
         assert_eq!(report.wrong(), Vec::<String>::new());
-        let said =
+        let reported =
             |name: &str, word: &str| report.findings.iter().any(|(about, finding)| about == name && finding.to_string().contains(word));
-        assert!(said("ports", "served by the running member") && said("others", "m0 and m2 respond"), "{:#?}", report.findings);
+        assert!(reported("ports", "served by the running member") && reported("others", "m0 and m2 respond"), "{:#?}", report.findings);
     }
     cluster.client(1).put("k", "v").await.expect("it still serves");
     assert!(cluster.terminate(1).await.success());
@@ -115,10 +115,10 @@ async fn flags_that_would_keep_a_member_from_starting_get_their_right_value() {
             &["member count is unequal", "--initial-cluster="],
         ),
     ];
-    for (flags, name, words) in cases {
+    for (flags, name, fragments) in cases {
         let report = Report::of(&cluster, 0, flags);
         assert_eq!(report.code, Some(1), "{flags:?}");
-        report.expect(name, words);
+        report.expect(name, fragments);
     }
     cluster.client(0).put("k", "v").await.expect("it still serves");
     assert!(cluster.terminate(0).await.success());
@@ -159,8 +159,8 @@ async fn certificates_are_verified_as_peers_would() {
         (&pair(&stranger, "m.crt", "m.key"), &["--peer-trusted-ca-file has no CA"]),
         (&pair(&authority, "none.crt", "m.key"), &["none.crt", "ls -l"]),
     ];
-    for (flags, words) in cases {
-        Report::of(&cluster, 0, flags).expect("certificates", words);
+    for (flags, fragments) in cases {
+        Report::of(&cluster, 0, flags).expect("certificates", fragments);
     }
     let plain = cluster.members[0].peer_url();
     cluster.members[0].flags = vec![format!("--listen-peer-urls={plain}")];

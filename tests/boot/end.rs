@@ -56,9 +56,9 @@ async fn signals_stop_a_member_in_seconds_despite_open_streams() {
 #[tokio::test]
 async fn a_watch_gets_events_during_shutdown() {
     let mut cluster = Cluster::running(3, &[]).await;
-    for leads in [false, true] {
+    for is_leader in [false, true] {
         let leader = cluster.wait_leader().await;
-        let (ending, other) = if leads { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
+        let (ending, other) = if is_leader { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
         let mut stream = open_watch(&Client::long_timeout(&cluster.members[ending].client_url())).await;
         let process = cluster.members[ending].process();
         process.signal(libc::SIGTERM);

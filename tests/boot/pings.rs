@@ -8,18 +8,18 @@ use crate::robustness::wire::{ACK, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PIN
 
 /// Pings until the server sends GOAWAY. Returns the number of acknowledged pings and the GOAWAY
 /// payload.
-async fn ping_until_goaway(wire: &mut Wire, most: usize) -> (usize, Option<Vec<u8>>) {
-    for answered in 0..most {
+async fn ping_until_goaway(wire: &mut Wire, max_pings: usize) -> (usize, Option<Vec<u8>>) {
+    for answered in 0..max_pings {
         wire.send(&frame(PING, 0, 0, b"anybody?")).await;
         loop {
             match wire.next(TEST_TIMEOUT).await.expect("an answer") {
                 (PING, flags, ..) if flags & ACK != 0 => break,
-                (GOAWAY, _, _, said) => return (answered, Some(said)),
+                (GOAWAY, _, _, goaway) => return (answered, Some(goaway)),
                 _ => {}
             }
         }
     }
-    (most, None)
+    (max_pings, None)
 }
 
 /// rusd and etcd must respond alike.
@@ -39,11 +39,11 @@ async fn too_many_pings_cause_goaway() {
         let port = cluster.members[0].client_port;
         // Pings without an active RPC aren't permitted.
         let mut idle = Wire::http2(port).await;
-        let (answered, said) = ping_until_goaway(&mut idle, 10).await;
-        let said = said.expect("a GOAWAY");
+        let (answered, goaway) = ping_until_goaway(&mut idle, 10).await;
+        let goaway = goaway.expect("a GOAWAY");
         // etcd acknowledges the last pings before the GOAWAY.
         assert!((3..=4).contains(&answered), "{answered}");
-        assert_eq!((&said[4..8], &said[8..]), (&[0, 0, 0, 11][..], &b"too_many_pings"[..]));
+        assert_eq!((&goaway[4..8], &goaway[8..]), (&[0, 0, 0, 11][..], &b"too_many_pings"[..]));
         assert!(idle.rest(TEST_TIMEOUT).await.is_some(), "the connection is closed");
         // A ping after each response is allowed; many clients measure the round trip that way.
         let mut busy = Wire::http2(port).await;

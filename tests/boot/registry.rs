@@ -13,41 +13,41 @@ const ALREADY_USED: &str = "failed to bootstrap; discovery token was already use
 
 /// Starts a single-member registry with the expected size for `token`.
 async fn registry(program: &Path, flags: &[&str], token: &str, size: &str) -> Cluster {
-    let mut keeper = Cluster::prepare(1, flags);
-    keeper.members[0].binary = program.into();
-    keeper.start_all();
-    keeper.wait_all().await;
-    put(&keeper, &format!("{token}/_config/size"), size);
-    keeper
+    let mut registry = Cluster::prepare(1, flags);
+    registry.members[0].binary = program.into();
+    registry.start_all();
+    registry.wait_all().await;
+    put(&registry, &format!("{token}/_config/size"), size);
+    registry
 }
 
-fn put(keeper: &Cluster, key: &str, value: &str) {
-    assert_eq!(keeper.etcdctl(&["put", &format!("/_etcd/registry/{key}"), value]).stdout, "OK\n");
+fn put(registry: &Cluster, key: &str, value: &str) {
+    assert_eq!(registry.etcdctl(&["put", &format!("/_etcd/registry/{key}"), value]).stdout, "OK\n");
 }
 
-fn discovery(keeper: &Cluster, token: &str) -> Vec<String> {
-    vec![format!("--discovery-token={token}"), format!("--discovery-endpoints=127.0.0.1:{}", keeper.members[0].client_port)]
+fn discovery(registry: &Cluster, token: &str) -> Vec<String> {
+    vec![format!("--discovery-token={token}"), format!("--discovery-endpoints=127.0.0.1:{}", registry.members[0].client_port)]
 }
 
 /// The registry requires TLS and a password, and one of its endpoints is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_find_each_other_in_a_registry() {
     for program in binaries() {
-        let mut keeper = Cluster::prepare(1, &["--bcrypt-cost=4"]);
-        let authority = Authority::new(keeper.root());
+        let mut registry = Cluster::prepare(1, &["--bcrypt-cost=4"]);
+        let authority = Authority::new(registry.root());
         authority.sign("keeper");
-        let address = format!("127.0.0.1:{}", keeper.members[0].client_port);
-        keeper.members[0].binary = program.clone();
-        keeper.members[0].flags.extend([
+        let address = format!("127.0.0.1:{}", registry.members[0].client_port);
+        registry.members[0].binary = program.clone();
+        registry.members[0].flags.extend([
             format!("--listen-client-urls=http://{address},https://{address}"),
             format!("--cert-file={}", authority.path("keeper.crt")),
             format!("--key-file={}", authority.path("keeper.key")),
         ]);
-        keeper.start_all();
-        keeper.wait_all().await;
-        put(&keeper, "first/_config/size", "3");
+        registry.start_all();
+        registry.wait_all().await;
+        put(&registry, "first/_config/size", "3");
         for arguments in [&["user", "add", "root:pw"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
-            assert_eq!(keeper.etcdctl(arguments).code, Some(0), "{arguments:?}");
+            assert_eq!(registry.etcdctl(arguments).code, Some(0), "{arguments:?}");
         }
 
         let endpoints = format!("--discovery-endpoints=127.0.0.1:{},{address}", harness::ports::free());
@@ -67,7 +67,7 @@ async fn three_members_find_each_other_in_a_registry() {
             let expected = rusd::identity::StoredIdentity::of_new_cluster(&member.name, &founders, "first").expect("it is listed");
             assert_eq!((header.member_id, header.cluster_id), (expected.member_id, expected.cluster_id));
         }
-        let entries = keeper.etcdctl(&["--user=root:pw", "get", "--prefix", "/_etcd/registry/first/members/"]).stdout;
+        let entries = registry.etcdctl(&["--user=root:pw", "get", "--prefix", "/_etcd/registry/first/members/"]).stdout;
         let mut pairs: Vec<&str> = entries.lines().skip(1).step_by(2).collect();
         pairs.sort_unstable();
         assert_eq!(pairs.join(","), listed);
@@ -77,7 +77,7 @@ async fn three_members_find_each_other_in_a_registry() {
         let ended = run(cluster.command(fourth), TEST_TIMEOUT);
         let full = "failed to join discovery cluster (discovery: cluster is full)";
         assert_eq!((ended.code, &ended.line(ALREADY_USED)["error"]), (Some(1), &full.into()));
-        drop(keeper);
+        drop(registry);
         cluster.terminate(0).await;
         cluster.start(0);
         cluster.wait_ready(0).await;

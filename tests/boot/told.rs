@@ -15,10 +15,10 @@ fn lines(log: &str) -> Vec<Value> {
 }
 
 /// The first line whose message contains `fragment`.
-async fn line(cluster: &Cluster, member: usize, words: &str) -> Value {
+async fn line(cluster: &Cluster, member: usize, fragment: &str) -> Value {
     let found =
-        || async { lines(&cluster.log(member)).into_iter().find(|line| line["msg"].as_str().is_some_and(|text| text.contains(words))) };
-    eventually(words, found).await
+        || async { lines(&cluster.log(member)).into_iter().find(|line| line["msg"].as_str().is_some_and(|text| text.contains(fragment))) };
+    eventually(fragment, found).await
 }
 
 /// Adds a TLS client port to the first member, besides the harness's port. Returns its address.
@@ -101,12 +101,12 @@ async fn certificate_expiry_and_renewal_are_logged() {
     cluster.start(0);
     let warned = line(&cluster, 0, "certificate ends soon").await;
     let ended = line(&cluster, 0, "certificate has expired").await;
-    for told in [&warned, &ended] {
+    for logged in [&warned, &ended] {
         assert_eq!(
-            (&told["file"], &told["subject"], &told["side"]),
+            (&logged["file"], &logged["subject"], &logged["side"]),
             (&authority.path("member.crt").into(), &"CN=member".into(), &"client".into())
         );
-        assert!(told["ends"].as_str().is_some_and(|ends| ends.ends_with('Z')), "{told}");
+        assert!(logged["ends"].as_str().is_some_and(|ends| ends.ends_with('Z')), "{logged}");
     }
     assert_eq!(ended["level"], "error");
     authority.sign("member");
@@ -146,12 +146,12 @@ async fn rejected_clients_are_logged_with_the_reason() {
         (&stranger.path("ca.crt"), &authority, "alice", "the client refuses this member's certificate"),
     ] {
         assert_ne!(call(ca, of, name), Some(0), "{name}");
-        let told = || async { lines(&cluster.log(0)).into_iter().find(|line| line["why"].as_str().is_some_and(|told| told.contains(why))) };
-        let told = eventually(why, told).await;
-        assert_eq!(told["msg"], "rejected connection on client endpoint");
-        assert!(told["remote-addr"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")), "{told}");
+        let logged = || async { lines(&cluster.log(0)).into_iter().find(|line| line["why"].as_str().is_some_and(|logged| logged.contains(why))) };
+        let logged = eventually(why, logged).await;
+        assert_eq!(logged["msg"], "rejected connection on client endpoint");
+        assert!(logged["remote-addr"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")), "{logged}");
         if ["old", "stranger"].contains(&name) {
-            assert_eq!((&told["subject"], &told["issuer"]), (&format!("CN={name}").into(), &"CN=test CA".into()));
+            assert_eq!((&logged["subject"], &logged["issuer"]), (&format!("CN={name}").into(), &"CN=test CA".into()));
         }
     }
 }
@@ -166,8 +166,8 @@ async fn a_full_quota_names_the_commands_that_help() {
     }
     let warned = line(&cluster, 0, "database is approaching its quota").await;
     while client.put("k", vec![b'v'; 100_000]).await.is_ok() {}
-    let told = line(&cluster, 0, "no space for further writes").await;
-    let text = told["msg"].as_str().expect("a text");
+    let logged = line(&cluster, 0, "no space for further writes").await;
+    let text = logged["msg"].as_str().expect("a text");
     assert!(text.contains("--quota-backend-bytes") && text.contains(" 3.8 MiB") && !text.contains("disk"), "{text}");
     assert!(warned["msg"].as_str().is_some_and(|text| text.contains("3.8 MiB")), "{warned}");
     let commands: Vec<&str> = text.split('`').filter(|part| part.starts_with("etcdctl ")).collect();

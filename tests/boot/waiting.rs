@@ -49,21 +49,21 @@ async fn whatever_is_found_instead_of_a_member_is_named() {
     etcd.start_all();
     etcd.wait_all().await;
     let other = Cluster::running(1, &["--initial-cluster-token=other"]).await;
-    let nobody = format!("http://127.0.0.1:{}", ports::free());
+    let unused_url = format!("http://127.0.0.1:{}", ports::free());
     let without_tls = other.members[0].peer_url().replace("http:", "https:");
     let others = [
         ("etcd", etcd.members[0].peer_url(), "the peer is etcd"),
         ("other", other.members[0].peer_url(), "it belongs to another cluster"),
         ("client-port", other.members[0].client_url(), "the service at this URL is not a cluster member"),
         ("without-tls", without_tls, "it does not use TLS, but its URL is https"),
-        ("down", nobody, "connection refused"),
+        ("down", unused_url, "connection refused"),
     ];
     let mut cluster = Cluster::prepare(1, &[]);
     let named = others.iter().map(|(name, url, _)| format!("{name}={url}"));
     cluster.initial_cluster = named.chain([cluster.peers()]).collect::<Vec<_>>().join(",");
     cluster.start(0);
     let text = wait_logged(&cluster, 0, "waiting for a quorum: 1 of 6 voters reachable, 4 needed", |_| true).await;
-    for (name, url, said) in others {
-        assert!(text.contains(&format!("{name} at {url}: {said}")), "{name} in {text}");
+    for (name, url, reason) in others {
+        assert!(text.contains(&format!("{name} at {url}: {reason}")), "{name} in {text}");
     }
 }

@@ -49,8 +49,8 @@ struct Line {
     fault: Fault,
 }
 
-const fn line(fault: Fault, level: &'static str, words: &'static str, fields: &'static [&'static str]) -> Line {
-    Line { fragment: words, level, fields, fault }
+const fn line(fault: Fault, level: &'static str, fragment: &'static str, fields: &'static [&'static str]) -> Line {
+    Line { fragment, level, fields, fault }
 }
 
 const LINES: &[Line] = &[
@@ -111,12 +111,12 @@ fn has_logged(cluster: &Cluster, fault: Fault) -> bool {
 }
 
 /// Waits until every line of this fault is logged. Calls `between_polls` on each attempt.
-async fn wait_logged<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut go_on: impl FnMut() -> F) {
+async fn wait_logged<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut between_polls: impl FnMut() -> F) {
     let wanted: Vec<&Line> = LINES.iter().filter(|line| line.fault == fault).collect();
     assert!(!wanted.is_empty(), "{fault:?} has no row");
     for line in wanted {
         eventually(&format!("{fault:?}: {:?} at level {} with {:?}", line.fragment, line.level, line.fields), || {
-            let step = go_on();
+            let step = between_polls();
             async move {
                 step.await;
                 line.is_in(cluster).then_some(())

@@ -120,7 +120,7 @@ async fn carry(near: TcpStream, far: TcpStream, state: &State) {
 }
 
 /// Relays one direction until it closes, or `keep_open` returns false for the bytes just sent.
-async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, mut goes_on: impl FnMut(u64) -> bool) {
+async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, mut keep_open: impl FnMut(u64) -> bool) {
     let (sender, mut in_flight) = tokio::sync::mpsc::channel(64);
     let read = async move {
         let mut buffer = vec![0; 32 << 10];
@@ -139,7 +139,7 @@ async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, m
             if due > Instant::now() {
                 tokio::time::sleep_until(due).await;
             }
-            if to.write_all(&bytes).await.is_err() || !goes_on(bytes.len() as u64) {
+            if to.write_all(&bytes).await.is_err() || !keep_open(bytes.len() as u64) {
                 return;
             }
         }

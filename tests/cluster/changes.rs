@@ -205,7 +205,7 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
     let joiner = newcomer(&mut cluster, &QUICK);
     let first = format!("m0={}", cluster.members[0].peer_url());
     let own = format!("m1={}", cluster.members[joiner].peer_url());
-    for (list, added, sentence) in [
+    for (list, added, message) in [
         (format!("{first},{own}"), false, "member count is unequal"),
         (format!("{first},{own},m9=http://127.0.0.1:9"), true, "member count is unequal"),
         (format!("m0=http://127.0.0.1:9,{own}"), true, "cannot fetch cluster info from peer urls"),
@@ -219,7 +219,7 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
         let status = cluster.members[joiner].process().wait().await;
         assert_eq!(status.code(), Some(1), "{list}");
         let log = cluster.log(joiner);
-        assert!(log.contains(sentence), "{list}: no {sentence:?} in {log}");
+        assert!(log.contains(message), "{list}: no {message:?} in {log}");
         cluster.kill(joiner);
         assert!(!cluster.members[joiner].data_dir.join("member/identity.json").exists(), "nothing is left behind");
     }

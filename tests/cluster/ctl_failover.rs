@@ -23,16 +23,16 @@ impl Endpoints {
         let cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
         let ports = [ports::free(), ports::free(), ports::free()];
         let endpoints = Self { open: Bridge::open(ports[0], cluster.members[0].client_port).await, ports, cluster };
-        for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
-            endpoints.direct(words);
+        for args in ["user add root:pw", "user grant-role root root", "auth enable"] {
+            endpoints.direct(args);
         }
         endpoints
     }
 
     /// Runs the real etcdctl against the member itself.
-    fn direct(&self, words: &str) -> String {
-        let ended = self.cluster.etcdctl(&[USER, "--dial-timeout=20s"].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
-        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+    fn direct(&self, args: &str) -> String {
+        let ended = self.cluster.etcdctl(&[USER, "--dial-timeout=20s"].into_iter().chain(args.split(' ')).collect::<Vec<_>>());
+        assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
         ended.stdout
     }
 

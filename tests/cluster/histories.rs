@@ -185,11 +185,11 @@ async fn a_member_with_old_data_exits_and_restored_ones_keep_serving() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_member_cannot_remove_a_restored_one() {
     let mut cluster = Cluster::running(3, &STEADY).await;
-    let founder = id_of(&cluster, 1, 0).await;
+    let initial_id = id_of(&cluster, 1, 0).await;
     replace(&mut cluster, 0).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1], &backup).await;
-    assert_eq!(id_of(&cluster, 1, 0).await, founder);
+    assert_eq!(id_of(&cluster, 1, 0).await, initial_id);
     old_one_returns(&mut cluster, &[2]).await;
 }
 

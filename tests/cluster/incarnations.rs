@@ -97,11 +97,11 @@ async fn a_lone_old_follower_stops_no_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_bootstraps_do_not_merge() {
     let mut cluster = Cluster::prepare(3, &STEADY);
-    for (founders, key) in [([0, 1], "first"), ([2, 1], "second")] {
-        founders.into_iter().for_each(|member| cluster.start(member));
-        put(&cluster, founders[0], key).await;
-        wait_equal(&cluster, &founders).await;
-        cluster.kill(founders[0]);
+    for (initial_members, key) in [([0, 1], "first"), ([2, 1], "second")] {
+        initial_members.into_iter().for_each(|member| cluster.start(member));
+        put(&cluster, initial_members[0], key).await;
+        wait_equal(&cluster, &initial_members).await;
+        cluster.kill(initial_members[0]);
         wipe(&mut cluster, 1);
     }
     [0, 2].into_iter().for_each(|member| cluster.start(member));

@@ -11,8 +11,8 @@ use std::process::Command;
 
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 
-fn limit(cluster: &Cluster, words: &str) -> RunOutput {
-    run(command(cluster, &["limit"].into_iter().chain(words.split(' ')).collect::<Vec<_>>()), TEST_TIMEOUT)
+fn limit(cluster: &Cluster, args: &str) -> RunOutput {
+    run(command(cluster, &["limit"].into_iter().chain(args.split(' ')).collect::<Vec<_>>()), TEST_TIMEOUT)
 }
 
 fn done(ended: &RunOutput) {
@@ -76,11 +76,11 @@ async fn all_members_keep_a_limit_through_restarts() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     must_be_full(&cluster.client(0)).await;
-    let alone = |words: &str| {
+    let alone = |args: &str| {
         let url = cluster.members[0].client_url();
-        let words = ["limit"].into_iter().chain(words.split(' ')).collect::<Vec<_>>();
+        let args = ["limit"].into_iter().chain(args.split(' ')).collect::<Vec<_>>();
         let mut command = Command::new(rusd());
-        command.args(words).arg(format!("--endpoints={url}"));
+        command.args(args).arg(format!("--endpoints={url}"));
         run(command, TEST_TIMEOUT)
     };
     done(&alone("remove /a/ --size"));
@@ -121,7 +121,7 @@ async fn no_limit_is_set_before_all_members_know_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_arguments_are_explained() {
     let cluster = Cluster::running(1, &[]).await;
-    for (words, why) in [
+    for (args, why) in [
         ("set /a/", "--size or --writes is missing"),
         ("set /a/ --size=much", "--size takes a size such as 1GiB"),
         ("set /a/ --in-flight=1", "--in-flight is for a user"),
@@ -130,8 +130,8 @@ async fn invalid_arguments_are_explained() {
         ("remove /a/", "limit not found"),
         ("list /a/", "unexpected argument"),
     ] {
-        let ended = limit(&cluster, words);
-        assert!(matches!(ended.code, Some(1 | 2)) && ended.stderr.contains(why), "{words}: {ended:?}");
+        let ended = limit(&cluster, args);
+        assert!(matches!(ended.code, Some(1 | 2)) && ended.stderr.contains(why), "{args}: {ended:?}");
     }
     assert_eq!((limit(&cluster, "list").stdout.as_str(), limit(&cluster, "list -wjson").stdout.as_str()), ("", "{\"limits\":[]}\n"));
 }

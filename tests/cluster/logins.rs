@@ -25,9 +25,9 @@ async fn leader(cluster: &Cluster) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_outlives_a_leader() {
     let mut cluster = Cluster::running(3, &[&QUICK[..], &["--bcrypt-cost=4"]].concat()).await;
-    for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+    for args in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+        assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
     }
     // The first leader hangs, which gives the slowest failover.
     for is_silent in [true, false] {

@@ -15,15 +15,15 @@ fn returned(cluster: &Cluster, member: usize) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_survivor_logs_missing_members_and_recovery() {
     let mut cluster = Cluster::running(3, &QUICK).await;
-    for survivor_leads in [true, false] {
+    for survivor_is_leader in [true, false] {
         let leader = cluster.wait_leader().await;
-        let survivor = if survivor_leads { leader } else { (leader + 1) % 3 };
+        let survivor = if survivor_is_leader { leader } else { (leader + 1) % 3 };
         let (others, before): (Vec<usize>, _) = ((0..3).filter(|member| *member != survivor).collect(), returned(&cluster, survivor));
-        let told = cluster.log(survivor).len();
+        let log_offset = cluster.log(survivor).len();
         others.iter().for_each(|member| cluster.kill(*member));
         let line = eventually("quorum loss is logged", || async {
             let log = cluster.log(survivor);
-            log[told..].lines().find(|line| line.contains(LOST)).map(str::to_owned)
+            log[log_offset..].lines().find(|line| line.contains(LOST)).map(str::to_owned)
         })
         .await;
         for member in &others {

@@ -6,9 +6,9 @@ use crate::harness::process::{RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;
 
-fn ctl(cluster: &Cluster, words: &[&str]) -> RunOutput {
+fn ctl(cluster: &Cluster, args: &[&str]) -> RunOutput {
     let mut command = Command::new(rusd());
-    command.arg("ctl").arg(format!("--endpoints={}", cluster.endpoints().join(","))).args(words);
+    command.arg("ctl").arg(format!("--endpoints={}", cluster.endpoints().join(","))).args(args);
     run(command, TEST_TIMEOUT)
 }
 
@@ -21,8 +21,8 @@ async fn members_can_be_given_by_name_or_url() {
     assert_eq!(moved.code, Some(0), "{}", moved.stderr);
     eventually("the new leader", || async { (cluster.leader().await == Some(next)).then_some(()) }).await;
 
-    let nobody = ctl(cluster, &["member", "remove", "nobody"]);
-    assert!(nobody.code == Some(128) && nobody.stderr.contains("expecting ID in Hex"), "{}", nobody.stderr);
+    let unknown = ctl(cluster, &["member", "remove", "nobody"]);
+    assert!(unknown.code == Some(128) && unknown.stderr.contains("expecting ID in Hex"), "{}", unknown.stderr);
     // One is given by name; one that has never started has only its URL.
     let never = "http://127.0.0.1:9";
     let added = ctl(cluster, &["member", "add", "never", "--peer-urls", never]);

@@ -27,8 +27,8 @@ fn frame_of(revision: u8, unit: u8, value_bytes: u32) -> Option<Part> {
 #[tokio::test(flavor = "multi_thread")]
 async fn whole_frames_are_kept_unless_something_was_damaged() {
     let (mut cluster, revision, before) = running().await;
-    let mouth = peer(&cluster);
-    let (me, vote) = (mouth.caller, false_vote(&mouth.caller));
+    let fake_peer = peer(&cluster);
+    let (me, vote) = (fake_peer.caller, false_vote(&fake_peer.caller));
     let begin = |resumes| Some(Part::Head(SnapshotHead { pruned: true, resumes, ..head(&me) }));
     let first = || chunk(image(b"", crc32c(b"")));
     let damaged = || Some(Part::Chunk(SnapshotChunk { data: vec![2].into(), crc32c: 1 }));
@@ -43,35 +43,35 @@ async fn whole_frames_are_kept_unless_something_was_damaged() {
     };
 
     let broken = vec![begin(None), first(), frame(2, 0), frame(3, 1), half()];
-    assert_eq!(mouth.snapshot(broken.clone()).await.expect_err("no end").code(), Code::Aborted);
-    assert_eq!(mouth.progress(vote).await.expect("an answer"), Some(held(3, 2)), "without the half of a frame");
+    assert_eq!(fake_peer.snapshot(broken.clone()).await.expect_err("no end").code(), Code::Aborted);
+    assert_eq!(fake_peer.progress(vote).await.expect("an answer"), Some(held(3, 2)), "without the half of a frame");
     let old = Vote { term: 0, ..vote };
-    assert_eq!(mouth.progress(old).await.expect("an answer"), None, "not of the sender's business: it has been replaced");
+    assert_eq!(fake_peer.progress(old).await.expect("an answer"), None, "not of the sender's business: it has been replaced");
 
     let more = vec![begin(Some(held(3, 2))), first(), frame(4, 2)];
-    assert_eq!(mouth.snapshot(more).await.expect_err("no end").code(), Code::Aborted);
-    assert_eq!(mouth.progress(vote).await.expect("an answer"), Some(held(4, 3)));
+    assert_eq!(fake_peer.snapshot(more).await.expect_err("no end").code(), Code::Aborted);
+    assert_eq!(fake_peer.progress(vote).await.expect("an answer"), Some(held(4, 3)));
 
     // After any error the next transfer starts from the beginning.
-    let go_on = || begin(Some(held(3, 2)));
+    let resume = || begin(Some(held(3, 2)));
     for (code, parts) in [
         (Code::FailedPrecondition, vec![begin(Some(held(4, 2)))]),
-        (Code::DataLoss, vec![go_on(), first(), damaged()]),
-        (Code::Internal, vec![go_on(), first(), frame(3, 2)]),
-        (Code::Internal, vec![go_on(), first(), frame(4, 1)]),
-        (Code::Internal, vec![go_on(), frame(4, 2)]),
-        (Code::InvalidArgument, vec![go_on(), first(), None]),
+        (Code::DataLoss, vec![resume(), first(), damaged()]),
+        (Code::Internal, vec![resume(), first(), frame(3, 2)]),
+        (Code::Internal, vec![resume(), first(), frame(4, 1)]),
+        (Code::Internal, vec![resume(), frame(4, 2)]),
+        (Code::InvalidArgument, vec![resume(), first(), None]),
         (Code::Aborted, vec![unpruned(), first(), frame(2, 0)]),
         (
             Code::ResourceExhausted,
             vec![Some(Part::Head(SnapshotHead { bytes: u64::MAX, pruned: true, resumes: Some(held(3, 2)), ..head(&me) }))],
         ),
     ] {
-        mouth.snapshot(broken.clone()).await.expect_err("no end");
-        assert_eq!(mouth.snapshot(parts).await.expect_err("something is wrong").code(), code);
-        assert_eq!(mouth.progress(vote).await.expect("an answer"), None, "{code}");
+        fake_peer.snapshot(broken.clone()).await.expect_err("no end");
+        assert_eq!(fake_peer.snapshot(parts).await.expect_err("something is wrong").code(), code);
+        assert_eq!(fake_peer.progress(vote).await.expect("an answer"), None, "{code}");
     }
-    let none = mouth.snapshot(vec![go_on()]).await.expect_err("nothing to go on from");
+    let none = fake_peer.snapshot(vec![resume()]).await.expect_err("nothing to go on from");
     assert_eq!(none.code(), Code::FailedPrecondition);
     unharmed(&mut cluster, revision, &before).await;
 }
@@ -84,16 +84,16 @@ const VALUE_BYTES: u32 = 400_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_waits_on_a_dead_connection_gives_way() {
     let (mut cluster, revision, before) = running().await;
-    let mouth = std::sync::Arc::new(peer(&cluster));
-    let vote = false_vote(&mouth.caller);
-    let begin = Some(Part::Head(SnapshotHead { pruned: true, ..head(&mouth.caller) }));
+    let fake_peer = std::sync::Arc::new(peer(&cluster));
+    let vote = false_vote(&fake_peer.caller);
+    let begin = Some(Part::Head(SnapshotHead { pruned: true, ..head(&fake_peer.caller) }));
     let parts = stream::iter([begin, chunk(image(b"", crc32c(b""))), frame_of(2, 0, VALUE_BYTES)]).chain(stream::pending());
-    let sender = mouth.clone();
+    let sender = fake_peer.clone();
     let waiting = tokio::spawn(async move { sender.snapshot_stream(parts).await });
-    let received = format!("etcd_network_peer_received_bytes_total{{From=\"{:x}\"}}", mouth.caller.member_id);
+    let received = format!("etcd_network_peer_received_bytes_total{{From=\"{:x}\"}}", fake_peer.caller.member_id);
     let all = || async { value(&cluster, 0, &received).await.filter(|bytes| *bytes >= f64::from(VALUE_BYTES)).map(drop) };
     eventually("all that is sent", all).await;
-    let held = mouth.progress(vote).await.expect("an answer").map(|held| held.revision);
+    let held = fake_peer.progress(vote).await.expect("an answer").map(|held| held.revision);
     assert_eq!(held, Some(2));
     let status = waiting.await.expect("the call ends").expect_err("another sender is to go on");
     assert_eq!((status.code(), status.message()), (Code::Aborted, "superseded by a new snapshot transfer"));

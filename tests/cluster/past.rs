@@ -9,13 +9,13 @@ use crate::harness::process::{RunOutput, run};
 use rusd::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, request_op};
 use serde_json::{Value, json};
 
-fn run_rusd(cluster: &Cluster, words: &[&str]) -> RunOutput {
-    run(command(cluster, words), TEST_TIMEOUT)
+fn run_rusd(cluster: &Cluster, args: &[&str]) -> RunOutput {
+    run(command(cluster, args), TEST_TIMEOUT)
 }
 
 /// The one object that a command prints.
-fn object(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut objects = json_lines(&run_rusd(cluster, &[words, &["-wjson"]].concat()));
+fn object(cluster: &Cluster, args: &[&str]) -> Value {
+    let mut objects = json_lines(&run_rusd(cluster, &[args, &["-wjson"]].concat()));
     assert_eq!(objects.len(), 1, "{objects:?}");
     objects.remove(0)
 }
@@ -92,8 +92,8 @@ async fn two_revisions_are_compared() {
         let to = client.put("/c/\x1b[31mred", b"\x1b[2J\0\xff".to_vec()).await.expect("a put");
         client.put("/c/later", "x").await.expect("a put");
         let revisions = [format!("--from={from}"), format!("--to={to}")];
-        let words = ["diff", &revisions[0], &revisions[1], "/c/"];
-        let ended = run_rusd(&cluster, &words);
+        let args = ["diff", &revisions[0], &revisions[1], "/c/"];
+        let ended = run_rusd(&cluster, &args);
         for part in [
             "created \"/c/\\x1b[31mred\", 6 B (binary), revision",
             "  + 00000000  1b 5b 32 4a 00 ff ",
@@ -106,22 +106,22 @@ async fn two_revisions_are_compared() {
             assert!(ended.code == Some(0) && ended.stdout.contains(part), "{name}, {part}: {ended:?}");
         }
         assert!(!ended.stdout.contains(['\x1b', '\0']) && !ended.stdout.contains("/c/later"), "{name}: {ended:?}");
-        let differing = object(&cluster, &words);
+        let differing = object(&cluster, &args);
         assert_eq!((&differing["created"], &differing["changed"], &differing["deleted"]), (&json!(1), &json!(2), &json!(1)), "{name}");
         assert_eq!(differing["keys"][3]["is"]["value"], json!("eyJyZXBsaWNhcyI6NH0="), "{name}: {differing}");
         let names = object(&cluster, &["diff", &revisions[0], "--prefix=", "--keys-only"]);
         assert_eq!((names["keys"].as_array().map(Vec::len), &names["keys"][0]["is"]["value"]), (Some(6), &Value::Null), "{name}: {names}");
         // Invalid revisions give errors.
-        for (words, code, part) in [
+        for (args, code, part) in [
             (&["diff", "/c/"][..], 2, "--from=N, or --before=5m"),
             (&["diff", "/c/", "--from=9000"], 1, "revision 9000 is in the future"),
             (&["diff", "/c/", &revisions[0], "--to=1"], 2, "--to=1 is older than --from="),
         ] {
-            let ended = run_rusd(&cluster, words);
-            assert!(ended.code == Some(code) && ended.stderr.contains(part), "{name}, {words:?}: {ended:?}");
+            let ended = run_rusd(&cluster, args);
+            assert!(ended.code == Some(code) && ended.stderr.contains(part), "{name}, {args:?}: {ended:?}");
         }
         compact(&client, to).await;
-        let ended = run_rusd(&cluster, &words);
+        let ended = run_rusd(&cluster, &args);
         assert!(ended.code == Some(1) && ended.stderr.contains(&format!("revision {from} was compacted: the oldest")), "{name}: {ended:?}");
     }
 }
@@ -155,7 +155,7 @@ async fn history_and_diff_respect_permissions() {
         let from = client.put("/app/a", "1").await.expect("a put");
         client.put("/other", "secret").await.expect("a put");
         client.put("/app/a", "2").await.expect("a put");
-        for words in [
+        for args in [
             "user add root:pw",
             "user grant-role root root",
             "role add reads",
@@ -164,18 +164,18 @@ async fn history_and_diff_respect_permissions() {
             "user grant-role ann reads",
             "auth enable",
         ] {
-            let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-            assert_eq!(ended.code, Some(0), "{name}, {words}: {}", ended.stderr);
+            let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+            assert_eq!(ended.code, Some(0), "{name}, {args}: {}", ended.stderr);
         }
         let revision = format!("--from={from}");
-        for (words, code) in [
+        for (args, code) in [
             (&["history", "/app/a"][..], 0),
             (&["history", "/other"], 1),
             (&["diff", "/app/", &revision], 0),
             (&["diff", "/", &revision], 1),
         ] {
-            let ended = run_rusd(&cluster, &[words, &["--user=ann:pw"]].concat());
-            assert_eq!(ended.code, Some(code), "{name}, {words:?}: {ended:?}");
+            let ended = run_rusd(&cluster, &[args, &["--user=ann:pw"]].concat());
+            assert_eq!(ended.code, Some(code), "{name}, {args:?}: {ended:?}");
             assert!(code == 0 || ended.stderr.contains("permission denied") && !ended.stdout.contains("secret"), "{name}: {ended:?}");
         }
     }

@@ -78,20 +78,20 @@ impl FakePeer {
 }
 
 /// Forwards a put that is valid only in `term` to the leader. Returns the reason if it is rejected.
-async fn forward(mouth: &FakePeer, term: u64) -> Option<Refusal> {
+async fn forward(fake_peer: &FakePeer, term: u64) -> Option<Refusal> {
     let put = Put { key: "forwarded".into(), value: "v".into(), ..Put::default() };
-    forward_command(mouth, term, Some(proposal::Command::Put(put))).await
+    forward_command(fake_peer, term, Some(proposal::Command::Put(put))).await
 }
 
-async fn forward_command(mouth: &FakePeer, term: u64, command: Option<proposal::Command>) -> Option<Refusal> {
+async fn forward_command(fake_peer: &FakePeer, term: u64, command: Option<proposal::Command>) -> Option<Refusal> {
     let proposal = Proposal { origin: 1, sequence: 1, term, command, ..Proposal::default() };
-    forward_bytes(mouth, term, proposal.encode_to_vec().into()).await
+    forward_bytes(fake_peer, term, proposal.encode_to_vec().into()).await
 }
 
-async fn forward_bytes(mouth: &FakePeer, term: u64, proposal: Bytes) -> Option<Refusal> {
+async fn forward_bytes(fake_peer: &FakePeer, term: u64, proposal: Bytes) -> Option<Refusal> {
     let proposals = vec![ForwardedProposal { sequence: 1, proposal, term }];
-    let request = mouth.request(stream::iter([ForwardRequest { proposals }]));
-    let mut answers = mouth.client.clone().forward(request).await.expect("a stream").into_inner();
+    let request = fake_peer.request(stream::iter([ForwardRequest { proposals }]));
+    let mut answers = fake_peer.client.clone().forward(request).await.expect("a stream").into_inner();
     let answer = answers.message().await.expect("no failure")?;
     Some(answer.refusals[0].refusal())
 }
@@ -102,18 +102,18 @@ async fn forward_bytes(mouth: &FakePeer, term: u64, proposal: Bytes) -> Option<R
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_write_of_another_term_is_rejected() {
     let (mut cluster, revision, before) = running().await;
-    let mouth_to = |cluster: &Cluster, leader: usize| {
+    let fake_peer_to = |cluster: &Cluster, leader: usize| {
         let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
         FakePeer { client, caller: identity(cluster, (leader + 1) % 3) }
     };
     let (leader, term) = leadership(&cluster).await;
     for other in [0, term - 1, term + 1] {
-        assert_eq!(forward(&mouth_to(&cluster, leader), other).await, Some(Refusal::NotLeader), "term {other} of {term}");
+        assert_eq!(forward(&fake_peer_to(&cluster, leader), other).await, Some(Refusal::NotLeader), "term {other} of {term}");
     }
     unharmed(&mut cluster, revision, &before).await;
     loop {
         let (leader, term) = leadership(&cluster).await;
-        let refused = forward(&mouth_to(&cluster, leader), term).await;
+        let refused = forward(&fake_peer_to(&cluster, leader), term).await;
         let read = cluster.client(leader).get("forwarded").await.expect("it reads");
         if refused.is_none() && read.as_deref() == Some(b"v") {
             return;
@@ -129,16 +129,16 @@ async fn invalid_forwarded_proposals_are_rejected() {
     let (mut cluster, revision, before) = running().await;
     let (leader, term) = leadership(&cluster).await;
     let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
-    let mouth = FakePeer { client, caller: identity(&cluster, (leader + 1) % 3) };
+    let fake_peer = FakePeer { client, caller: identity(&cluster, (leader + 1) % 3) };
     let nothing = Txn { success: vec![Operation { operation: None }], ..Txn::default() };
     // This command would change the member record but not the voters.
-    let alone = ChangeMember { change: Some(change_member::Change::Remove(mouth.caller.member_id)) };
+    let alone = ChangeMember { change: Some(change_member::Change::Remove(fake_peer.caller.member_id)) };
     let refused = [
-        forward_bytes(&mouth, term, Bytes::from_static(b"\x01garbage")).await,
-        forward_bytes(&mouth, term, Bytes::new()).await,
-        forward_command(&mouth, term, None).await,
-        forward_command(&mouth, term, Some(proposal::Command::Txn(nothing))).await,
-        forward_command(&mouth, term, Some(proposal::Command::ChangeMember(alone))).await,
+        forward_bytes(&fake_peer, term, Bytes::from_static(b"\x01garbage")).await,
+        forward_bytes(&fake_peer, term, Bytes::new()).await,
+        forward_command(&fake_peer, term, None).await,
+        forward_command(&fake_peer, term, Some(proposal::Command::Txn(nothing))).await,
+        forward_command(&fake_peer, term, Some(proposal::Command::ChangeMember(alone))).await,
     ];
     assert_eq!(refused, [Some(Refusal::Unfit); 5]);
     unharmed(&mut cluster, revision, &before).await;
@@ -217,23 +217,23 @@ async fn non_members_are_rejected() {
         ("Removed", "the member has been permanently removed from the cluster", Caller { member_id: removed, ..me }),
         ("Wiped", "this member's data dir is not the one it joined with", Caller { data_dir_id: me.data_dir_id ^ 1, ..me }),
     ];
-    for (verdict, sentence, caller) in cases {
-        let mouth = honest.as_if(caller);
+    for (verdict, message, caller) in cases {
+        let fake_peer = honest.as_if(caller);
         let answers = [
-            mouth.ping().await,
-            mouth.vote(VoteRequest { vote: Some(false_vote(&me)), last: Some(position(u64::MAX - 1)), leadership_transfer: true }).await,
-            mouth.heartbeat(append(&me, vec![])).await,
-            mouth.append(append(&me, vec![])).await.map(drop),
-            mouth.snapshot(vec![Some(Part::Head(head(&me)))]).await,
-            mouth.progress(false_vote(&me)).await.map(drop),
+            fake_peer.ping().await,
+            fake_peer.vote(VoteRequest { vote: Some(false_vote(&me)), last: Some(position(u64::MAX - 1)), leadership_transfer: true }).await,
+            fake_peer.heartbeat(append(&me, vec![])).await,
+            fake_peer.append(append(&me, vec![])).await.map(drop),
+            fake_peer.snapshot(vec![Some(Part::Head(head(&me)))]).await,
+            fake_peer.progress(false_vote(&me)).await.map(drop),
         ];
         for answer in answers {
             let status = answer.expect_err(verdict);
-            assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, sentence), "{verdict}");
+            assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, message), "{verdict}");
         }
         let (field, id) = (format!("\"verdict\":\"{verdict}\""), format!("\"peer\":\"{:x}\"", caller.member_id));
-        let told = |log: String| log.lines().any(|line| line.contains(&field) && line.contains(&id)).then_some(());
-        eventually(&format!("a line about {verdict}"), || async { told(cluster.log(VICTIM)) }).await;
+        let is_logged = |log: String| log.lines().any(|line| line.contains(&field) && line.contains(&id)).then_some(());
+        eventually(&format!("a line about {verdict}"), || async { is_logged(cluster.log(VICTIM)) }).await;
     }
     let status = honest.client.clone().ping(PingRequest {}).await.expect_err("it doesn't say who it is");
     assert_eq!(status.code(), Code::Unauthenticated);
@@ -260,8 +260,8 @@ fn entry(at: LogPosition) -> Entry {
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_appends_are_refused() {
     let (mut cluster, revision, before) = running().await;
-    let mouth = peer(&cluster);
-    let me = mouth.caller;
+    let fake_peer = peer(&cluster);
+    let me = fake_peer.caller;
     let inconsistent = Membership { configs: vec![Voters { ids: vec![7] }], nodes: vec![] };
     let newer = LogPosition { term: FALSE_TERM + 1, index: 6 };
     let older = LogPosition { term: 1, index: 6 };
@@ -283,14 +283,14 @@ async fn malformed_appends_are_refused() {
         ("an inconsistent membership", append(&me, vec![Entry { membership: Some(inconsistent), ..entry(position(6)) }])),
     ];
     for (why, message) in cases {
-        let status = mouth.heartbeat(message.clone()).await.expect_err(why);
+        let status = fake_peer.heartbeat(message.clone()).await.expect_err(why);
         assert_eq!((status.code(), status.message()), (Code::InvalidArgument, format!("malformed peer message: {why}").as_str()));
-        assert!(!mouth.append(message).await.unwrap_or(false), "{why}: a stream of it was answered");
+        assert!(!fake_peer.append(message).await.unwrap_or(false), "{why}: a stream of it was answered");
         let line = format!("closed an append stream: malformed peer message: {why}");
         eventually(&line, || async { cluster.log(VICTIM).contains(&line).then_some(()) }).await;
     }
     eventually("a line", || async { cluster.log(VICTIM).contains("rejected a heartbeat: malformed").then_some(()) }).await;
-    let status = mouth.vote(VoteRequest::default()).await.expect_err("no vote");
+    let status = fake_peer.vote(VoteRequest::default()).await.expect_err("no vote");
     assert_eq!(status.code(), Code::InvalidArgument);
     unharmed(&mut cluster, revision, &before).await;
 }
@@ -325,8 +325,8 @@ fn end(chunks: u64, bytes: usize) -> Option<Part> {
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_snapshots_are_refused() {
     let (mut cluster, revision, before) = running().await;
-    let mouth = peer(&cluster);
-    let me = mouth.caller;
+    let fake_peer = peer(&cluster);
+    let me = fake_peer.caller;
     let begin = || Some(Part::Head(head(&me)));
     let damaged = Some(Part::Chunk(SnapshotChunk { data: Bytes::from_static(b"abc"), crc32c: 1 }));
     let empty = image(b"", crc32c(b""));
@@ -352,7 +352,7 @@ async fn malformed_snapshots_are_refused() {
         (Code::Aborted, "ended early", vec![begin(), chunk(empty)]),
     ];
     for (code, why, parts) in cases {
-        let status = mouth.snapshot(parts).await.expect_err(why);
+        let status = fake_peer.snapshot(parts).await.expect_err(why);
         assert!(status.code() == code && status.message().contains(why), "{why}: {status}");
     }
     eventually("a line", || async { cluster.log(VICTIM).contains("refused a snapshot: ").then_some(()) }).await;

@@ -26,19 +26,19 @@ async fn both() -> [(Cluster, &'static str); 2] {
 }
 
 /// The command, with all members as endpoints, also those that are down.
-fn command(cluster: &Cluster, words: &[&str]) -> Command {
+fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(rusd());
-    command.args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
+    command.args(args).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
     command
 }
 
-fn ended(cluster: &Cluster, words: &[&str]) -> RunOutput {
-    run(command(cluster, words), TEST_TIMEOUT)
+fn ended(cluster: &Cluster, args: &[&str]) -> RunOutput {
+    run(command(cluster, args), TEST_TIMEOUT)
 }
 
 /// Spawns a waiting command, and returns it once it has printed `MAY_START`.
-async fn waiting(cluster: &Cluster, words: &[&str]) -> Process {
-    let process = Process::spawn(command(cluster, words), &cluster.root().join(format!("{}.log", words[0])));
+async fn waiting(cluster: &Cluster, args: &[&str]) -> Process {
+    let process = Process::spawn(command(cluster, args), &cluster.root().join(format!("{}.log", args[0])));
     eventually("the member may start", || async { process.log().contains(MAY_START).then_some(()) }).await;
     process
 }

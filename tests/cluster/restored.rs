@@ -36,8 +36,8 @@ async fn a_lost_cluster_comes_back_and_stays() {
     let backup = disaster(&mut cluster).await;
     // One member has lost its disk; the others have obsolete data.
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    let histories: Vec<String> = (0..3).map(|member| incarnation(&restore(&cluster, member, &backup, &[]))).collect();
-    assert!(histories.windows(2).all(|pair| pair[0] == pair[1]), "{histories:?}");
+    let incarnations: Vec<String> = (0..3).map(|member| incarnation(&restore(&cluster, member, &backup, &[]))).collect();
+    assert!(incarnations.windows(2).all(|pair| pair[0] == pair[1]), "{incarnations:?}");
     for member in [0, 1] {
         let aside = cluster.members[member].data_dir.join("member.before-restore/identity.json");
         assert!(aside.exists(), "the former data are kept");
@@ -72,7 +72,7 @@ async fn stale_member_lists_create_no_second_cluster() {
     assert!(!cluster.members[0].data_dir.join("member.before-restore").exists(), "nothing was changed");
     let meant = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&old]));
     let differs = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&other]));
-    let parts = |said: &str| said.split_once(", cluster ").map(|(history, id)| (history.to_owned(), id.to_owned())).expect("both are said");
+    let parts = |output: &str| output.split_once(", cluster ").map(|(history, id)| (history.to_owned(), id.to_owned())).expect("both are said");
     let (meant, differs) = (parts(&meant), parts(&differs));
     assert!(meant.0 == differs.0 && meant.1 != differs.1, "{meant:?} {differs:?}");
 }
@@ -89,10 +89,10 @@ async fn backups_of_one_revision_differ_by_their_leases() {
     cluster.kill(0);
     let more = ["--other-members"];
     let list = format!("--initial-cluster={},x=http://127.0.0.1:1", cluster.peers());
-    let told = |backup: &Path| incarnation(&restore_with(&cluster, 0, &more, backup, &[&list]));
-    let (one, other) = (told(&first), told(&second));
+    let incarnation_of = |backup: &Path| incarnation(&restore_with(&cluster, 0, &more, backup, &[&list]));
+    let (one, other) = (incarnation_of(&first), incarnation_of(&second));
     assert_ne!(one, other);
-    assert_eq!(told(&first), one);
+    assert_eq!(incarnation_of(&first), one);
 }
 
 #[tokio::test(flavor = "multi_thread")]

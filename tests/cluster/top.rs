@@ -15,12 +15,12 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use tokio_stream::StreamExt;
 
-fn run_top(cluster: &Cluster, words: &[&str]) -> RunOutput {
-    run(command(cluster, &[&["top", "--once", "--interval=300ms"], words].concat()), TEST_TIMEOUT)
+fn run_top(cluster: &Cluster, args: &[&str]) -> RunOutput {
+    run(command(cluster, &[&["top", "--once", "--interval=300ms"], args].concat()), TEST_TIMEOUT)
 }
 
-fn top(cluster: &Cluster, words: &[&str]) -> Value {
-    let mut objects = json_lines(&run_top(cluster, &[words, &["-wjson"]].concat()));
+fn top(cluster: &Cluster, args: &[&str]) -> Value {
+    let mut objects = json_lines(&run_top(cluster, &[args, &["-wjson"]].concat()));
     assert_eq!(objects.len(), 1, "{objects:?}");
     objects.remove(0)
 }
@@ -157,7 +157,7 @@ async fn users_see_what_they_may_read() {
     let client = Client::long_timeout(&cluster.members[0].client_url());
     fill(&client, "/app/", 10, 10).await;
     fill(&client, "/secret/", 10, 10).await;
-    for words in [
+    for args in [
         "user add root:pw",
         "user grant-role root root",
         "role add reads",
@@ -166,8 +166,8 @@ async fn users_see_what_they_may_read() {
         "user grant-role ann reads",
         "auth enable",
     ] {
-        let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+        let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+        assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
     }
     for (user, prefix, keys) in [("root", "", 20), ("ann", "/app/", 10), ("ann", "", 0), ("ann", "/", 0), ("ann", "/secret/", 0)] {
         let seen = top(&cluster, &[&format!("--user={user}:pw"), prefix]);
@@ -195,9 +195,9 @@ async fn top_shows_the_members_of_an_etcd() {
 async fn the_terminal_is_restored() {
     let cluster = Cluster::running(1, &[]).await;
     cluster.client(0).put("/config/\x1b[2J", "x").await.expect("a put");
-    let words = format!("stty rows 30 cols 120; {} top --interval=200ms --endpoints={}", rusd().display(), cluster.endpoints().join(","));
+    let args = format!("stty rows 30 cols 120; {} top --interval=200ms --endpoints={}", rusd().display(), cluster.endpoints().join(","));
     let mut terminal = Command::new("script");
-    terminal.args(["-qefc", &words, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    terminal.args(["-qefc", &args, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let Ok(mut child) = terminal.spawn() else { return skipped("rusd top on a terminal", "there is no script of util-linux") };
     let (mut typed, mut shown) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
     let watching = tokio::task::spawn_blocking(move || {

@@ -23,14 +23,14 @@ pub async fn both() -> [(Cluster, &'static str); 2] {
     [(etcd, "etcd"), (Cluster::running(1, &[]).await, "rusd")]
 }
 
-pub fn command(cluster: &Cluster, words: &[&str]) -> Command {
+pub fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(rusd());
-    command.args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
+    command.args(args).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
     command
 }
 
-fn undo(cluster: &Cluster, words: &[&str]) -> RunOutput {
-    run(command(cluster, &[&["undo"], words].concat()), TEST_TIMEOUT)
+fn undo(cluster: &Cluster, args: &[&str]) -> RunOutput {
+    run(command(cluster, &[&["undo"], args].concat()), TEST_TIMEOUT)
 }
 
 /// Parses the output as JSON, one object per line.
@@ -188,10 +188,10 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
         assert!(String::from_utf8_lossy(&asked).contains("Proceed? (yes/no)"), "{name}");
         client.put("k/b", "now").await.expect("a put");
         child.stdin.take().expect("piped").write_all(b"yes\n").expect("it reads");
-        let mut said = String::new();
-        child.stdout.take().expect("piped").read_to_string(&mut said).expect("text");
-        assert!(child.wait().expect("it ends").success(), "{name}: {said}");
-        assert!(said.contains("skipped: \"k/b\" was modified concurrently") && said.contains("2 keys done, 1 skipped"), "{name}: {said}");
+        let mut stdout = String::new();
+        child.stdout.take().expect("piped").read_to_string(&mut stdout).expect("text");
+        assert!(child.wait().expect("it ends").success(), "{name}: {stdout}");
+        assert!(stdout.contains("skipped: \"k/b\" was modified concurrently") && stdout.contains("2 keys done, 1 skipped"), "{name}: {stdout}");
         assert_eq!(texts(&client, "k/").await, ["k/a=then", "k/b=now", "k/c=then"], "{name}");
     }
 }
@@ -214,8 +214,8 @@ async fn after_a_compaction_a_backup_has_them() {
         let newest = client.put("x", "y").await.expect("a put");
         client.kv.clone().compact(CompactionRequest { revision: newest, physical: true }).await.expect("compacted");
         let ended = undo(&cluster, &["--prefix=/config/", &format!("--to-revision={then}"), "--yes"]);
-        let sentence = format!("revision {then} was compacted: the oldest available revision is {newest}");
-        assert!(ended.code == Some(1) && ended.stderr.contains(&sentence) && ended.stderr.contains("snapshot get"), "{name}: {ended:?}");
+        let message = format!("revision {then} was compacted: the oldest available revision is {newest}");
+        assert!(ended.code == Some(1) && ended.stderr.contains(&message) && ended.stderr.contains("snapshot get"), "{name}: {ended:?}");
         let ended = undo(&cluster, &["x", &format!("--to-revision={}", newest + 5)]);
         assert!(ended.code == Some(1) && ended.stderr.contains("is in the future"), "{name}: {ended:?}");
         let get = |more: &[&str]| run(command(&cluster, &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat()), TEST_TIMEOUT);
@@ -232,7 +232,7 @@ async fn users_bring_back_what_they_may_write() {
         let client = Client::long_timeout(&cluster.members[0].client_url());
         let then = client.put("/app/a", "1").await.expect("a put");
         delete(&client, "/app/").await;
-        for words in [
+        for args in [
             "user add root:pw",
             "user grant-role root root",
             "role add reads",
@@ -245,8 +245,8 @@ async fn users_bring_back_what_they_may_write() {
             "user grant-role bob writes",
             "auth enable",
         ] {
-            let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-            assert_eq!(ended.code, Some(0), "{name}, {words}: {}", ended.stderr);
+            let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+            assert_eq!(ended.code, Some(0), "{name}, {args}: {}", ended.stderr);
         }
         let revision = format!("--to-revision={then}");
         for (user, prefix, code) in [("ann", "/app/", 1), ("bob", "/", 1), ("bob", "/app/", 0)] {
@@ -288,14 +288,14 @@ async fn members_map_times_to_revisions() {
 
 #[test]
 fn invalid_values_get_a_suggestion() {
-    for (words, spelling) in [
+    for (args, spelling) in [
         (&["undo", "--prefix=/a", "--before=1day"][..], "5m or 24h"),
         (&["status", "--command-timeout=5"], "5m or 24h"),
         (&["status", "-w", "foo"], "-w json"),
     ] {
         let mut command = Command::new(rusd());
-        command.args(words);
+        command.args(args);
         let ended = run(command, TEST_TIMEOUT);
-        assert!(ended.code != Some(0) && ended.stderr.contains(spelling), "{words:?}: {ended:?}");
+        assert!(ended.code != Some(0) && ended.stderr.contains(spelling), "{args:?}: {ended:?}");
     }
 }

@@ -104,14 +104,14 @@ async fn members_of_two_releases_agree_on_roles() {
     announce(&mut cluster, 2, "1-2");
     cluster.start_all();
     cluster.wait_all().await;
-    let run = |cluster: &Cluster, words: &str| {
-        let ended = cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+    let run = |cluster: &Cluster, args: &str| {
+        let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+        assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
         ended.stdout
     };
     let grant = |cluster: &Cluster, role: &str| {
-        for words in ["add ROLE", "grant-permission ROLE read a", "grant-permission ROLE read a b", "grant-permission ROLE write a b"] {
-            run(cluster, &format!("role {}", words.replace("ROLE", role)));
+        for args in ["add ROLE", "grant-permission ROLE read a", "grant-permission ROLE read a b", "grant-permission ROLE write a b"] {
+            run(cluster, &format!("role {}", args.replace("ROLE", role)));
         }
         run(cluster, &format!("role get {role}")).split_once("KV Read:").expect("what may be read").1.to_owned()
     };

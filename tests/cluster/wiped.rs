@@ -32,11 +32,11 @@ async fn a_wiped_member_is_rejected_with_a_remedy() {
     for state in ["new", "existing"] {
         cluster.members[2].flags.push(format!("--initial-cluster-state={state}"));
         let bootstrapped = format!("member {id:x} has already been bootstrapped");
-        let told = |cluster: &Cluster| cluster.log(2).matches(&bootstrapped).count();
-        let before = told(&cluster);
+        let rejections = |cluster: &Cluster| cluster.log(2).matches(&bootstrapped).count();
+        let before = rejections(&cluster);
         cluster.start(2);
         must_be_refused(&mut cluster, 2, &[&bootstrapped, WIPE_DETECTED]).await;
-        while told(&cluster) == before {
+        while rejections(&cluster) == before {
             // A bootstrapping member probes its peers for only a second. If none responds, the wipe
             // is detected at its first peer RPC, by when it has a data dir.
             assert!(state == "new" && cluster.log(2).contains(WIPE_DETECTED), "{}", cluster.log(2));

@@ -35,8 +35,8 @@ fn snapshot_versions(cluster: &Cluster) -> Vec<(String, String)> {
     let meta = database.bucket(schema::META).expect("it reads").expect("it is there");
     let storage = meta.get(schema::STORAGE_VERSION).expect("it reads").expect("it is there");
     let all = database.bucket(schema::CLUSTER).expect("it reads").expect("it is there").records();
-    let told = all.map(|record| record.expect("it reads")).map(|(key, value)| (text(&key), text(&value)));
-    [("storage".to_owned(), text(&storage))].into_iter().chain(told).collect()
+    let records = all.map(|record| record.expect("it reads")).map(|(key, value)| (text(&key), text(&value)));
+    [("storage".to_owned(), text(&storage))].into_iter().chain(records).collect()
 }
 
 /// Compares all version information that an operator can see.

@@ -37,12 +37,12 @@ async fn newer_clients_get_the_leader_id() {
     let pair = Pair::start(&[]).await;
     let [_, rusd] = pair.clients();
     let mut maintenance = rusd.maintenance.clone();
-    for (version, is_told) in [("3.8", true), ("3.7", false)] {
+    for (version, has_leader_id) in [("3.8", true), ("3.7", false)] {
         let status = maintenance.status(from(version, StatusRequest {})).await.expect("a status").into_inner();
         let header = status.header.expect("a header");
-        assert_eq!(header.leader_id, if is_told { status.leader } else { 0 }, "{version}");
+        assert_eq!(header.leader_id, if has_leader_id { status.leader } else { 0 }, "{version}");
         let answer = maintenance.defragment(from(version, DefragmentRequest {})).await.expect("it is defragmented").into_inner();
-        assert_eq!(answer.header.map(|header| header.leader_id), is_told.then_some(status.leader), "{version}");
+        assert_eq!(answer.header.map(|header| header.leader_id), has_leader_id.then_some(status.leader), "{version}");
     }
 }
 

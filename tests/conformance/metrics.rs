@@ -29,14 +29,14 @@ async fn page(cluster: &Cluster) -> String {
 /// The series of these families. Both pages have the labels sorted by name, so the series can be
 /// compared as text.
 fn values(page: &str, families: &[&str]) -> Values {
-    let told = |line: &str| {
+    let parsed = |line: &str| {
         let (series, value) = line.rsplit_once(' ')?;
         let name = series.split('{').next()?;
         let of = |family: &&&str| name == **family || name.strip_suffix("_count") == Some(**family);
         families.iter().find(of)?;
         Some((series.to_string(), value.parse().expect("a number")))
     };
-    page.lines().filter(|line| !line.starts_with('#')).filter_map(told).collect()
+    page.lines().filter(|line| !line.starts_with('#')).filter_map(parsed).collect()
 }
 
 /// Names, types and labels of all families. etcd's dashboards and alerts must find the
@@ -214,8 +214,8 @@ async fn same_in(pair: &Pair, families: &[&str], when: &str) -> Values {
         *last.lock() = wrong;
         same.then_some(rusd)
     };
-    let patience = tokio::time::timeout(std::time::Duration::from_secs(10), eventually(when, look)).await;
-    patience.unwrap_or_else(|_| panic!("{when}: not the same:\n{}", last.lock().join("\n")))
+    let outcome = tokio::time::timeout(std::time::Duration::from_secs(10), eventually(when, look)).await;
+    outcome.unwrap_or_else(|_| panic!("{when}: not the same:\n{}", last.lock().join("\n")))
 }
 
 #[tokio::test]
@@ -401,8 +401,8 @@ async fn families_of_peers() {
     ];
     for cluster in [&pair.etcd, &pair.rusd] {
         eventually("all peer metrics", || async {
-            let told = families_of_all(cluster).await;
-            wanted.iter().all(|name| told.contains_key(*name)).then_some(())
+            let parsed = families_of_all(cluster).await;
+            wanted.iter().all(|name| parsed.contains_key(*name)).then_some(())
         })
         .await;
     }

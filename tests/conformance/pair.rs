@@ -93,7 +93,7 @@ impl Pair {
     /// Sends a call that both must refuse with this text.
     pub async fn refused(&self, call: impl Into<Call>, text: &str) {
         match self.same(call).await {
-            Outcome::Refusal(_, said) => assert_eq!(said, text),
+            Outcome::Refusal(_, message) => assert_eq!(message, text),
             Outcome::Answer(answer) => panic!("both accept: {answer}"),
         }
     }

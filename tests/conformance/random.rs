@@ -30,22 +30,22 @@ struct SentRequests {
 /// Sends one random request to both servers, and panics with the previous requests if the responses
 /// differ. Returns false if the request crashed etcd: some nested transactions that rusd rejects
 /// make etcd panic when it applies them. Requests that etcd is known to get wrong are skipped.
-async fn step(pair: &Pair, generator: &mut Generator, told: &mut SentRequests, call: Call) -> bool {
-    if told.recreated.misleads(pair, &call, generator.revision).await {
+async fn step(pair: &Pair, generator: &mut Generator, sent: &mut SentRequests, call: Call) -> bool {
+    if sent.recreated.misleads(pair, &call, generator.revision).await {
         return true;
     }
     let [etcd, rusd] = pair.send(&call).await;
     if pair.crashed_by(&call, &etcd).await {
-        eprintln!("after {} calls etcd has died of a txn", told.calls.len());
+        eprintln!("after {} calls etcd has died of a txn", sent.calls.len());
         return false;
     }
     if etcd != rusd {
-        let before = &told.calls[told.calls.len().saturating_sub(12)..];
-        panic!("after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: {rusd:?}", told.calls.len());
+        let before = &sent.calls[sent.calls.len().saturating_sub(12)..];
+        panic!("after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: {rusd:?}", sent.calls.len());
     }
     generator.revision = generator.revision.max(rusd.revision().unwrap_or(0));
-    told.recreated.note(&call, &rusd);
-    told.calls.push(call);
+    sent.recreated.note(&call, &rusd);
+    sent.calls.push(call);
     true
 }
 
@@ -53,15 +53,15 @@ async fn step(pair: &Pair, generator: &mut Generator, told: &mut SentRequests, c
 async fn any_request_after_any_other() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = SentRequests::default();
+    let mut sent = SentRequests::default();
     for _ in 0..number("CONFORM_STEPS", 3000) {
         let call = generator.call();
-        if !step(&pair, &mut generator, &mut told, call).await {
+        if !step(&pair, &mut generator, &mut sent, call).await {
             return;
         }
     }
     pair.same(range("\0", "\0")).await;
-    step(&pair, &mut generator, &mut told, HashKvRequest { revision: 0 }.into()).await;
+    step(&pair, &mut generator, &mut sent, HashKvRequest { revision: 0 }.into()).await;
 }
 
 /// Watches begin at any revision, and nothing is compacted. Each watch must see the same events in
@@ -70,7 +70,7 @@ async fn any_request_after_any_other() {
 async fn what_watchers_see() {
     let mut generator = Generator::new(seed());
     let pair = Pair::start(&[]).await;
-    let mut told = SentRequests::default();
+    let mut sent = SentRequests::default();
     let mut streams = Streams::open(&pair);
     let mut watches = 0;
     let mut seen = Seen::both();
@@ -91,7 +91,7 @@ async fn what_watchers_see() {
             }
         }
         let call = generator.call();
-        if !matches!(call, Call::Compact(_)) && !step(&pair, &mut generator, &mut told, call).await {
+        if !matches!(call, Call::Compact(_)) && !step(&pair, &mut generator, &mut sent, call).await {
             return;
         }
     }

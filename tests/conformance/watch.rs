@@ -121,10 +121,10 @@ async fn past_events_come_first() {
     }
     // A put is acknowledged before watchers get its event. After a progress notification they have
     // all events.
-    let mut told = Streams::open(&pair);
-    told.create(key("z")).await;
-    told.progress().await;
-    told.same("all events are delivered").await;
+    let mut received = Streams::open(&pair);
+    received.create(key("z")).await;
+    received.progress().await;
+    received.same("all events are delivered").await;
     for start_revision in [1, 2, 3, 9, 16] {
         for (prev_kv, filters) in [(false, vec![]), (true, vec![0]), (true, vec![1]), (false, vec![0, 1])] {
             let mut streams = Streams::open(&pair);
@@ -247,7 +247,7 @@ async fn fragments() {
         streams.same_in_any_order(3, "a put").await;
     }
     pair.accepted(delete("a", "b")).await;
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for stream in &mut streams.0 {
         let mut parts = Vec::new();
         let mut ended = 0;
@@ -257,10 +257,10 @@ async fn fragments() {
             parts.push((answer.watch_id, answer.fragment, answer.events.len()));
         }
         parts.sort_by_key(|(id, ..)| *id);
-        told.push(parts);
+        received.push(parts);
     }
-    assert_eq!(told[0], told[1]);
-    assert!(told[1].len() > 3, "nothing was cut");
+    assert_eq!(received[0], received[1]);
+    assert!(received[1].len() > 3, "nothing was cut");
 }
 
 #[tokio::test]

@@ -52,17 +52,17 @@ async fn events(client: &Client, start_revision: i64, until: i64) -> Vec<String>
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     sender.send(create).await.expect("there is room");
     let mut answers = client.watch.clone().watch(ReceiverStream::new(requests)).await.expect("a stream").into_inner();
-    let mut told = Vec::new();
+    let mut observed = Vec::new();
     loop {
         let answer = answers.message().await.expect("an answer").expect("it goes on");
         if answer.canceled {
-            told.push(format!("ended, compacted at {}: {:?}", answer.compact_revision, answer.cancel_reason));
-            return told;
+            observed.push(format!("ended, compacted at {}: {:?}", answer.compact_revision, answer.cancel_reason));
+            return observed;
         }
         for kv in answer.events.into_iter().filter_map(|event| event.kv) {
-            told.push(format!("{:?} at {}", kv.key, kv.mod_revision));
+            observed.push(format!("{:?} at {}", kv.key, kv.mod_revision));
             if kv.mod_revision == until {
-                return told;
+                return observed;
             }
         }
     }
@@ -71,15 +71,15 @@ async fn events(client: &Client, start_revision: i64, until: i64) -> Vec<String>
 /// Hashes, keys and events around each marked revision. The newest mark is a put.
 async fn history(client: &Client, marks: &[i64]) -> Vec<String> {
     let newest = *marks.last().expect("there is one");
-    let mut told = vec![hash(client, 0).await];
+    let mut observed = vec![hash(client, 0).await];
     for at in marks.iter().flat_map(|mark| [mark - 1, *mark, mark + 1]).collect::<BTreeSet<_>>() {
-        told.push(format!("hash at {at}: {}", hash(client, at).await));
-        told.push(format!("keys at {at}: {}", keys(client, at).await));
+        observed.push(format!("hash at {at}: {}", hash(client, at).await));
+        observed.push(format!("keys at {at}: {}", keys(client, at).await));
     }
     // Run concurrently, because etcd syncs unsynced watchers only ten times a second.
     let watched = marks.iter().map(|mark| async move { format!("events from {mark}: {:?}", events(client, *mark, newest).await) });
-    told.extend(join_all(watched).await);
-    told
+    observed.extend(join_all(watched).await);
+    observed
 }
 
 async fn delete(client: &Client, key: &str) -> i64 {
@@ -105,32 +105,32 @@ fn file(from: &Cluster) -> Vec<String> {
 /// Writes, compacts and restarts, and records what clients see after each step.
 async fn run_scenario(cluster: &mut Cluster) -> Vec<Vec<String>> {
     let client = Client::long_timeout(&cluster.members[0].client_url());
-    let mut told = Vec::new();
+    let mut observed = Vec::new();
     let begun = client.status().await.expect("a status").header.expect("a header").revision;
-    told.push(vec![format!("revision {begun}"), hash(&client, 0).await, hash(&client, begun).await]);
+    observed.push(vec![format!("revision {begun}"), hash(&client, 0).await, hash(&client, begun).await]);
 
     let mut marks = vec![5, begun, client.put("a", "1").await.expect("a put")];
     marks.push(delete(&client, "large").await);
     marks.push(client.put("a", "2").await.expect("a put"));
-    told.push(history(&client, &marks).await);
+    observed.push(history(&client, &marks).await);
 
     // At a delete, whose tombstone stays.
     let deleted = delete(&client, "a").await;
     marks.extend([deleted, client.put("b", "1").await.expect("a put")]);
     compact(&client, deleted).await;
-    told.push(history(&client, &marks).await);
+    observed.push(history(&client, &marks).await);
 
     marks.push(client.put("b", "2").await.expect("a put"));
     compact(&client, *marks.last().expect("there is one")).await;
     marks.push(client.put("b", "3").await.expect("a put"));
-    told.push(history(&client, &marks).await);
+    observed.push(history(&client, &marks).await);
 
     cluster.terminate(0).await;
     cluster.start_all();
     cluster.wait_all().await;
-    told.push(history(&client, &marks).await);
-    told.push(file(cluster));
-    told
+    observed.push(history(&client, &marks).await);
+    observed.push(file(cluster));
+    observed
 }
 
 async fn compare(snapshot: &Path) {

@@ -13,10 +13,10 @@ use std::time::Duration;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `rusd snapshot` with these arguments, and returns its exit code and stderr.
-fn snapshot(words: &[&str]) -> (Option<i32>, String) {
+fn snapshot(args: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(rusd());
     // A file may claim a size of gigabytes, which must not be trusted.
-    command.arg("snapshot").args(words);
+    command.arg("snapshot").args(args);
     let ended = run(command, COMMAND_TIMEOUT);
     (ended.code, ended.stderr)
 }
@@ -24,15 +24,15 @@ fn snapshot(words: &[&str]) -> (Option<i32>, String) {
 fn refused(path: &Path, what: &str) {
     let (directory, path) = (tempfile::tempdir().expect("a directory"), path.display().to_string());
     let data_dir = directory.path().join("data");
-    for words in [
+    for args in [
         &["status", &path][..],
         &["check", &path],
         &["get", &path, "--prefix="],
         &["restore", &path, "--skip-hash-check", "--data-dir", &data_dir.display().to_string()],
     ] {
-        let (code, said) = snapshot(words);
-        let sentences: Vec<&str> = said.lines().filter(|line| line.starts_with("Error: ")).collect();
-        assert!(code == Some(1) && sentences.len() == 1, "{what}, {words:?}: {code:?} {said}");
+        let (code, stderr) = snapshot(args);
+        let errors: Vec<&str> = stderr.lines().filter(|line| line.starts_with("Error: ")).collect();
+        assert!(code == Some(1) && errors.len() == 1, "{what}, {args:?}: {code:?} {stderr}");
     }
     assert!(!data_dir.exists(), "{what}: something was left behind");
 }
@@ -71,8 +71,8 @@ async fn a_snapshot_that_was_cut_or_flipped_is_refused() {
         std::fs::write(&path, &bad).expect("it writes");
         // The digest detects a flip at any position.
         let data_dir = files.path().join("data");
-        let (code, said) = snapshot(&["restore", &path.display().to_string(), "--data-dir", &data_dir.display().to_string()]);
-        assert!(code == Some(1) && said.contains("expected sha256 ["), "a flip at {at}: {code:?} {said}");
+        let (code, stderr) = snapshot(&["restore", &path.display().to_string(), "--data-dir", &data_dir.display().to_string()]);
+        assert!(code == Some(1) && stderr.contains("expected sha256 ["), "a flip at {at}: {code:?} {stderr}");
         assert!(!data_dir.exists());
     }
 }
@@ -91,14 +91,14 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
     let mut flipped = good.clone();
     flipped[3000] ^= 4;
     cluster.members[0].binary = rusd();
-    for (content, sentence) in [(Some(flipped), "is damaged at byte"), (None, "no etcd WAL in")] {
+    for (content, message) in [(Some(flipped), "is damaged at byte"), (None, "no etcd WAL in")] {
         match &content {
             Some(content) => std::fs::write(&segment, content).expect("it writes"),
             None => std::fs::remove_file(&segment).expect("it removes"),
         }
         cluster.start(0);
         assert!(!cluster.members[0].process().wait().await.success());
-        assert!(cluster.log(0).contains(sentence), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains(message), "{}", cluster.log(0));
         assert!(member.join("snap/db").exists() && !member.with_extension("new").exists());
     }
     std::fs::write(&segment, &good).expect("it writes");
@@ -119,12 +119,12 @@ async fn a_copied_database_is_restored_as_it_says() {
     let (copied, data_dir) = (cluster.root().join("copied.db"), cluster.root().join("restored"));
     std::fs::copy(cluster.members[0].data_dir.join("member/snap/db"), &copied).expect("copied");
     let (file, directory, peer) = (copied.display().to_string(), data_dir.display().to_string(), cluster.members[0].peer_url());
-    let words =
+    let args =
         ["restore", &file, "--data-dir", &directory, "--name", &cluster.members[0].name, "--initial-cluster", &cluster.initial_cluster];
-    let words = [&words[..], &["--initial-advertise-peer-urls", &peer]].concat();
-    let (code, said) = snapshot(&words);
-    assert!(code == Some(1) && said.contains("it can be restored with that flag"), "{said}");
-    assert_eq!(snapshot(&[&words[..], &["--skip-hash-check"]].concat()).0, Some(0));
+    let args = [&args[..], &["--initial-advertise-peer-urls", &peer]].concat();
+    let (code, stderr) = snapshot(&args);
+    assert!(code == Some(1) && stderr.contains("it can be restored with that flag"), "{stderr}");
+    assert_eq!(snapshot(&[&args[..], &["--skip-hash-check"]].concat()).0, Some(0));
     cluster.members[0].binary = rusd();
     cluster.members[0].data_dir = data_dir;
     cluster.start(0);

@@ -22,7 +22,7 @@ async fn prepared(cluster: &Cluster, member: usize) -> Process {
 }
 
 /// With `with_kills`, every process is killed once in each step.
-async fn migrate(harshly: bool) {
+async fn migrate(with_kills: bool) {
     let mut cluster = etcd_cluster(3, &[]);
     cluster.start_all();
     cluster.wait_all().await;
@@ -30,13 +30,13 @@ async fn migrate(harshly: bool) {
     let load = Load::start(&cluster).await;
     for member in 0..3 {
         load.wait_for_writes(50).await;
-        if harshly {
+        if with_kills {
             // A rusd that exits while preparing leaves nothing that blocks a retry.
             drop(prepared(&cluster, member).await);
         }
         let process = prepared(&cluster, member).await;
         load.wait_for_writes(50).await;
-        match harshly {
+        match with_kills {
             true => cluster.kill(member),
             false => drop(cluster.terminate(member).await),
         }
@@ -45,7 +45,7 @@ async fn migrate(harshly: bool) {
         if member > 0 {
             cluster.wait_ready(member).await;
         }
-        if harshly {
+        if with_kills {
             let message = if member > 0 {
                 "ready to serve client requests"
             } else {
@@ -59,7 +59,7 @@ async fn migrate(harshly: bool) {
     cluster.wait_all().await;
     load.wait_for_writes(50).await;
     let pause = load.end().await;
-    println!("the longest pause between two writes was {pause} ms, harshly: {harshly}");
+    println!("the longest pause between two writes was {pause} ms, harshly: {with_kills}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,12 +54,12 @@ impl Load {
         let id = clients.0[0].lease.clone().lease_grant(LeaseGrantRequest { id: 99, ttl: 12 }).await.expect("a lease").into_inner().id;
         let put = PutRequest { key: "leased".into(), value: "1".into(), lease: id, ..Default::default() };
         let from = clients.0[0].kv.clone().put(put).await.expect("a put").into_inner().header.expect("a header").revision + 1;
-        let (told, stop, until) = (Arc::new(Acknowledgements::default()), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let mut tasks: Vec<_> = (0..WRITERS).map(|name| tokio::spawn(write(clients.clone(), name, told.clone(), stop.clone()))).collect();
+        let (acks, stop, until) = (Arc::new(Acknowledgements::default()), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let mut tasks: Vec<_> = (0..WRITERS).map(|name| tokio::spawn(write(clients.clone(), name, acks.clone(), stop.clone()))).collect();
         tasks.push(tokio::spawn(keep_alive(clients.clone(), id, stop.clone())));
         let watchers = (0..cluster.len()).map(|first| tokio::spawn(watch(clients.clone(), first, from, until.clone()))).collect();
         let patient = Client::long_timeout(&cluster.members[0].client_url());
-        Self { clients, patient, acks: told, stop, until, from, lease: id, tasks, watchers }
+        Self { clients, patient, acks, stop, until, from, lease: id, tasks, watchers }
     }
 
     /// Waits until a writer has had `more` further writes acknowledged.
@@ -101,16 +101,16 @@ impl Load {
     }
 }
 
-async fn write(clients: Clients, name: usize, told: Arc<Acknowledgements>, stop: Arc<AtomicBool>) {
+async fn write(clients: Clients, name: usize, acks: Arc<Acknowledgements>, stop: Arc<AtomicBool>) {
     let mut at = name;
     for number in 1.. {
         while clients.0[at % clients.0.len()].put(format!("w/{name}"), number.to_string()).await.is_err() {
             at += 1;
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        told.acknowledged[name].store(number, Ordering::Relaxed);
-        let pause = told.last.lock().await.replace(Instant::now()).map_or(0, |last| last.elapsed().as_millis() as usize);
-        told.pause.fetch_max(pause, Ordering::Relaxed);
+        acks.acknowledged[name].store(number, Ordering::Relaxed);
+        let pause = acks.last.lock().await.replace(Instant::now()).map_or(0, |last| last.elapsed().as_millis() as usize);
+        acks.pause.fetch_max(pause, Ordering::Relaxed);
         if stop.load(Ordering::Relaxed) {
             return;
         }

@@ -51,9 +51,9 @@ async fn downgrade(client: &Client, enable: bool) -> Result<(), tonic::Status> {
 
 /// Stops or kills a member, and restarts it with another binary once it is far enough behind to
 /// need a snapshot.
-async fn switch_binary(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, harshly: bool) {
+async fn switch_binary(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, kill: bool) {
     load.wait_for_writes(10).await;
-    match harshly {
+    match kill {
         true => cluster.kill(member),
         false => drop(cluster.terminate(member).await),
     }
@@ -178,10 +178,10 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
 async fn sees_older_ones(cluster: &Cluster) {
     let mut client = InspectClient::new(channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
     let seen = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
-    let told = seen.members.iter().map(|member| (member.answers, member.version.is_empty(), member.db_size == 0));
-    let mut told: Vec<_> = told.collect();
-    told.sort_unstable();
-    assert_eq!(told, [(true, false, false), (true, true, true), (true, true, true)], "{seen:?}");
+    let reported = seen.members.iter().map(|member| (member.answers, member.version.is_empty(), member.db_size == 0));
+    let mut reported: Vec<_> = reported.collect();
+    reported.sort_unstable();
+    assert_eq!(reported, [(true, false, false), (true, true, true), (true, true, true)], "{seen:?}");
 }
 
 /// Follows the procedure in docs/operations.md.

@@ -48,16 +48,16 @@ pub struct Fault {
 
 /// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
-    let (one, leads) = victim(world, random).await;
+    let (one, is_leader) = victim(world, random).await;
     let mut members = vec![one];
     let name = match kind {
         Kind::Slow => {
             world.shims[one].slow(Duration::from_millis(random.random_range(5..300)));
-            if leads { "slow disk of the leader" } else { "slow disk" }
+            if is_leader { "slow disk of the leader" } else { "slow disk" }
         }
         Kind::Stall => {
             world.shims[one].stall();
-            if leads { "hanging disk of the leader" } else { "hanging disk" }
+            if is_leader { "hanging disk of the leader" } else { "hanging disk" }
         }
         Kind::SyncError => {
             world.shims[one].fail_syncs(libc::EIO);
@@ -78,7 +78,7 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         }
         Kind::PowerCut => {
             cut(world, one);
-            if leads { "power cut of the leader" } else { "power cut" }
+            if is_leader { "power cut of the leader" } else { "power cut" }
         }
         Kind::PowerCutAll => {
             members = world.members();

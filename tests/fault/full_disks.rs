@@ -19,18 +19,18 @@ const PART_BYTES: u64 = 4 << 20;
 const SHORT: Duration = Duration::from_secs(4);
 
 /// Overwrites many large values through one member.
-async fn write(world: &World, member: usize, letter: u8) {
+async fn write(world: &World, member: usize, fill: u8) {
     let writer = world.client(member, SHORT);
     for number in 0..KEYS {
-        let put = || async { writer.put(format!("other/{number:04}"), vec![letter; VALUE_BYTES]).await.ok() };
+        let put = || async { writer.put(format!("other/{number:04}"), vec![fill; VALUE_BYTES]).await.ok() };
         eventually("a write", put).await;
     }
 }
 
 /// Whether this member's state has the values filled with this byte.
-async fn holds(client: &Client, letter: u8) -> Option<()> {
+async fn holds(client: &Client, fill: u8) -> Option<()> {
     let value = client.read(format!("other/{:04}", KEYS - 1), true).await.ok()??;
-    (value.first() == Some(&letter)).then_some(())
+    (value.first() == Some(&fill)).then_some(())
 }
 
 async fn hash(client: &Client, revision: i64) -> Option<u32> {
@@ -39,12 +39,12 @@ async fn hash(client: &Client, revision: i64) -> Option<u32> {
 }
 
 /// Checks that all members have the same state.
-async fn agree(world: &World, leader: usize, letter: u8) {
+async fn agree(world: &World, leader: usize, fill: u8) {
     let revision = world.wait_revision(leader).await;
     let mut hashes = Vec::new();
     for member in world.members() {
         let client = world.client(member, Duration::from_secs(20));
-        eventually("the newest values", || holds(&client, letter)).await;
+        eventually("the newest values", || holds(&client, fill)).await;
         hashes.push(eventually("a hash", || hash(&client, revision)).await);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");

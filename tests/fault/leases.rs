@@ -37,8 +37,8 @@ async fn renew(client: &Client, id: i64) -> Option<i64> {
 async fn keep(world: &World, member: usize, id: i64, time: Duration) {
     let (client, begun) = (world.client(member, SHORT), Instant::now());
     while begun.elapsed() < time {
-        let told = renew(&client, id).await;
-        assert_ne!(told, Some(0), "a lease that was renewed all the time is gone");
+        let ttl = renew(&client, id).await;
+        assert_ne!(ttl, Some(0), "a lease that was renewed all the time is gone");
         let seen = client.get(KEY).await;
         assert!(!matches!(seen, Ok(None)), "the key of a lease that was renewed all the time is gone");
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -65,25 +65,25 @@ pub const CUT: Link = Link { cut: true, lost_permille: 0, doubled_permille: 0, d
 
 /// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
-    let (one, leads) = victim(world, random).await;
+    let (one, is_leader) = victim(world, random).await;
     let network = world.network.as_ref()?;
     let order = shuffled(world, random);
     let name = match kind {
         Kind::Isolate => {
             isolate(network, one, &order);
-            if leads { "leader cut off" } else { "member cut off" }
+            if is_leader { "leader cut off" } else { "member cut off" }
         }
         Kind::Deaf => {
             others(one, &order).for_each(|other| network.set(other, one, CUT));
-            if leads { "leader deaf" } else { "member deaf" }
+            if is_leader { "leader deaf" } else { "member deaf" }
         }
         Kind::Mute => {
             others(one, &order).for_each(|other| network.set(one, other, CUT));
-            if leads { "leader mute" } else { "member mute" }
+            if is_leader { "leader mute" } else { "member mute" }
         }
         Kind::Pair => {
             network.set_both(one, others(one, &order).next()?, CUT);
-            if leads { "leader and another cut from each other" } else { "two cut from each other" }
+            if is_leader { "leader and another cut from each other" } else { "two cut from each other" }
         }
         Kind::Ring => {
             let apart = |one: usize, other: usize| one.abs_diff(other) != 1 && one.abs_diff(other) != order.len() - 1;

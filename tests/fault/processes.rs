@@ -62,12 +62,12 @@ pub struct Fault {
 
 /// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
-    let (one, leads) = victim(world, random).await;
+    let (one, is_leader) = victim(world, random).await;
     let mut stopped = Vec::new();
     let name = match kind {
         Kind::Kill => {
             world.cluster.kill(one);
-            if leads { "kill -9 of the leader" } else { "kill -9" }
+            if is_leader { "kill -9 of the leader" } else { "kill -9" }
         }
         Kind::KillWhileStarting => {
             for _ in 0..random.random_range(2..5) {
@@ -90,7 +90,7 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         Kind::Stop => {
             world.cluster.stop(one);
             stopped.push(one);
-            if leads { "SIGSTOP of the leader" } else { "SIGSTOP" }
+            if is_leader { "SIGSTOP of the leader" } else { "SIGSTOP" }
         }
         Kind::StopAll => {
             stopped = shuffled(world, random);
@@ -114,7 +114,7 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
                 shim.resume();
             }
             world.cluster.terminate(one).await;
-            if leads { "SIGTERM of the leader" } else { "SIGTERM" }
+            if is_leader { "SIGTERM of the leader" } else { "SIGTERM" }
         }
         Kind::MoveLeader => {
             let leader = world.leader().await?;

@@ -75,7 +75,7 @@ pub async fn restore_cluster(kind: Kind, world: &mut World, random: &mut StdRng)
 /// restored cluster has another id, and the member waits for its own cluster, as etcd does.
 /// Otherwise it exits.
 async fn wait_fenced(world: &mut World, seat: usize) {
-    let found = || std::future::ready([OTHER_INCARNATION, OTHER_CLUSTER].into_iter().find(|words| world.cluster.log(seat).contains(words)));
+    let found = || std::future::ready([OTHER_INCARNATION, OTHER_CLUSTER].into_iter().find(|message| world.cluster.log(seat).contains(message)));
     if eventually("a member that knows its data to be old", found).await == OTHER_INCARNATION {
         world.cluster.members[seat].process().wait().await;
     }

@@ -120,18 +120,18 @@ fn a_leader_on_a_slow_disk_transfers_leadership() {
         }
         let trial = Trial::begin(&world, LOAD);
         let slow = Cell::new(world.wait_leader().await);
-        let told = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick; transferring leadership");
-        let sick = eventually("a leader transfer", || async {
+        let logged = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick; transferring leadership");
+        let old_leader = eventually("a leader transfer", || async {
             // The leader detects the slow disk only after several syncs. If it loses an election
             // first, it never transfers leadership, so the next leader gets the slow disk.
             if let Some(leader) = world.leader().await.filter(|leader| *leader != slow.get()) {
                 world.shims[slow.replace(leader)].heal();
             }
             world.shims[slow.get()].slow(Duration::from_millis(700));
-            (0..3).find(told)
+            (0..3).find(logged)
         })
         .await;
-        let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != sick) }).await;
+        let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != old_leader) }).await;
         world.wait_writes(next).await;
         world.shims.iter().for_each(Shim::heal);
         trial.verify(&mut world, Default::default()).await.assert_clean();
@@ -154,8 +154,8 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
         let puts = (0..30).map(|number| client.put(format!("other/hanging/{number}"), vec![b'v'; 1 << 20]));
         let taken = futures::future::join_all(puts).await.iter().filter(|put| put.is_ok()).count();
         println!("{taken} of 30 puts of a mebibyte were taken by a leader whose disk hangs");
-        let told = || world.cluster.log(leader).contains("this leader's disk is sick; transferring leadership");
-        eventually("a leader transfer", || async { told().then_some(()) }).await;
+        let logged = || world.cluster.log(leader).contains("this leader's disk is sick; transferring leadership");
+        eventually("a leader transfer", || async { logged().then_some(()) }).await;
         let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != leader) }).await;
         world.wait_writes(next).await;
         world.shims[leader].heal();

@@ -121,10 +121,10 @@ impl Drop for WorldPermit {
 
 /// Makes a world, starts its members, waits until they serve, and runs the test on a runtime in the
 /// clients' namespace.
-pub fn with_world<F: Future<Output = ()>>(spec: Spec, story: impl FnOnce(World) -> F + Send) {
+pub fn with_world<F: Future<Output = ()>>(spec: Spec, scenario: impl FnOnce(World) -> F + Send) {
     let _room = WorldPermit::wait();
     println!("{spec:?}");
-    let told = std::thread::scope(|scope| {
+    let result = std::thread::scope(|scope| {
         let thread = scope.spawn(move || {
             let world = World::make(spec);
             let place = world.network.as_ref().map(|network| network.clients().clone());
@@ -141,12 +141,12 @@ pub fn with_world<F: Future<Output = ()>>(spec: Spec, story: impl FnOnce(World) 
                 let mut world = world;
                 world.members().into_iter().for_each(|member| world.cluster.start(member));
                 world.cluster.wait_all().await;
-                story(world).await;
+                scenario(world).await;
             });
         });
         thread.join()
     });
-    if let Err(panic) = told {
+    if let Err(panic) = result {
         std::panic::resume_unwind(panic);
     }
 }
@@ -176,14 +176,14 @@ impl World {
                 member.setup = Some(std::sync::Arc::new(move |command| space.apply(command)));
             }
         }
-        let founders = cluster.members[..spec.members].iter().map(|member| format!("{}={}", member.name, member.peer_url()));
-        cluster.initial_cluster = founders.collect::<Vec<_>>().join(",");
+        let initial_members = cluster.members[..spec.members].iter().map(|member| format!("{}={}", member.name, member.peer_url()));
+        cluster.initial_cluster = initial_members.collect::<Vec<_>>().join(",");
         let disks = disks(&mut cluster, spec.disk_mib);
         let shims = if spec.shim { shims(&mut cluster) } else { Vec::new() };
         let joined = (0..spec.members).collect();
         let (leaving, late) = (BTreeSet::new(), BTreeSet::new());
-        let (doubted, given, calls) = (BTreeMap::new(), BTreeMap::new(), Arc::default());
-        Self { cluster, network, shims, disks, spec, joined, leaving, unconfirmed_removals: doubted, late, given, calls }
+        let (unconfirmed_removals, given, calls) = (BTreeMap::new(), BTreeMap::new(), Arc::default());
+        Self { cluster, network, shims, disks, spec, joined, leaving, unconfirmed_removals, late, given, calls }
     }
 
     /// Number of members.

@@ -58,12 +58,12 @@ fn check(table: &[Row], message: Option<&str>) {
     let mut wrong = Vec::new();
     for row in table {
         for binary in [Some(crate::harness::rusd()), etcd.clone()].into_iter().flatten() {
-            let place = Sandbox::new();
-            let ended = place.run(&binary, row);
-            let (said, expected) = (error_message(&ended), place.fill(row.message));
-            if ended.code != Some(row.code) || said != expected {
+            let sandbox = Sandbox::new();
+            let ended = sandbox.run(&binary, row);
+            let (actual, expected) = (error_message(&ended), sandbox.fill(row.message));
+            if ended.code != Some(row.code) || actual != expected {
                 wrong.push(format!(
-                    "{} {:?} {:?} {}\n  says  {:?} {said}\n  not   {} {expected}",
+                    "{} {:?} {:?} {}\n  says  {:?} {actual}\n  not   {} {expected}",
                     binary.display(),
                     row.arguments,
                     row.environment,
@@ -110,11 +110,11 @@ fn corrections_are_suggested() {
         (Row { code: 1, ..variable(&[], &[("ETCD_QUOTA_BACKEND_BYTES", "8GB")], "") }, "\"advice\":\"write 8589934592\""),
         (file("listen-client-urls: 0.0.0.0:2379", ""), "\nrusd: write http://0.0.0.0:2379\n"),
     ];
-    for (row, meant) in &SUGGESTIONS {
-        let place = Sandbox::new();
-        let ended = place.run(&crate::harness::rusd(), row);
+    for (row, suggestion) in &SUGGESTIONS {
+        let sandbox = Sandbox::new();
+        let ended = sandbox.run(&crate::harness::rusd(), row);
         assert_eq!(ended.code, Some(row.code), "{:?}: {}", row.arguments, ended.stderr);
-        assert!(ended.stderr.contains(&place.fill(meant)), "{:?}: no {meant:?} in {}", row.arguments, ended.stderr);
+        assert!(ended.stderr.contains(&sandbox.fill(suggestion)), "{:?}: no {suggestion:?} in {}", row.arguments, ended.stderr);
     }
 }
 
@@ -137,11 +137,11 @@ fn a_broken_pipe_changes_no_exit_code() {
         (&["ctl", "get"], 128),
         (&["ctl", "--endpoints=127.0.0.1:1", "--dial-timeout=1ms", "--command-timeout=100ms", "endpoint", "health"], 1),
     ] {
-        let place = Sandbox::new();
+        let sandbox = Sandbox::new();
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(crate::harness::rusd());
-        command.current_dir(place.directory.path()).args(arguments).stdin(std::process::Stdio::null());
+        command.current_dir(sandbox.directory.path()).args(arguments).stdin(std::process::Stdio::null());
         command.stdout(std::process::Stdio::null()).stderr(writer);
         let status = command.status().expect("it runs");
         assert_eq!(status.code(), Some(code), "{arguments:?}");
@@ -226,8 +226,8 @@ fn an_unknown_log_level_is_refused() {
 
 #[test]
 fn version_and_help_are_printed() {
-    let place = Sandbox::new();
-    let ended = place.run(&crate::harness::rusd(), &row(&["--version"], 0, ""));
+    let sandbox = Sandbox::new();
+    let ended = sandbox.run(&crate::harness::rusd(), &row(&["--version"], 0, ""));
     let lines: Vec<&str> = ended.stdout.lines().collect();
     assert_eq!((ended.code, lines[0], lines.len()), (Some(0), "etcd Version: 3.7.4", 6));
     let starts = ["etcd Version: ", "Git SHA: ", "Go Version: ", "Go OS/Arch: linux/", "rusd Version: ", "Commit Date: "];
@@ -239,7 +239,7 @@ fn version_and_help_are_printed() {
         assert!(lines[1]["Git SHA: ".len()..].bytes().all(|byte| byte.is_ascii_hexdigit()) && lines[5].contains("Z"), "{lines:?}");
     }
     for spelling in [&["-h"], &["--help"]] {
-        let ended = place.run(&crate::harness::rusd(), &row(spelling, 0, ""));
+        let ended = sandbox.run(&crate::harness::rusd(), &row(spelling, 0, ""));
         assert_eq!(ended.code, Some(0));
         assert!(ended.stderr.starts_with("Usage:"), "the usage goes to stderr, as with etcd: {}", ended.stderr);
         for flag in rusd::config::flags::all() {

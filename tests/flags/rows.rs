@@ -11,20 +11,20 @@ pub struct Row {
     pub message: &'static str,
 }
 
-pub const fn row(arguments: &'static [&'static str], code: i32, sentence: &'static str) -> Row {
-    Row { arguments, environment: &[], file: "", code, message: sentence }
+pub const fn row(arguments: &'static [&'static str], code: i32, message: &'static str) -> Row {
+    Row { arguments, environment: &[], file: "", code, message }
 }
 
 pub const fn variable(
     arguments: &'static [&'static str],
     environment: &'static [(&'static str, &'static str)],
-    sentence: &'static str,
+    message: &'static str,
 ) -> Row {
-    Row { arguments, environment, file: "", code: 1, message: sentence }
+    Row { arguments, environment, file: "", code: 1, message }
 }
 
-pub const fn file(file: &'static str, sentence: &'static str) -> Row {
-    Row { arguments: &["--config-file=c.yml"], environment: &[], file, code: 1, message: sentence }
+pub const fn file(file: &'static str, message: &'static str) -> Row {
+    Row { arguments: &["--config-file=c.yml"], environment: &[], file, code: 1, message }
 }
 
 /// A name and free ports. Together with the other arguments of a row this is a complete member.

@@ -52,8 +52,8 @@ fn fails(play: fn(&[Line]), name: &str, lines: &[Line]) -> Option<String> {
         Ok(caught) => return caught,
         Err(panic) => panic,
     };
-    let said = panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-    Some(said.unwrap_or_else(|| "a panic without a message".into()))
+    let message = panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+    Some(message.unwrap_or_else(|| "a panic without a message".into()))
 }
 
 /// Fuzzes a target. `play` panics if an input shows a fault.
@@ -63,8 +63,8 @@ pub fn fuzz(target: &'static str, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[
     kept.sort();
     for path in &kept {
         let lines = line::parse(&std::fs::read_to_string(path).expect("readable"));
-        if let Some(said) = fails(play, &path.display().to_string(), &lines) {
-            panic!("{} fails again: {said}", path.display());
+        if let Some(message) = fails(play, &path.display().to_string(), &lines) {
+            panic!("{} fails again: {message}", path.display());
         }
     }
     let first = number("FUZZ_SEED").unwrap_or_else(|| u64::from(rand::random::<u32>()));
@@ -87,15 +87,15 @@ fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
     let name = format!("{target}, FUZZ_SEED={seed}");
-    let result = runner.run(inputs, |lines| fails(play, &name, &lines).map_or(Ok(()), |said| Err(TestCaseError::fail(said))));
+    let result = runner.run(inputs, |lines| fails(play, &name, &lines).map_or(Ok(()), |message| Err(TestCaseError::fail(message))));
     match result {
         Ok(()) => {}
         Err(TestError::Abort(why)) => panic!("{target}: {why}"),
-        Err(TestError::Fail(said, lines)) => {
+        Err(TestError::Fail(message, lines)) => {
             let path = corpus(target).join(format!("found-{seed}"));
             let text = line::text(&lines);
             let written = std::fs::create_dir_all(corpus(target)).and_then(|()| std::fs::write(&path, &text));
-            panic!("{target}, FUZZ_SEED={seed}: {said}\n{text}kept in {} ({written:?})", path.display());
+            panic!("{target}, FUZZ_SEED={seed}: {message}\n{text}kept in {} ({written:?})", path.display());
         }
     }
 }

@@ -85,11 +85,11 @@ fn proposal() -> BoxedStrategy<Bytes> {
     ];
     let change = option::weighted(0.9, change).prop_map(|change| Command::ChangeMember(ChangeMember { change }));
     let command = prop_oneof![4 => Just(put()), 4 => change, 1 => Just(Command::AuthEnable(Default::default()))];
-    let sound = (command, number(), option::weighted(0.95, Just(()))).prop_map(|(command, term, says)| Proposal {
+    let sound = (command, number(), option::weighted(0.95, Just(()))).prop_map(|(command, term, has_command)| Proposal {
         origin: 3,
         sequence: 4,
         term,
-        command: says.map(|()| command),
+        command: has_command.map(|()| command),
         ..Proposal::default()
     });
     prop_oneof![
@@ -153,8 +153,8 @@ fn message() -> BoxedStrategy<Line> {
 
 pub fn inputs() -> BoxedStrategy<Vec<Line>> {
     (any::<bool>(), vec(message(), 1..30))
-        .prop_map(|(leads, mut lines)| {
-            if leads {
+        .prop_map(|(is_leader, mut lines)| {
+            if is_leader {
                 // A leader has its own log, so append requests carry only a vote.
                 for line in lines.iter_mut().filter(|line| line.word == "append") {
                     let vote = pb::AppendRequest::decode(&line.bytes[..]).expect("encoded above").vote;
@@ -172,8 +172,8 @@ pub fn play(lines: &[Line]) {
     let directory = directory();
     runtime.block_on(async {
         let started = start(directory.path()).await;
-        let leads = lines.first().is_some_and(|line| line.word == "leads");
-        if leads {
+        let is_leader = lines.first().is_some_and(|line| line.word == "leads");
+        if is_leader {
             let node = |id| Node { id, peer_urls: vec![url(id)] };
             let membership = Membership { configs: vec![Voters { ids: vec![ME] }], nodes: vec![node(ME), node(PEER)] };
             let first = Some(LogPosition { term: 1, index: 0 });
@@ -186,7 +186,7 @@ pub fn play(lines: &[Line]) {
         for line in lines {
             let _ = tokio::time::timeout(MESSAGE_TIMEOUT, deliver(&started, line)).await;
         }
-        if leads {
+        if is_leader {
             let written = tokio::time::timeout(RECOVERY_TIMEOUT, async {
                 while started.server.propose.submit(put(), &Principal::anonymous()).await.is_err() {
                     assert!(started.server.consensus.failure().borrow().is_none(), "consensus has ended");

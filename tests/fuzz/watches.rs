@@ -174,9 +174,9 @@ impl World {
             }
             if response.watch_id == stream::INVALID_ID {
                 for watched in self.watches.values() {
-                    let told = watched.events.iter().filter(|event| event.2 <= response.revision).count();
+                    let delivered = watched.events.iter().filter(|event| event.2 <= response.revision).count();
                     let expected = self.expected(watched).iter().filter(|event| event.2 <= response.revision).count();
-                    assert_eq!(told, expected, "progress {} was sent too early to {:?}", response.revision, watched.create);
+                    assert_eq!(delivered, expected, "progress {} was sent too early to {:?}", response.revision, watched.create);
                 }
                 continue;
             }

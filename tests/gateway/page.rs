@@ -104,6 +104,6 @@ fn an_invalid_value_is_rejected_as_with_other_flags() {
     command.arg("--rusd-ui=yes");
     let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(2), "{}", ended.stderr);
-    let told = r#"invalid value "yes" for flag -rusd-ui: invalid value"#;
-    assert!(ended.stderr.contains(told), "{}", ended.stderr);
+    let message = r#"invalid value "yes" for flag -rusd-ui: invalid value"#;
+    assert!(ended.stderr.contains(message), "{}", ended.stderr);
 }

@@ -87,9 +87,9 @@ impl Client {
 }
 
 /// A lazily connected channel. `timeout` applies to each RPC; for a stream, only to opening it.
-pub fn channel(url: &str, limit: Duration) -> Channel {
+pub fn channel(url: &str, timeout: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
-    endpoint.connect_timeout(limit.min(Duration::from_secs(1))).timeout(limit).connect_lazy()
+    endpoint.connect_timeout(timeout.min(Duration::from_secs(1))).timeout(timeout).connect_lazy()
 }
 
 /// Runs the real `etcdctl`, with all these endpoints.

@@ -111,8 +111,8 @@ impl Cluster {
         let (client_port, peer_port) = (ports::free(), ports::free());
         let (host, setup) = ("127.0.0.1".to_string(), None);
         let (environment, prefix, process) = (Vec::new(), Vec::new(), None);
-        let program = rusd();
-        let member = Member { binary: program, name, data_dir, host, client_port, peer_port, flags, environment, prefix, setup, process, log };
+        let binary = rusd();
+        let member = Member { binary, name, data_dir, host, client_port, peer_port, flags, environment, prefix, setup, process, log };
         self.members.push(member);
         self.members.len() - 1
     }

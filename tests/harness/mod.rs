@@ -49,10 +49,10 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
 }
 
 /// Calls `poll` until it returns a value. Panics with `what` after [`TEST_TIMEOUT`].
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
+pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut poll: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), ask()).await {
+        if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), poll()).await {
             return answer;
         }
         assert!(Instant::now() < deadline, "timed out after {TEST_TIMEOUT:?} waiting for: {what}");

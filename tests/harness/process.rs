@@ -77,12 +77,12 @@ impl Process {
             if let Some(line) = self.line(message) {
                 return line;
             }
-            let ended = self.exit_status();
+            let exit_status = self.exit_status();
             // The process may have written the line just before it exited.
             if let Some(line) = self.line(message) {
                 return line;
             }
-            assert!(ended.is_none() && Instant::now() < deadline, "no line {message:?} ({ended:?}):\n{}", tail(&self.log()));
+            assert!(exit_status.is_none() && Instant::now() < deadline, "no line {message:?} ({exit_status:?}):\n{}", tail(&self.log()));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -158,7 +158,7 @@ impl RunOutput {
 
 /// Runs a command to completion, without this process's `ETCD_*` variables. Kills it and panics
 /// after `timeout`.
-pub fn run(mut command: Command, limit: Duration) -> RunOutput {
+pub fn run(mut command: Command, timeout: Duration) -> RunOutput {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
         if command.get_envs().all(|(given, _)| given != name) {
             command.env_remove(name);
@@ -167,7 +167,7 @@ pub fn run(mut command: Command, limit: Duration) -> RunOutput {
     let (out, err) = (tempfile::NamedTempFile::new().expect("a file"), tempfile::NamedTempFile::new().expect("a file"));
     command.stdin(Stdio::null()).stdout(out.reopen().expect("a second handle")).stderr(err.reopen().expect("a second handle"));
     let mut child = command.spawn().unwrap_or_else(|error| panic!("{:?} doesn't start: {error}", command.get_program()));
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     let text = |file: &tempfile::NamedTempFile| String::from_utf8_lossy(&std::fs::read(file.path()).expect("it reads")).into_owned();
     loop {
         if let Some(status) = child.try_wait().expect("it is our child") {
@@ -176,7 +176,7 @@ pub fn run(mut command: Command, limit: Duration) -> RunOutput {
         if Instant::now() > deadline {
             let _ = child.kill();
             let _ = child.wait();
-            panic!("{command:?} didn't exit within {limit:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
+            panic!("{command:?} didn't exit within {timeout:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

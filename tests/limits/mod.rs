@@ -177,7 +177,7 @@ async fn an_rpc_is_in_flight_until_its_response_is_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_are_limited_one_by_one() {
     let member = Member::running(&["--bcrypt-cost=4"]).await;
-    for words in [
+    for args in [
         "user add root:pw",
         "user grant-role root root",
         "role add all",
@@ -188,8 +188,8 @@ async fn users_are_limited_one_by_one() {
         "user grant-role bob all",
         "auth enable",
     ] {
-        let ended = member.cluster.etcdctl(&words.split(' ').collect::<Vec<_>>());
-        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+        let ended = member.cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
+        assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
     }
     let token = async |user: &str| {
         let request = etcd::AuthenticateRequest { name: user.into(), password: "pw".into() };

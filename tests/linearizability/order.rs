@@ -77,15 +77,15 @@ fn check_no_future(operations: &[Operation], log: &Log, owners: &[Option<usize>]
 /// A member never responds from an older revision than before, even to serializable reads or after
 /// a restart.
 fn check_members(operations: &[Operation], violations: &mut Vec<Violation>) {
-    let mut moments: BTreeMap<usize, (Timeline, Timeline)> = BTreeMap::new();
+    let mut timelines: BTreeMap<usize, (Timeline, Timeline)> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {
         if let Some(header) = operation.answer.header() {
-            let (ends, starts) = moments.entry(operation.member).or_default();
+            let (ends, starts) = timelines.entry(operation.member).or_default();
             ends.push((operation.end, header, at));
             starts.push((operation.start, header, at));
         }
     }
-    for (member, (ends, starts)) in moments {
+    for (member, (ends, starts)) in timelines {
         for (at, newest, before) in overtaken(ends, starts) {
             let (this, that) = (&operations[at], &operations[before]);
             violations.push(Violation(format!("member {member} went back from revision {newest}: {this:?} after {that:?}")));

@@ -35,8 +35,8 @@ fn never_tried(status: &Status) -> bool {
     let refused = [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::ResourceExhausted];
     // The server returns exactly this deadline message if it found no leader to take the request.
     // The client's own timeout has another message.
-    let words = ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
-    refused.contains(&status.code()) || words.contains(&status.message())
+    let messages = ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
+    refused.contains(&status.code()) || messages.contains(&status.message())
 }
 
 async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Status> {

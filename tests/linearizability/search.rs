@@ -152,7 +152,7 @@ pub struct SearchResult {
 /// the search space would be too large.
 pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>], groups: usize) -> SearchResult {
     let ends = ends(operations, log, owners);
-    let mut opinion = SearchResult::default();
+    let mut result = SearchResult::default();
     for group in 0..groups {
         let mut values = Values::default();
         let events: Vec<Event> = operations
@@ -162,11 +162,11 @@ pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>
             .collect();
         match linearizable(&events, MAX_STEPS) {
             Some(true) => {}
-            Some(false) => opinion.illegal.push(group),
-            None => opinion.undecided += 1,
+            Some(false) => result.illegal.push(group),
+            None => result.undecided += 1,
         }
     }
-    opinion
+    result
 }
 
 /// When each operation ended. For an unknown outcome this is when its revision was first observed,

@@ -88,7 +88,7 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
             Err(error) => violations.push(format!("member {member} can't be read: {error}")),
         }
         match history(url, newest).await {
-            Ok(told) => violations.extend(differences(member, &told, log)),
+            Ok(reported) => violations.extend(differences(member, &reported, log)),
             Err(error) => violations.push(format!("member {member} doesn't return its history: {error}")),
         }
     }
@@ -149,11 +149,11 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
 
 /// Describes the first difference between the history of a member and the log. At the compact
 /// revision only the changes of keys that still exist are left, so that revision isn't compared.
-fn differences(member: usize, told: &Log, log: &Log) -> Option<String> {
-    let from = if told.first > log.first { told.first + 1 } else { log.first };
+fn differences(member: usize, reported: &Log, log: &Log) -> Option<String> {
+    let from = if reported.first > log.first { reported.first + 1 } else { log.first };
     let mut revisions = from..=log.last();
-    let odd = revisions.find(|revision| told.at(*revision) != log.at(*revision))?;
-    Some(format!("member {member} reports {:?} at revision {odd}, the log {:?}", told.at(odd), log.at(odd)))
+    let odd = revisions.find(|revision| reported.at(*revision) != log.at(*revision))?;
+    Some(format!("member {member} reports {:?} at revision {odd}, the log {:?}", reported.at(odd), log.at(odd)))
 }
 
 /// The HashKV of each member, with the compact revision that it refers to.

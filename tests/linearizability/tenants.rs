@@ -117,8 +117,8 @@ impl Tenant {
         while tenancy.gone.is_none() && self.shared.now() < until && !self.shared.stopped() {
             self.pause(100..700).await;
             let asked = self.shared.now();
-            let told = self.keep_alive(id).await;
-            self.note(&mut tenancy, asked, told);
+            let observed = self.keep_alive(id).await;
+            self.note(&mut tenancy, asked, observed);
         }
         if tenancy.gone.is_some() {
             self.check_ended(&mut tenancy).await;
@@ -130,8 +130,8 @@ impl Tenant {
         tenancy
     }
 
-    fn note(&self, tenancy: &mut LeaseRecord, asked: u64, told: LeaseStatus) {
-        match told {
+    fn note(&self, tenancy: &mut LeaseRecord, asked: u64, observed: LeaseStatus) {
+        match observed {
             LeaseStatus::Alive(ttl) => tenancy.promises.push((asked, asked + u64::try_from(ttl).expect("a TTL is positive") * 1_000_000)),
             LeaseStatus::Gone => tenancy.gone = tenancy.gone.or(Some(self.shared.now())),
             LeaseStatus::Unknown => {}

@@ -173,10 +173,10 @@ impl Trial {
         let tenancies = self.register.all();
         report.leases = (tenancies.len(), tenancies.iter().map(|tenancy| tenancy.promises.len()).sum());
         violations.extend(lease_checker::check(&tenancies, &moments));
-        let opinion = search::check_groups(&operations, &log, &owners, GROUPS);
+        let searched = search::check_groups(&operations, &log, &owners, GROUPS);
         report.violations.extend(violations.into_iter().map(|violation: Violation| violation.0));
-        report.violations.extend(opinion.illegal.iter().map(|group| format!("no order of the operations on group {group} explains them")));
-        report.undecided = opinion.undecided;
+        report.violations.extend(searched.illegal.iter().map(|group| format!("no order of the operations on group {group} explains them")));
+        report.undecided = searched.undecided;
         count(&mut report, &operations, &moments);
         report.violations.iter().take(20).for_each(|violation| println!("  VIOLATION {}", short(violation)));
         if !report.violations.is_empty() {
@@ -188,9 +188,9 @@ impl Trial {
 
 /// Publishes from time to time up to which revision all watchers of everything have
 /// recorded the history.
-async fn release(shared: Arc<Shared>, chroniclers: Vec<Arc<Watcher>>) {
+async fn release(shared: Arc<Shared>, full_watchers: Vec<Arc<Watcher>>) {
     loop {
-        let known = chroniclers.iter().map(|watcher| watcher.next.load(Ordering::Relaxed) - 1).min().unwrap_or(0);
+        let known = full_watchers.iter().map(|watcher| watcher.next.load(Ordering::Relaxed) - 1).min().unwrap_or(0);
         shared.compactable.fetch_max(known, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

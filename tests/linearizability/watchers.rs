@@ -102,19 +102,19 @@ impl Watcher {
         let (requests, incoming) = WatchRequests::new(&self.range, start, self.prev_kv);
         let mut responses = tokio::time::timeout(IDLE_TIMEOUT, client.watch(incoming)).await.ok()?.ok()?.into_inner();
         let mut asking = tokio::time::interval(PROGRESS_INTERVAL);
-        let mut spoke = Instant::now();
+        let mut last_response = Instant::now();
         loop {
             let response = tokio::select! {
                 response = responses.message() => response.ok()??,
                 _ = asking.tick() => {
                     requests.ask_progress();
-                    if spoke.elapsed() > IDLE_TIMEOUT {
+                    if last_response.elapsed() > IDLE_TIMEOUT {
                         return None;
                     }
                     continue;
                 }
             };
-            spoke = Instant::now();
+            last_response = Instant::now();
             self.take(shared, response)?;
             if lazy && !shared.stopped() {
                 // A slow watcher makes the member queue events. After the run all watchers are

@@ -265,8 +265,8 @@ async fn responses_are_compressed_only_if_the_request_was() {
     for (call, compressed) in calls {
         for url in &urls {
             let (head, body, _) = exchange(url, &call).await;
-            let said = head.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
-            assert_eq!((said, body.first() == Some(&1)), (compressed, compressed), "{} at {url}", call.name);
+            let actual = head.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+            assert_eq!((actual, body.first() == Some(&1)), (compressed, compressed), "{} at {url}", call.name);
         }
     }
     victim.check("compression").await;
@@ -276,7 +276,7 @@ async fn responses_are_compressed_only_if_the_request_was() {
 async fn bad_calls_get_etcds_errors() {
     let mut victim = Victim::new(&[]).await;
     let mut etcd = Cluster::prepare(1, &[]);
-    let told = match find_tool("etcd") {
+    let has_etcd = match find_tool("etcd") {
         Some(binary) => {
             etcd.members[0].binary = binary;
             etcd.start_all();
@@ -291,14 +291,14 @@ async fn bad_calls_get_etcds_errors() {
     let mut wrong = Vec::new();
     for call in [paths(), headers(), frames(), messages(), sizes()].into_iter().flatten() {
         let expected = (call.code, call.message.to_owned());
-        let said = call_status(&victim.url(), &call).await;
-        if said != expected {
-            wrong.push(format!("{}: rusd says {said:?}, not {expected:?}", call.name));
+        let actual = call_status(&victim.url(), &call).await;
+        if actual != expected {
+            wrong.push(format!("{}: rusd says {actual:?}, not {expected:?}", call.name));
         }
-        if told && call.as_etcd {
-            let said = call_status(&etcd.members[0].client_url(), &call).await;
-            if said != expected {
-                wrong.push(format!("{}: etcd says {said:?}, not {expected:?}", call.name));
+        if has_etcd && call.as_etcd {
+            let actual = call_status(&etcd.members[0].client_url(), &call).await;
+            if actual != expected {
+                wrong.push(format!("{}: etcd says {actual:?}, not {expected:?}", call.name));
             }
         }
     }

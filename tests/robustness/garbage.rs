@@ -156,14 +156,14 @@ async fn malformed_requests_end_their_connection_at_most() {
             wire.send(bytes).await;
             wire.send(&frame(PING, 0, 0, b"anybody?")).await;
             // h2 closes the connection for some of these. Any reply from the server is enough.
-            let mut told = 0;
+            let mut reply_count = 0;
             while let Some((kind, flags, _, _)) = wire.next(TEST_TIMEOUT).await {
-                told += 1;
+                reply_count += 1;
                 if kind == PING && flags & ACK != 0 || kind == GOAWAY {
                     break;
                 }
             }
-            assert!(told > 0, "nothing comes back after {what} on {port}");
+            assert!(reply_count > 0, "nothing comes back after {what} on {port}");
         }
     }
     victim.check("malformed requests").await;

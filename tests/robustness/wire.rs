@@ -89,7 +89,7 @@ impl Wire {
 
     /// The next frame as kind, flags, stream and payload. `None` if the server has closed the
     /// connection, or sends nothing for this long.
-    pub async fn next(&mut self, patience: Duration) -> Option<(u8, u8, u32, Vec<u8>)> {
+    pub async fn next(&mut self, timeout: Duration) -> Option<(u8, u8, u32, Vec<u8>)> {
         let read = async {
             let mut head = [0; 9];
             self.0.read_exact(&mut head).await.ok()?;
@@ -99,12 +99,12 @@ impl Wire {
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & 0x7fff_ffff;
             Some((head[3], head[4], stream, payload))
         };
-        tokio::time::timeout(patience, read).await.ok().flatten()
+        tokio::time::timeout(timeout, read).await.ok().flatten()
     }
 
     /// Reads until the server closes the connection, and returns what it has sent. `None` if it
     /// doesn't close it in time.
-    pub async fn rest(&mut self, patience: Duration) -> Option<Vec<u8>> {
+    pub async fn rest(&mut self, timeout: Duration) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         let read = async {
             let mut buffer = [0; 16 << 10];
@@ -115,7 +115,7 @@ impl Wire {
                 }
             }
         };
-        tokio::time::timeout(patience, read).await.ok()?;
+        tokio::time::timeout(timeout, read).await.ok()?;
         Some(bytes)
     }
 }

@@ -308,9 +308,9 @@ fn each_call_has_a_rule() {
 async fn every_rpc_enforces_its_rule() {
     let ours = outcomes(&Cluster::running(1, &["--bcrypt-cost=4"]).await).await;
     let rules = rows(0, "");
-    for (method, caller, told) in &ours {
+    for (method, caller, error) in &ours {
         let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
-        assert_eq!(told.as_deref(), rule.auth_error(caller), "{method} by {caller}");
+        assert_eq!(error.as_deref(), rule.auth_error(caller), "{method} by {caller}");
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
     let mut etcd = Cluster::prepare(1, &["--bcrypt-cost=4"]);
@@ -364,12 +364,12 @@ async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'stati
 async fn a_stale_token_is_accepted_where_etcd_accepts_it() {
     let ours = outcomes_of_old_tokens(&signing(None).await).await;
     let rules = rows(0, "");
-    for (method, caller, told) in &ours {
+    for (method, caller, error) in &ours {
         let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
         let is_root_with_leases = *caller == "root" && method.contains("/Lease");
         let depends_on_keys = matches!(rule, Rule::Readers | Rule::Writers) && !is_root_with_leases;
         let expected = if depends_on_keys { Some(OLD) } else { rule.auth_error(caller) };
-        assert_eq!(told.as_deref(), expected, "{method} by {caller}");
+        assert_eq!(error.as_deref(), expected, "{method} by {caller}");
     }
     let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
     let theirs = outcomes_of_old_tokens(&signing(Some(binary)).await).await;

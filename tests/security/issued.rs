@@ -12,9 +12,9 @@ use std::process::Command;
 
 const OWNERS: [&str; 3] = ["--member=0=localhost,127.0.0.1,::1", "--member=1=127.0.0.1", "--client=root"];
 
-fn certs(directory: &Path, words: &[&str]) -> RunOutput {
+fn certs(directory: &Path, arguments: &[&str]) -> RunOutput {
     let mut command = Command::new(rusd());
-    command.arg("certs").arg(directory).args(words);
+    command.arg("certs").arg(directory).args(arguments);
     run(command, TEST_TIMEOUT)
 }
 
@@ -56,7 +56,7 @@ async fn members_and_clients_connect_with_issued_certificates() {
         let endpoints: Vec<String> = cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
         let flag = |name: &str, file: &str| format!("--{name}={}", pki.join(file).display());
         let files = [flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
-        let ask = |words: &[&str]| etcdctl(&endpoints, &[&files.each_ref().map(String::as_str)[..], words].concat());
+        let ask = |arguments: &[&str]| etcdctl(&endpoints, &[&files.each_ref().map(String::as_str)[..], arguments].concat());
         eventually("a put", || async { (ask(&["put", "a", "1"]).code == Some(0)).then_some(()) }).await;
         // The files are renewed while members run, and take effect on the next connection.
         let renewed = certs(&pki, &["--renew"]);

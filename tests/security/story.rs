@@ -74,11 +74,11 @@ const COMMANDS: &[&str] = &[
 
 fn transcript(cluster: &Cluster) -> Vec<String> {
     let answer = |line: &&str| {
-        let words = line.split(' ').flat_map(|word| match word.strip_prefix('@') {
+        let arguments = line.split(' ').flat_map(|word| match word.strip_prefix('@') {
             Some(user) => vec!["--user", user],
             None => vec![word],
         });
-        let ended = cluster.etcdctl(&words.collect::<Vec<_>>());
+        let ended = cluster.etcdctl(&arguments.collect::<Vec<_>>());
         // The client's own log lines contain addresses and times.
         let errors: Vec<&str> = ended.stderr.lines().filter(|line| !line.starts_with('{')).collect();
         format!("{line}\n{}{}", ended.stdout, errors.join("\n"))

@@ -19,8 +19,8 @@ async fn control_files_that_were_cut_flipped_or_lost_are_refused() {
         let (file, size) = (path.to_str().expect("UTF-8").to_owned(), std::fs::metadata(&path).expect("a file").len() as usize);
         let advice = if name == "FORMAT" { OLDER } else { ADVICE };
         for cut in [0, size / 2] {
-            let words = [file.as_str(), if cut == 0 && name == "FORMAT" { "" } else { advice }];
-            store.refused_untouched(&format!("{name} cut to {cut} bytes"), &words, |store| {
+            let fragments = [file.as_str(), if cut == 0 && name == "FORMAT" { "" } else { advice }];
+            store.refused_untouched(&format!("{name} cut to {cut} bytes"), &fragments, |store| {
                 alter(&store.file(name), |bytes| bytes.truncate(cut));
             });
         }

@@ -20,19 +20,19 @@ const INSPECTIONS: [&[&str]; 5] = [
     &["utl", "hashkv", "DIR"],
 ];
 
-fn offline(words: &[&str], directory: &Path) -> RunOutput {
+fn offline(args: &[&str], directory: &Path) -> RunOutput {
     let mut command = Command::new(rusd());
-    command.args(words.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }));
+    command.args(args.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }));
     run(command, TEST_TIMEOUT)
 }
 
 /// Runs every inspection, none of which may change anything.
 fn inspect(case: &str, directory: &Path, is_intact: bool) {
     let before = tree(directory);
-    for words in INSPECTIONS {
-        let ended = offline(words, directory);
-        assert_eq!(ended.code == Some(0), is_intact, "{case}, {words:?}: {}", ended.stderr);
-        assert_eq!(differences(&before, &tree(directory)), Vec::<String>::new(), "{case}, {words:?}");
+    for args in INSPECTIONS {
+        let ended = offline(args, directory);
+        assert_eq!(ended.code == Some(0), is_intact, "{case}, {args:?}: {}", ended.stderr);
+        assert_eq!(differences(&before, &tree(directory)), Vec::<String>::new(), "{case}, {args:?}");
     }
 }
 

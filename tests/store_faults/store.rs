@@ -58,11 +58,11 @@ impl Store {
 
     /// With this damage the member must refuse to start with an error that contains all
     /// `fragments`, and must change nothing.
-    pub fn refused_untouched(&self, case: &str, words: &[&str], damage: impl FnOnce(&Self)) {
+    pub fn refused_untouched(&self, case: &str, fragments: &[&str], damage: impl FnOnce(&Self)) {
         self.restore();
         damage(self);
         let before = tree(self.data_dir());
-        refusal(case, &self.run_to_exit(), words);
+        refusal(case, &self.run_to_exit(), fragments);
         assert_eq!(differences(&before, &tree(self.data_dir())), Vec::<String>::new(), "{case}");
     }
 
@@ -95,7 +95,7 @@ fn value(number: usize) -> Vec<u8> {
 
 /// Asserts exit code 1, no panic, and one error line that contains all `fragments`, ignoring case.
 /// Returns the error.
-pub fn refusal(case: &str, ended: &RunOutput, words: &[&str]) -> String {
+pub fn refusal(case: &str, ended: &RunOutput, fragments: &[&str]) -> String {
     let output = format!("{}{}", ended.stdout, ended.stderr);
     assert_eq!(ended.code, Some(1), "{case}:\n{}", tail(&output));
     for word in ["panicked at", "RUST_BACKTRACE", "stack backtrace"] {
@@ -103,17 +103,17 @@ pub fn refusal(case: &str, ended: &RunOutput, words: &[&str]) -> String {
     }
     let lines =
         output.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap_or_else(|_| panic!("{case}: bare {line}")));
-    let loud: Vec<_> = lines.filter(|line| matches!(line["level"].as_str(), Some("error" | "fatal"))).collect();
-    assert_eq!(loud.len(), 1, "{case}: expected exactly one error line: {loud:#?}");
-    let sentence = loud[0]["error"].as_str().unwrap_or_default().to_owned();
+    let errors: Vec<_> = lines.filter(|line| matches!(line["level"].as_str(), Some("error" | "fatal"))).collect();
+    assert_eq!(errors.len(), 1, "{case}: expected exactly one error line: {errors:#?}");
+    let message = errors[0]["error"].as_str().unwrap_or_default().to_owned();
     // Which file hits the fault first is random. Also, storage formats OS errors as Rust does, and
     // the code above it as Go does.
-    let lower = sentence.to_lowercase();
-    for word in words {
-        assert!(lower.contains(&word.to_lowercase()), "{case}: no {word:?} in {sentence:?}");
+    let lower = message.to_lowercase();
+    for word in fragments {
+        assert!(lower.contains(&word.to_lowercase()), "{case}: no {word:?} in {message:?}");
     }
-    println!("{case}: {sentence}");
-    sentence
+    println!("{case}: {message}");
+    message
 }
 
 /// Copies a directory with its permissions.

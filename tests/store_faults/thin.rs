@@ -113,17 +113,17 @@ async fn what_is_acknowledged_after_refused_writes_outlives_a_reboot() {
         Err(error) => return skipped("a disk that refuses writes for a while", &error),
     };
     cluster.members[0].data_dir = disk.mount.join("data");
-    let mut told = Acknowledged(Vec::new());
+    let mut acknowledged = Acknowledged(Vec::new());
     for round in 0..3 {
         cluster.start(0);
         cluster.wait_ready(0).await;
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for number in 0..60 {
-            assert!(told.put(&client, format!("{round}/{number}")).await, "a healthy disk");
+            assert!(acknowledged.put(&client, format!("{round}/{number}")).await, "a healthy disk");
         }
         disk.fill();
         let mut number = 60;
-        while told.put(&client, format!("{round}/{number}")).await {
+        while acknowledged.put(&client, format!("{round}/{number}")).await {
             number += 1;
         }
         let status = cluster.members[0].process().wait().await;
@@ -136,10 +136,10 @@ async fn what_is_acknowledged_after_refused_writes_outlives_a_reboot() {
         cluster.start(0);
         cluster.wait_ready(0).await;
         let client = Client::long_timeout(&cluster.members[0].client_url());
-        for key in &told.0 {
+        for key in &acknowledged.0 {
             assert_eq!(client.get(key.clone()).await.expect("a read"), Some(value(key)), "{key} after {after}");
         }
-        assert!(told.put(&client, format!("after {after}")).await, "a healthy disk");
+        assert!(acknowledged.put(&client, format!("after {after}")).await, "a healthy disk");
         assert!(cluster.terminate(0).await.success());
         if reboots {
             disk.reboot();

@@ -137,8 +137,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
         if self.holds_pong(cx) {
             return Poll::Ready(Ok(()));
         }
-        let little = !self.buffer.is_empty() && self.written == 0 && self.buffer.len() < MAX_BUFFER_BYTES / 2;
-        if little && self.should_yield() {
+        let is_small = !self.buffer.is_empty() && self.written == 0 && self.buffer.len() < MAX_BUFFER_BYTES / 2;
+        if is_small && self.should_yield() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -43,8 +43,8 @@ impl Dialer {
     }
 
     /// Sets the connect timeout per URL while others are left to try.
-    pub fn with_connect_timeout(self, patience: Duration) -> Self {
-        Self { connect_timeout: Some(patience), ..self }
+    pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout: Some(connect_timeout), ..self }
     }
 
     /// Sets the source address of connections. With `None` the kernel chooses it.
@@ -68,9 +68,9 @@ impl Dialer {
     /// # Errors
     /// Returns the error of the last valid URL.
     pub async fn dial(&self, urls: &[String]) -> io::Result<Stream> {
-        let is_secret = |url: &str| self.is_client && url.starts_with("unixs:");
+        let is_unix_tls = |url: &str| self.is_client && url.starts_with("unixs:");
         let targets: Vec<Target> =
-            urls.iter().filter_map(|url| target(url).map(|target| Target { tls: target.tls || is_secret(url), ..target })).collect();
+            urls.iter().filter_map(|url| target(url).map(|target| Target { tls: target.tls || is_unix_tls(url), ..target })).collect();
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no peer URL");
         for (left, target) in (0..targets.len()).rev().zip(targets) {
             let connecting = self.connect(target);

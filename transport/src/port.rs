@@ -173,8 +173,8 @@ enum AsyncSocket {
 impl Listener {
     /// Sets how long a connection may accept no data before the kernel closes it. etcd's keep-alive
     /// timeout sets this too.
-    pub fn with_user_timeout(self, patience: Duration) -> Self {
-        Self { user_timeout: patience, ..self }
+    pub fn with_user_timeout(self, user_timeout: Duration) -> Self {
+        Self { user_timeout, ..self }
     }
 
     /// Returns the next connection. Errors of single connections are ignored; others are retried
@@ -204,13 +204,13 @@ fn is_connection_error(error: &io::Error) -> bool {
 
 /// Disables Nagle's algorithm, and enables keep-alive so that the connection doesn't outlive a
 /// vanished client.
-fn configure_socket(stream: TcpStream, patience: Duration) -> Socket {
+fn configure_socket(stream: TcpStream, user_timeout: Duration) -> Socket {
     let socket = SockRef::from(&stream);
     let probes = TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL);
     let set = stream
         .set_nodelay(true)
         .and_then(|()| socket.set_tcp_keepalive(&probes))
-        .and_then(|()| socket.set_tcp_user_timeout(Some(patience)));
+        .and_then(|()| socket.set_tcp_user_timeout(Some(user_timeout)));
     if let Err(error) = set {
         tracing::debug!(%error, "failed to set socket options");
     }

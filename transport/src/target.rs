@@ -58,7 +58,7 @@ mod tests {
     fn a_url_is_parsed_to_a_host_or_a_socket_path() {
         let tcp = |host: &str, port| Some(Target { destination: Destination::Tcp(host.into(), port), tls: false });
         let unix = |path: &str| Some(Target { destination: Destination::Unix(path.into()), tls: false });
-        for (url, leads) in [
+        for (url, expected) in [
             ("http://a", tcp("a", 80)),
             ("http://a:", tcp("a", 80)),
             ("http://[::1]", tcp("::1", 80)),
@@ -79,7 +79,7 @@ mod tests {
             ("unix:///run/peer", unix("/run/peer")),
             ("unixs:///run/peer", unix("/run/peer")),
         ] {
-            assert_eq!(target(url), leads, "{url}");
+            assert_eq!(target(url), expected, "{url}");
         }
     }
 }

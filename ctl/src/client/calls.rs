@@ -83,27 +83,27 @@ pub mod method {
 }
 
 impl ClientInner {
-    pub async fn range(&self, request: RangeRequest, until: Deadline) -> Result<RangeResponse, RpcError> {
-        self.call(method::RANGE, request, until).await
+    pub async fn range(&self, request: RangeRequest, deadline: Deadline) -> Result<RangeResponse, RpcError> {
+        self.call(method::RANGE, request, deadline).await
     }
 
-    pub async fn delete(&self, request: DeleteRangeRequest, until: Deadline) -> Result<DeleteRangeResponse, RpcError> {
-        self.call(method::DELETE_RANGE, request, until).await
+    pub async fn delete(&self, request: DeleteRangeRequest, deadline: Deadline) -> Result<DeleteRangeResponse, RpcError> {
+        self.call(method::DELETE_RANGE, request, deadline).await
     }
 
     /// Read-only txns are retried like other reads.
-    pub async fn txn(&self, request: TxnRequest, until: Deadline) -> Result<TxnResponse, RpcError> {
+    pub async fn txn(&self, request: TxnRequest, deadline: Deadline) -> Result<TxnResponse, RpcError> {
         use crate::pb::request_op::Request;
         let reads = request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))));
-        self.call(Method { is_retryable: reads, ..method::TXN }, request, until).await
+        self.call(Method { is_retryable: reads, ..method::TXN }, request, deadline).await
     }
 
-    pub async fn status(&self, until: Deadline) -> Result<StatusResponse, RpcError> {
-        self.call(method::STATUS, StatusRequest {}, until).await
+    pub async fn status(&self, deadline: Deadline) -> Result<StatusResponse, RpcError> {
+        self.call(method::STATUS, StatusRequest {}, deadline).await
     }
 
-    pub async fn members(&self, linearizable: bool, until: Deadline) -> Result<MemberListResponse, RpcError> {
-        self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, until).await
+    pub async fn members(&self, linearizable: bool, deadline: Deadline) -> Result<MemberListResponse, RpcError> {
+        self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, deadline).await
     }
 }
 

@@ -74,7 +74,7 @@ impl EndpointConnector {
             insecure_skip_verify: secure.skips_verification,
             ..Tls::default()
         };
-        let is_secret = tls != Tls::default() || name.is_some() || !secure.is_plaintext;
+        let defaults_to_tls = tls != Tls::default() || name.is_some() || !secure.is_plaintext;
         let dialer = if tls == Tls::default() {
             Dialer::default()
         } else {
@@ -83,8 +83,8 @@ impl EndpointConnector {
                 Err(error) => return fail(BAD_ARGS, error),
             }
         };
-        let plain_dialer = dialer.with_server_name(name);
-        Ok(Self { dialer: plain_dialer.clone().for_clients(), http_dialer: plain_dialer, defaults_to_tls: is_secret })
+        let http_dialer = dialer.with_server_name(name);
+        Ok(Self { dialer: http_dialer.clone().for_clients(), http_dialer, defaults_to_tls })
     }
 
     /// Whether to use TLS. As in etcd's client, the first endpoint decides for all.
@@ -98,10 +98,10 @@ impl EndpointConnector {
 
     /// Returns the URL of an endpoint, with a scheme that reflects TLS.
     pub fn url(&self, endpoint: &str) -> String {
-        let secret = if self.uses_tls(endpoint) { "s" } else { "" };
+        let tls_suffix = if self.uses_tls(endpoint) { "s" } else { "" };
         match address(endpoint) {
-            Address::UnixSocket(file) => format!("unix{secret}:{file}"),
-            Address::Host(host) => format!("http{secret}://{host}"),
+            Address::UnixSocket(file) => format!("unix{tls_suffix}:{file}"),
+            Address::Host(host) => format!("http{tls_suffix}://{host}"),
         }
     }
 
@@ -147,14 +147,14 @@ impl ClientInner {
             let channel = self.connector.connect(&self.endpoints[endpoint], with_tls, self.keep_alive).await?;
             Ok::<_, String>(Connection { channel, endpoint, is_abandoned: AtomicBool::new(false) })
         };
-        let mut pause = BACKOFF_RANGE.0;
+        let mut backoff = BACKOFF_RANGE.0;
         loop {
             match select_ok((0..count).map(|endpoint| Box::pin(dial(endpoint)))).await {
                 Ok((connection, _)) => return connection,
                 Err(error) => *self.last_error.lock() = Some(error),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_RANGE.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_RANGE.1);
         }
     }
 

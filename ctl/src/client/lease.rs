@@ -40,9 +40,9 @@ impl Session {
 
 /// Keeps a lease alive until it is lost, which closes the channel.
 pub fn keep_alive(client: &Client, id: i64) -> Receiver<LeaseKeepAliveResponse> {
-    let (answers, received) = mpsc::channel(CHANNEL_CAPACITY);
+    let (responses, received) = mpsc::channel(CHANNEL_CAPACITY);
     let client = client.clone();
-    tokio::spawn(async move { keep_alive_loop(&client, id, &answers).await });
+    tokio::spawn(async move { keep_alive_loop(&client, id, &responses).await });
     received
 }
 
@@ -53,11 +53,11 @@ async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveRe
         let (requests, sent) = mpsc::channel(1);
         let _ = requests.send(LeaseKeepAliveRequest { id }).await;
         let opening = client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, ReceiverStream::new(sent), true);
-        if let Ok(Ok(mut answers)) = timeout_at(deadline, opening).await {
-            while let Ok(Ok(Some(answer))) = timeout_at(deadline, answers.message()).await {
-                let Some(ttl_secs) = u64::try_from(answer.ttl).ok().filter(|ttl| *ttl > 0) else { return };
+        if let Ok(Ok(mut responses)) = timeout_at(deadline, opening).await {
+            while let Ok(Ok(Some(response))) = timeout_at(deadline, responses.message()).await {
+                let Some(ttl_secs) = u64::try_from(response.ttl).ok().filter(|ttl| *ttl > 0) else { return };
                 deadline = Instant::now() + Duration::from_secs(ttl_secs);
-                if let Err(TrySendError::Closed(_)) = out.try_send(answer) {
+                if let Err(TrySendError::Closed(_)) = out.try_send(response) {
                     return;
                 }
                 sleep(Duration::from_secs(ttl_secs) / 3).await;

@@ -72,13 +72,13 @@ pub async fn client(settings: &Settings) -> Outcome<Client> {
 
 /// Creates a client for specific endpoints.
 pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger) -> Outcome<Client> {
-    let way = EndpointConnector::new(&settings.secure)?;
+    let connector = EndpointConnector::new(&settings.secure)?;
     if endpoints.is_empty() {
         return fail(NO_CONNECTION, "etcdclient: no available endpoints");
     }
     let client = Arc::new(ClientInner {
         endpoints: endpoints.to_vec(),
-        connector: way,
+        connector,
         keep_alive: settings.keep_alive,
         dial_timeout: settings.dial_timeout,
         max_message_bytes: settings.max_message_bytes,
@@ -88,8 +88,8 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
         last_error: Mutex::default(),
         logger,
     });
-    let until = Some(settings.dial_timeout).filter(|timeout| !timeout.is_zero()).map(|timeout| Instant::now() + timeout);
-    match client.authenticate(until).await {
+    let deadline = Some(settings.dial_timeout).filter(|timeout| !timeout.is_zero()).map(|timeout| Instant::now() + timeout);
+    match client.authenticate(deadline).await {
         Ok(()) => Ok(client),
         Err(failure) => fail(NO_CONNECTION, failure),
     }
@@ -97,10 +97,10 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
 
 impl ClientInner {
     /// Obtains an auth token from any endpoint that can issue one.
-    async fn authenticate(&self, until: Deadline) -> Result<(), RpcError> {
+    async fn authenticate(&self, deadline: Deadline) -> Result<(), RpcError> {
         let mut attempt = 0;
         loop {
-            match self.try_authenticate(until, attempt, false).await {
+            match self.try_authenticate(deadline, attempt, false).await {
                 Err(failure) if self.is_unavailable(&failure) && attempt + 1 < MAX_ATTEMPTS => sleep(RETRY_DELAY).await,
                 outcome => return outcome,
             }
@@ -109,13 +109,13 @@ impl ClientInner {
     }
 
     /// Requests an auth token from one endpoint. None is needed if authentication is disabled.
-    async fn try_authenticate(&self, until: Deadline, attempt: u32, needs_leader: bool) -> Result<(), RpcError> {
+    async fn try_authenticate(&self, deadline: Deadline, attempt: u32, needs_leader: bool) -> Result<(), RpcError> {
         let token = match &self.user {
             User::Token(token) => Some(token.clone()),
             User::Password(name, password) if !name.is_empty() && !password.is_empty() => {
                 let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-                match self.try_call::<_, AuthenticateResponse>(method::AUTHENTICATE, &request, until, attempt, needs_leader).await {
-                    Ok(answer) => Some(answer.token),
+                match self.try_call::<_, AuthenticateResponse>(method::AUTHENTICATE, &request, deadline, attempt, needs_leader).await {
+                    Ok(response) => Some(response.token),
                     Err(failure) if failure.is("etcdserver: authentication is not enabled") => None,
                     Err(failure) => return Err(failure),
                 }
@@ -128,7 +128,7 @@ impl ClientInner {
 
     /// Sends a unary RPC. If the endpoint is unavailable, fails over, provided that the request was
     /// not sent yet or is idempotent.
-    pub async fn call<Q, A>(&self, method: Method, request: Q, until: Deadline) -> Result<A, RpcError>
+    pub async fn call<Q, A>(&self, method: Method, request: Q, deadline: Deadline) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -138,15 +138,15 @@ impl ClientInner {
             if attempt > 0 {
                 sleep(RETRY_DELAY).await;
             }
-            let failure = match self.try_call(method, &request, until, attempt, false).await {
-                Ok(answer) => return Ok(answer),
+            let failure = match self.try_call(method, &request, deadline, attempt, false).await {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             if failure.is_timeout {
                 return Err(failure);
             }
             if self.is_token_stale(&failure) {
-                self.authenticate(until).await?;
+                self.authenticate(deadline).await?;
             } else if !(self.is_from_learner(&failure) || method.is_retryable && failure.code == Code::Unavailable) {
                 return Err(failure);
             }
@@ -175,7 +175,7 @@ impl ClientInner {
     }
 
     /// Makes one attempt. If the endpoint is unavailable or times out, the next RPC fails over.
-    async fn try_call<Q, A>(&self, method: Method, request: &Q, until: Deadline, attempt: u32, needs_leader: bool) -> Result<A, RpcError>
+    async fn try_call<Q, A>(&self, method: Method, request: &Q, deadline: Deadline, attempt: u32, needs_leader: bool) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -190,8 +190,8 @@ impl ClientInner {
             loop {
                 let connection = used.insert(self.connection().await);
                 let mut request = self.prepare(Request::new(request.clone()), needs_leader);
-                if let Some(until) = until {
-                    request.set_timeout(until.saturating_duration_since(Instant::now()));
+                if let Some(deadline) = deadline {
+                    request.set_timeout(deadline.saturating_duration_since(Instant::now()));
                 }
                 let grpc = tonic::client::Grpc::new(connection.channel.clone());
                 let mut grpc = grpc.max_decoding_message_size(self.max_message_bytes.1).max_encoding_message_size(usize::MAX);
@@ -203,11 +203,11 @@ impl ClientInner {
                 sleep(RETRY_DELAY).await;
             }
         };
-        let outcome = with_deadline(until, calling).await;
+        let outcome = with_deadline(deadline, calling).await;
         let failure = match outcome {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            Ok(Ok(response)) => return Ok(response.into_inner()),
             // tonic enforces the deadline too.
-            Ok(Err(status)) if until.is_some_and(|until| Instant::now() + RETRY_DELAY >= until) => match RpcError::from(status) {
+            Ok(Err(status)) if deadline.is_some_and(|deadline| Instant::now() + RETRY_DELAY >= deadline) => match RpcError::from(status) {
                 failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => RpcError::timed_out(self.waited_for()),
                 failure => failure,
             },
@@ -227,7 +227,7 @@ impl ClientInner {
     }
 
     fn report(&self, method: Method, attempt: u32, failure: RpcError) -> RpcError {
-        let target = self.endpoints[0].split_once("://").map_or(&self.endpoints[0][..], |(_, place)| place);
+        let target = self.endpoints[0].split_once("://").map_or(&self.endpoints[0][..], |(_, address)| address);
         let fields = [
             ("target", format!("etcd-endpoints:///{target}").into()),
             ("method", method.path.into()),
@@ -280,8 +280,8 @@ impl ClientInner {
             false => failure,
         };
         // The token may have expired while the previous stream was open.
-        let until = Instant::now() + self.dial_timeout.max(Duration::from_secs(1));
-        self.try_authenticate(Some(until), 0, needs_leader).await.map_err(retryable)?;
+        let deadline = Instant::now() + self.dial_timeout.max(Duration::from_secs(1));
+        self.try_authenticate(Some(deadline), 0, needs_leader).await.map_err(retryable)?;
         let connection = self.connection().await;
         let request = self.prepare(Request::new(requests), needs_leader);
         let mut grpc = tonic::client::Grpc::new(connection.channel.clone()).max_decoding_message_size(self.max_message_bytes.1);
@@ -298,9 +298,9 @@ impl ClientInner {
 }
 
 /// Runs a future with an optional deadline.
-pub async fn with_deadline<T>(until: Deadline, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
-    match until {
-        Some(until) => timeout_at(until, work).await,
+pub async fn with_deadline<T>(deadline: Deadline, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await,
         None => future::FutureExt::map(work, Ok).await,
     }
 }

@@ -21,22 +21,22 @@ pub struct HttpResponse {
 pub async fn http_get(stream: &mut Stream, path: &str) -> io::Result<HttpResponse> {
     // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
-    let mut answer = Vec::new();
-    match stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut answer).await {
+    let mut response = Vec::new();
+    match stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await {
         // Some servers close a TLS connection without `close_notify`.
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof || answer.is_empty() => return Err(error),
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof || response.is_empty() => return Err(error),
         _ => {}
     }
-    Ok(HttpResponse::read(&String::from_utf8_lossy(&answer)))
+    Ok(HttpResponse::read(&String::from_utf8_lossy(&response)))
 }
 
 impl HttpResponse {
-    fn read(answer: &str) -> Self {
-        let (head, text) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
-        let is_there = head.split(' ').nth(1) == Some("200");
+    fn read(response: &str) -> Self {
+        let (head, text) = response.split_once("\r\n\r\n").unwrap_or((response, ""));
+        let is_ok = head.split(' ').nth(1) == Some("200");
         let date = head.lines().filter_map(|line| line.split_once(':')).find(|(name, _)| name.eq_ignore_ascii_case("date"));
         let date = date.and_then(|(_, date)| chrono::DateTime::parse_from_rfc2822(date.trim()).ok());
-        Self { date_secs: date.map(|date| date.timestamp()), text: if is_there { text.to_owned() } else { String::new() } }
+        Self { date_secs: date.map(|date| date.timestamp()), text: if is_ok { text.to_owned() } else { String::new() } }
     }
 
     /// The value of a series. `name` includes its labels, if any.

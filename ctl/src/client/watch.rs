@@ -38,15 +38,15 @@ impl WatchStream {
 impl Watcher {
     /// With `needs_leader`, watches are cancelled when the server has no leader.
     pub fn new(client: &Client, needs_leader: bool) -> Self {
-        let (orders, received) = mpsc::channel(CHANNEL_CAPACITY);
+        let (commands, received) = mpsc::channel(CHANNEL_CAPACITY);
         tokio::spawn(run(client.clone(), needs_leader, received));
-        Self(orders)
+        Self(commands)
     }
 
     pub async fn watch(&self, request: WatchCreateRequest) -> WatchStream {
-        let (answers, watching) = mpsc::channel(CHANNEL_CAPACITY);
+        let (responses, watching) = mpsc::channel(CHANNEL_CAPACITY);
         // The task lives at least as long as the watcher.
-        let _ = self.0.send(WatchCommand::Watch(request, answers)).await;
+        let _ = self.0.send(WatchCommand::Watch(request, responses)).await;
         WatchStream(watching)
     }
 
@@ -65,32 +65,32 @@ struct Watch {
     responses: Sender<WatchUpdate>,
 }
 
-async fn run(client: Client, needs_leader: bool, mut orders: Receiver<WatchCommand>) {
+async fn run(client: Client, needs_leader: bool, mut commands: Receiver<WatchCommand>) {
     let mut watches: Vec<Watch> = Vec::new();
     let mut next = None;
     loop {
         // Without watches no stream is needed.
         if watches.is_empty() && next.is_none() {
-            next = orders.recv().await;
+            next = commands.recv().await;
             if next.is_none() {
                 return;
             }
         }
         watches.iter_mut().for_each(|watch| watch.id = None);
         let (requests, sent) = mpsc::channel(CHANNEL_CAPACITY);
-        let mut answers = open(client.clone(), needs_leader, sent);
+        let mut responses = open(client.clone(), needs_leader, sent);
         create_next(&watches, &requests).await;
         let failure = loop {
-            let order = match next.take() {
-                Some(order) => order,
+            let command = match next.take() {
+                Some(command) => command,
                 None => tokio::select! {
                     // Once the watcher is dropped there are no more commands, but existing watches
                     // continue.
-                    Some(order) = orders.recv() => order,
-                    answer = answers.recv() => match answer {
-                        Some(Ok(answer)) => {
-                            dispatch(&mut watches, answer, &requests).await;
-                            if watches.is_empty() && orders.is_closed() {
+                    Some(command) = commands.recv() => command,
+                    response = responses.recv() => match response {
+                        Some(Ok(response)) => {
+                            dispatch(&mut watches, response, &requests).await;
+                            if watches.is_empty() && commands.is_closed() {
                                 return;
                             }
                             continue;
@@ -100,9 +100,9 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<WatchComma
                     },
                 },
             };
-            match order {
-                WatchCommand::Watch(request, answers) => {
-                    watches.push(Watch { request, id: None, responses: answers });
+            match command {
+                WatchCommand::Watch(request, responses) => {
+                    watches.push(Watch { request, id: None, responses });
                     if watches.iter().filter(|watch| watch.id.is_none()).count() == 1 {
                         create_next(&watches, &requests).await;
                     }
@@ -112,8 +112,8 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<WatchComma
                 }
             }
         };
-        let ends = |failure: &RpcError| !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER);
-        if let Some(failure) = failure.filter(ends) {
+        let is_fatal = |failure: &RpcError| !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER);
+        if let Some(failure) = failure.filter(is_fatal) {
             for watch in watches.drain(..) {
                 let _ = watch.responses.send(WatchUpdate { canceled: true, error: Some(failure.to_string()), ..WatchUpdate::default() }).await;
             }
@@ -124,15 +124,15 @@ async fn run(client: Client, needs_leader: bool, mut orders: Receiver<WatchComma
 
 /// Opens the stream in its own task, since a server responds only after the first request.
 fn open(client: Client, needs_leader: bool, requests: Receiver<WatchRequest>) -> Receiver<Result<WatchResponse, RpcError>> {
-    let (answers, received) = mpsc::channel(1);
+    let (responses, received) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut stream = match client.stream(method::WATCH, ReceiverStream::new(requests), needs_leader).await {
             Ok(stream) => stream,
-            Err(failure) => return answers.send(Err(failure)).await.unwrap_or_default(),
+            Err(failure) => return responses.send(Err(failure)).await.unwrap_or_default(),
         };
-        while let Some(answer) = stream.message().await.map_err(RpcError::from).transpose() {
-            let is_last = answer.is_err();
-            if answers.send(answer).await.is_err() || is_last {
+        while let Some(response) = stream.message().await.map_err(RpcError::from).transpose() {
+            let is_last = response.is_err();
+            if responses.send(response).await.is_err() || is_last {
                 return;
             }
         }
@@ -151,16 +151,16 @@ async fn create_next(watches: &[Watch], requests: &Sender<WatchRequest>) {
     }
 }
 
-async fn dispatch(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Sender<WatchRequest>) {
-    let revision = answer.header.map_or(0, |header| header.revision);
-    if answer.created {
-        if let Some(place) = watches.iter().position(|watch| watch.id.is_none()) {
-            if answer.watch_id == NO_ID || (answer.canceled && !answer.cancel_reason.is_empty()) {
-                let refused = WatchUpdate { canceled: true, error: Some(answer.cancel_reason), ..WatchUpdate::default() };
-                let _ = watches.remove(place).responses.send(refused).await;
+async fn dispatch(watches: &mut Vec<Watch>, response: WatchResponse, requests: &Sender<WatchRequest>) {
+    let revision = response.header.map_or(0, |header| header.revision);
+    if response.created {
+        if let Some(index) = watches.iter().position(|watch| watch.id.is_none()) {
+            if response.watch_id == NO_ID || (response.canceled && !response.cancel_reason.is_empty()) {
+                let refused = WatchUpdate { canceled: true, error: Some(response.cancel_reason), ..WatchUpdate::default() };
+                let _ = watches.remove(index).responses.send(refused).await;
             } else {
-                let watch = &mut watches[place];
-                watch.id = Some(answer.watch_id);
+                let watch = &mut watches[index];
+                watch.id = Some(response.watch_id);
                 if watch.request.start_revision == 0 {
                     watch.request.start_revision = revision + 1;
                 }
@@ -168,34 +168,34 @@ async fn dispatch(watches: &mut Vec<Watch>, answer: WatchResponse, requests: &Se
         }
         return create_next(watches, requests).await;
     }
-    let (id, is_over) = (answer.watch_id, answer.canceled);
-    let is_silent = is_over && answer.compact_revision == 0;
-    let said = WatchUpdate {
-        header: answer.header.unwrap_or_default(),
-        events: Some(answer.events).filter(|events| !events.is_empty()),
-        compact_revision: answer.compact_revision,
-        canceled: answer.canceled,
+    let (id, is_canceled) = (response.watch_id, response.canceled);
+    let is_silent = is_canceled && response.compact_revision == 0;
+    let update = WatchUpdate {
+        header: response.header.unwrap_or_default(),
+        events: Some(response.events).filter(|events| !events.is_empty()),
+        compact_revision: response.compact_revision,
+        canceled: response.canceled,
         created: false,
-        cancel_reason: answer.cancel_reason,
+        cancel_reason: response.cancel_reason,
         error: None,
     };
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for mut watch in watches.drain(..) {
         if watch.id.is_none() || (watch.id != Some(id) && id != NO_ID) {
-            left.push(watch);
+            remaining.push(watch);
             continue;
         }
-        let last = said.events().last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+        let last = update.events().last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         watch.request.start_revision = last.unwrap_or(revision).max(watch.request.start_revision - 1) + 1;
-        let is_read = is_silent || watch.responses.send(said.clone()).await.is_ok();
+        let is_read = is_silent || watch.responses.send(update.clone()).await.is_ok();
         if !is_read {
             let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id });
             let _ = requests.send(request(cancel)).await;
-        } else if !is_over {
-            left.push(watch);
+        } else if !is_canceled {
+            remaining.push(watch);
         }
     }
-    *watches = left;
+    *watches = remaining;
 }
 
 impl WatchUpdate {

@@ -15,7 +15,7 @@ pub async fn help(call: Invocation) -> Outcome {
     match find(program, &call.args) {
         Ok((path, _)) => stdout(help_text(&path).as_bytes()),
         Err(_) => {
-            let topic: Vec<String> = call.args.iter().map(|word| format!("`{}`", text(word))).collect();
+            let topic: Vec<String> = call.args.iter().map(|arg| format!("`{}`", text(arg))).collect();
             let root = crate::line::CommandPath(vec![program]);
             stderr(format_args!("Unknown help topic [{}]\n{}", topic.join(" "), usage(&root)));
         }

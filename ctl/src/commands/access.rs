@@ -18,23 +18,23 @@ use std::io::BufRead;
 
 pub async fn status(mut call: Invocation) -> Outcome {
     call.expect_args(0, "auth status command does not accept any arguments")?;
-    let (client, printer, until) = call.connect().await?;
-    let answer: AuthStatusResponse = client.call(method::AUTH_STATUS, AuthStatusRequest {}, until).await?;
-    let simple = format!("Authentication Status: {}\nAuthRevision: {}", answer.enabled, answer.auth_revision);
-    printer.show_without_fields(&answer, |text| text.line(simple))
+    let (client, printer, deadline) = call.connect().await?;
+    let response: AuthStatusResponse = client.call(method::AUTH_STATUS, AuthStatusRequest {}, deadline).await?;
+    let simple = format!("Authentication Status: {}\nAuthRevision: {}", response.enabled, response.auth_revision);
+    printer.show_without_fields(&response, |text| text.line(simple))
 }
 
 /// Grants the `root` role to the `root` user first, if only that is missing.
 pub async fn enable(mut call: Invocation) -> Outcome {
     call.expect_args(0, "auth enable command does not accept any arguments")?;
-    let (client, _, until) = call.connect().await?;
-    let enable = || client.call::<_, AuthEnableResponse>(method::AUTH_ENABLE, AuthEnableRequest {}, until);
+    let (client, _, deadline) = call.connect().await?;
+    let enable = || client.call::<_, AuthEnableResponse>(method::AUTH_ENABLE, AuthEnableRequest {}, deadline);
     match enable().await {
         Err(failure) if failure.is(ROOT_ROLE_NOT_GRANTED) => {
             let root = || "root".to_owned();
-            let _: AuthRoleAddResponse = client.call(method::ROLE_ADD, AuthRoleAddRequest { name: root() }, until).await?;
+            let _: AuthRoleAddResponse = client.call(method::ROLE_ADD, AuthRoleAddRequest { name: root() }, deadline).await?;
             let request = AuthUserGrantRoleRequest { user: root(), role: root() };
-            let _: AuthUserGrantRoleResponse = client.call(method::USER_GRANT_ROLE, request, until).await?;
+            let _: AuthUserGrantRoleResponse = client.call(method::USER_GRANT_ROLE, request, deadline).await?;
             enable().await?;
         }
         outcome => {
@@ -47,8 +47,8 @@ pub async fn enable(mut call: Invocation) -> Outcome {
 
 pub async fn disable(mut call: Invocation) -> Outcome {
     call.expect_args(0, "auth disable command does not accept any arguments")?;
-    let (client, _, until) = call.connect().await?;
-    let _: AuthDisableResponse = client.call(method::AUTH_DISABLE, AuthDisableRequest {}, until).await?;
+    let (client, _, deadline) = call.connect().await?;
+    let _: AuthDisableResponse = client.call(method::AUTH_DISABLE, AuthDisableRequest {}, deadline).await?;
     stdout(b"Authentication Disabled\n");
     Ok(())
 }
@@ -73,45 +73,45 @@ fn password(call: &Invocation, user: &str) -> Outcome<String> {
 
 pub async fn add_user(mut call: Invocation) -> Outcome {
     call.expect_args(1, "user add command requires user name as its argument")?;
-    let (word, given, no_password) = (call.arg(0), call.flags.text("new-user-password"), call.flags.bool("no-password"));
-    let (name, password) = match word.split_once(':') {
-        _ if no_password => (word, String::new()),
-        _ if !given.is_empty() => (word, given),
+    let (arg, given, no_password) = (call.arg(0), call.flags.text("new-user-password"), call.flags.bool("no-password"));
+    let (name, password) = match arg.split_once(':') {
+        _ if no_password => (arg, String::new()),
+        _ if !given.is_empty() => (arg, given),
         Some(("", _)) => return fail(BAD_ARGS, "empty user name is not allowed"),
         Some((name, password)) => (name.to_owned(), password.to_owned()),
         None => {
-            let password = password(&call, &word)?;
-            (word, password)
+            let password = password(&call, &arg)?;
+            (arg, password)
         }
     };
     let (client, printer, _) = call.connect().await?;
     let options = Some(UserAddOptions { no_password });
     let request = AuthUserAddRequest { name: name.clone(), password, options, ..AuthUserAddRequest::default() };
-    let answer: AuthUserAddResponse = client.call(method::USER_ADD, request, None).await?;
+    let response: AuthUserAddResponse = client.call(method::USER_ADD, request, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("User {name} created"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn delete_user(mut call: Invocation) -> Outcome {
     call.expect_args(1, "user delete command requires user name as its argument")?;
     let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthUserDeleteResponse = client.call(method::USER_DELETE, AuthUserDeleteRequest { name: name.clone() }, None).await?;
+    let response: AuthUserDeleteResponse = client.call(method::USER_DELETE, AuthUserDeleteRequest { name: name.clone() }, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("User {name} deleted"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn get_user(mut call: Invocation) -> Outcome {
     call.expect_args(1, "user get command requires user name as its argument")?;
     let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthUserGetResponse = client.call(method::USER_GET, AuthUserGetRequest { name: name.clone() }, None).await?;
+    let response: AuthUserGetResponse = client.call(method::USER_GET, AuthUserGetRequest { name: name.clone() }, None).await?;
     if !call.flags.bool("detail") {
-        let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-        return printer.show_without_fields(&answer, |text| text.line(format!("User: {name}\nRoles:{roles}")));
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        return printer.show_without_fields(&response, |text| text.line(format!("User: {name}\nRoles:{roles}")));
     }
     stdout(format!("User: {name}\n").as_bytes());
-    for name in &answer.roles {
+    for name in &response.roles {
         stdout(b"\n");
         role::print(&client, printer, name).await?;
     }
@@ -121,8 +121,8 @@ pub async fn get_user(mut call: Invocation) -> Outcome {
 pub async fn users(mut call: Invocation) -> Outcome {
     call.expect_args(0, "user list command requires no arguments")?;
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthUserListResponse = client.call(method::USER_LIST, AuthUserListRequest {}, None).await?;
-    printer.show_without_fields(&answer, |text| answer.users.iter().for_each(|user| text.line(user)))
+    let response: AuthUserListResponse = client.call(method::USER_LIST, AuthUserListRequest {}, None).await?;
+    printer.show_without_fields(&response, |text| response.users.iter().for_each(|user| text.line(user)))
 }
 
 pub async fn change_password(mut call: Invocation) -> Outcome {
@@ -131,8 +131,8 @@ pub async fn change_password(mut call: Invocation) -> Outcome {
     let password = password(&call, &name)?;
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserChangePasswordRequest { name, password, ..AuthUserChangePasswordRequest::default() };
-    let answer: AuthUserChangePasswordResponse = client.call(method::USER_CHANGE_PASSWORD, request, None).await?;
-    printer.show(&answer, |text| text.line("Password updated"), |fields| fields.header(answer.header.as_ref()))
+    let response: AuthUserChangePasswordResponse = client.call(method::USER_CHANGE_PASSWORD, request, None).await?;
+    printer.show(&response, |text| text.line("Password updated"), |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn grant_role(mut call: Invocation) -> Outcome {
@@ -140,9 +140,9 @@ pub async fn grant_role(mut call: Invocation) -> Outcome {
     let (user, role) = (call.arg(0), call.arg(1));
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-    let answer: AuthUserGrantRoleResponse = client.call(method::USER_GRANT_ROLE, request, None).await?;
+    let response: AuthUserGrantRoleResponse = client.call(method::USER_GRANT_ROLE, request, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} is granted to user {user}"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn revoke_role(mut call: Invocation) -> Outcome {
@@ -150,7 +150,7 @@ pub async fn revoke_role(mut call: Invocation) -> Outcome {
     let (name, role) = (call.arg(0), call.arg(1));
     let (client, printer, _) = call.connect().await?;
     let request = AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
-    let answer: AuthUserRevokeRoleResponse = client.call(method::USER_REVOKE_ROLE, request, None).await?;
+    let response: AuthUserRevokeRoleResponse = client.call(method::USER_REVOKE_ROLE, request, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} is revoked from user {name}"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }

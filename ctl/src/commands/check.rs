@@ -77,22 +77,22 @@ impl Load {
 
     /// Runs until all puts are done or the deadline passes. Each client has one put in flight at a
     /// time.
-    async fn run(&self, until: Deadline) -> LoadResults {
+    async fn run(&self, deadline: Deadline) -> LoadResults {
         let (next, start, mut tasks) = (Arc::new(AtomicU64::new(0)), Instant::now(), JoinSet::new());
         for client in &self.clients {
             let (client, next, prefix, (key_size, value_size)) = (client.clone(), next.clone(), self.prefix.clone(), self.sizes);
-            let (count, per_second, is_over) = (self.count, self.per_second, self.is_stopped.clone());
+            let (count, per_second, is_stopped) = (self.count, self.per_second, self.is_stopped.clone());
             tasks.spawn(async move {
                 let mut outcomes = LoadResults::default();
                 loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    if place >= count {
+                    let index = next.fetch_add(1, Ordering::Relaxed);
+                    if index >= count {
                         return outcomes;
                     }
                     if let Some(per_second) = per_second {
-                        sleep_until(start + Duration::from_secs(1).mul_f64(place as f64 / f64::from(per_second))).await;
+                        sleep_until(start + Duration::from_secs(1).mul_f64(index as f64 / f64::from(per_second))).await;
                     }
-                    if is_over.load(Ordering::Relaxed) || until.is_some_and(|until| Instant::now() >= until) {
+                    if is_stopped.load(Ordering::Relaxed) || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                         return outcomes;
                     }
                     let mut key = prefix.clone();
@@ -108,7 +108,7 @@ impl Load {
             });
         }
         let mut all = LoadResults::default();
-        let total = until.map_or(self.count, |_| PERF_DURATION.as_secs());
+        let total = deadline.map_or(self.count, |_| PERF_DURATION.as_secs());
         let mut tick = tokio::time::interval(Duration::from_secs(1));
         loop {
             tokio::select! {
@@ -121,7 +121,7 @@ impl Load {
                     None => break,
                 },
                 _ = tick.tick() => {
-                    let done = if until.is_some() { start.elapsed().as_secs() } else { next.load(Ordering::Relaxed).min(total) };
+                    let done = if deadline.is_some() { start.elapsed().as_secs() } else { next.load(Ordering::Relaxed).min(total) };
                     if std::io::stderr().is_terminal() {
                         stderr(format_args!("\r {done} / {total} "));
                     }
@@ -142,11 +142,11 @@ impl Load {
 
     /// Compacts and defragments, if the flags request it.
     async fn compact_and_defrag(&self, call: &Invocation, settings: &Settings, revision: Option<i64>) -> Outcome {
-        let until = || Some(Instant::now() + CLEANUP_TIMEOUT);
+        let deadline = || Some(Instant::now() + CLEANUP_TIMEOUT);
         if let Some(revision) = revision.filter(|_| call.flags.bool("auto-compact")) {
             print_line(format!("Compacting with revision {revision}"));
             let _: CompactionResponse =
-                self.clients[0].call(method::COMPACT, CompactionRequest { revision, physical: true }, until()).await?;
+                self.clients[0].call(method::COMPACT, CompactionRequest { revision, physical: true }, deadline()).await?;
             print_line(format!("Compacted with revision {revision}"));
         }
         if call.flags.bool("auto-defrag") {
@@ -154,7 +154,7 @@ impl Load {
                 let quoted = quote(endpoint.as_bytes());
                 print_line(format!("Defragmenting {quoted}"));
                 let member = crate::client::client_of(settings, std::slice::from_ref(endpoint), crate::log::CLIENT).await?;
-                let _: DefragmentResponse = member.call(method::DEFRAGMENT, DefragmentRequest {}, until()).await?;
+                let _: DefragmentResponse = member.call(method::DEFRAGMENT, DefragmentRequest {}, deadline()).await?;
                 print_line(format!("Defragmented {quoted}"));
             }
         }
@@ -204,17 +204,17 @@ pub async fn perf(mut call: Invocation) -> Outcome {
     let deviation = (outcomes.seconds.iter().map(|seconds| (seconds - average).powi(2)).sum::<f64>() / count.max(1.0)).sqrt();
     let shown = throughput as u64 + 1;
     let mut is_good = outcomes.print_errors();
-    let mut judge = |good: bool, yes: String, no: String| {
+    let mut report = |good: bool, yes: String, no: String| {
         is_good &= good;
         print_line(if good { yes } else { no });
     };
-    judge(
+    report(
         throughput / f64::from(per_second) > 0.9,
         format!("PASS: Throughput is {shown} writes/s"),
         format!("FAIL: Throughput too low: {shown} writes/s"),
     );
-    judge(slowest <= 0.5, format!("PASS: Slowest request took {slowest:.6}s"), format!("Slowest request took too long: {slowest:.6}s"));
-    judge(deviation <= 0.1, format!("PASS: Stddev is {deviation:.6}s"), format!("Stddev too high: {deviation:.6}s"));
+    report(slowest <= 0.5, format!("PASS: Slowest request took {slowest:.6}s"), format!("Slowest request took too long: {slowest:.6}s"));
+    report(deviation <= 0.1, format!("PASS: Stddev is {deviation:.6}s"), format!("Stddev too high: {deviation:.6}s"));
     print_line(if is_good { "PASS" } else { "FAIL" });
     if is_good { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }

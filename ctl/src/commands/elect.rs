@@ -44,8 +44,8 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
         own.wait(client, prefix).await?;
         Ok((own.get(client).await?, own))
     };
-    let (kept, own) = run_or_revoke(&mut stop, client, &session, elected).await?;
-    kept.print(printer)?;
+    let (response, own) = run_or_revoke(&mut stop, client, &session, elected).await?;
+    response.print(printer)?;
     tokio::select! {
         () = stop.received() => stop.clean_up(resign(client, &own)).await,
         () = session.lost() => fail(FAILED, "elect: session expired"),
@@ -81,10 +81,10 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
                 let request = WatchCreateRequest { key, range_end, start_revision: revision, ..WatchCreateRequest::default() };
                 let mut watching = watcher.watch(request).await;
                 let (header, leader) = loop {
-                    let Some(said) = watching.next().await.filter(|said| !said.canceled) else { return lost() };
-                    let first = said.events().iter().find(|event| event.r#type() == EventType::Put).and_then(|event| event.kv.clone());
+                    let Some(update) = watching.next().await.filter(|update| !update.canceled) else { return lost() };
+                    let first = update.events().iter().find(|event| event.r#type() == EventType::Put).and_then(|event| event.kv.clone());
                     if let Some(leader) = first {
-                        break (ResponseHeader { revision: leader.mod_revision, ..said.header }, leader);
+                        break (ResponseHeader { revision: leader.mod_revision, ..update.header }, leader);
                     }
                 };
                 revision = header.revision;
@@ -95,12 +95,12 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
         let request = WatchCreateRequest { key: leader.key, start_revision: revision + 1, ..WatchCreateRequest::default() };
         let mut watching = watcher.watch(request).await;
         'leads: loop {
-            let Some(said) = watching.next().await else { return lost() };
-            for event in said.events() {
+            let Some(update) = watching.next().await else { return lost() };
+            for event in update.events() {
                 if event.r#type() == EventType::Delete {
                     break 'leads;
                 }
-                print(Some(said.header), event.kv.clone().unwrap_or_default())?;
+                print(Some(update.header), event.kv.clone().unwrap_or_default())?;
             }
         }
     }

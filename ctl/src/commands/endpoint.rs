@@ -37,13 +37,13 @@ type Simple<T> = dyn Fn(&mut OutputBuffer, &T);
 fn print<T: Serialize>(
     printer: Printer,
     found: &[T],
-    head: &[&str],
+    header: &[&str],
     row: impl Fn(&T) -> Vec<String>,
     fields: impl Fn(&mut Fields, &T),
     simple: Option<&Simple<T>>,
 ) -> Outcome {
     if printer.format == Format::Table {
-        table(head, &found.iter().map(row).collect::<Vec<_>>());
+        table(header, &found.iter().map(row).collect::<Vec<_>>());
         return Ok(());
     }
     let list = |text: &mut OutputBuffer| {
@@ -70,8 +70,8 @@ struct Health {
 pub async fn health(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let endpoints = endpoints(&call, &settings).await?;
-    let asked: FuturesUnordered<_> = endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
-    let found: Vec<Health> = asked.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
+    let checks: FuturesUnordered<_> = endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
+    let found: Vec<Health> = checks.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
     let simple = |text: &mut OutputBuffer, one: &Health| {
         if one.error.is_empty() {
             text.line(format!("{} is healthy: successfully committed proposal: took = {}", one.endpoint, one.took));
@@ -93,22 +93,22 @@ pub async fn health(mut call: Invocation) -> Outcome {
 
 /// A member is healthy if it serves a linearizable read and there is no alarm.
 async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
-    let sick = |error: String| Health { endpoint: endpoint.to_owned(), health: false, took: String::new(), error };
+    let unhealthy = |error: String| Health { endpoint: endpoint.to_owned(), health: false, took: String::new(), error };
     let client = match client_of(settings, &[endpoint.to_owned()], log::ENDPOINT_CLIENT).await {
         Ok(client) => client,
-        Err(Exit::Error(crate::exit::NO_CONNECTION, error)) => return Ok(sick(error)),
+        Err(Exit::Error(crate::exit::NO_CONNECTION, error)) => return Ok(unhealthy(error)),
         Err(other) => return Err(other),
     };
-    let (start, until) = (Instant::now(), settings.deadline());
-    let read = client.range(RangeRequest { key: HEALTH_KEY.to_vec(), ..RangeRequest::default() }, until).await;
+    let (start, deadline) = (Instant::now(), settings.deadline());
+    let read = client.range(RangeRequest { key: HEALTH_KEY.to_vec(), ..RangeRequest::default() }, deadline).await;
     let took = format_duration(start.elapsed());
     let error = match read {
         Err(failure) if !failure.is(PERMISSION_DENIED) => failure.to_string(),
         // "Permission denied" also proves that the read went through consensus.
-        _ => match client.call::<_, AlarmResponse>(method::ALARM, AlarmRequest::default(), until).await {
-            Ok(answer) if answer.alarms.is_empty() => String::new(),
-            Ok(answer) => {
-                let names = answer.alarms.iter().map(|alarm| match alarm.alarm() {
+        _ => match client.call::<_, AlarmResponse>(method::ALARM, AlarmRequest::default(), deadline).await {
+            Ok(response) if response.alarms.is_empty() => String::new(),
+            Ok(response) => {
+                let names = response.alarms.iter().map(|alarm| match alarm.alarm() {
                     AlarmType::Nospace => "NOSPACE ",
                     AlarmType::Corrupt => "CORRUPT ",
                     AlarmType::None => "UNKNOWN ",
@@ -118,7 +118,7 @@ async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
             Err(_) => "Unable to fetch the alarm list".into(),
         },
     };
-    Ok(Health { health: error.is_empty(), took, ..sick(error) })
+    Ok(Health { health: error.is_empty(), took, ..unhealthy(error) })
 }
 
 #[derive(Serialize)]
@@ -131,17 +131,17 @@ struct Status {
 
 pub async fn status(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
-    let (mut found, mut is_whole) = (Vec::new(), true);
+    let (mut found, mut all_succeeded) = (Vec::new(), true);
     for endpoint in endpoints(&call, &settings).await? {
         match one(&settings, &endpoint).await?.status(settings.deadline()).await {
             Ok(status) => found.push(Status { endpoint, status }),
             Err(failure) => {
                 stderr_line(format_args!("Failed to get the status of endpoint {endpoint} ({failure})"));
-                is_whole = false;
+                all_succeeded = false;
             }
         }
     }
-    let head = [
+    let header = [
         "endpoint",
         "ID",
         "version",
@@ -159,8 +159,8 @@ pub async fn status(mut call: Invocation) -> Outcome {
         "downgrade target version",
         "downgrade enabled",
     ];
-    print(settings.printer, &found, &head, status_row, status_fields, None)?;
-    if is_whole { Ok(()) } else { Err(Exit::Reported(FAILED)) }
+    print(settings.printer, &found, &header, status_row, status_fields, None)?;
+    if all_succeeded { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }
 
 async fn one(settings: &Settings, endpoint: &str) -> Outcome<Client> {
@@ -245,7 +245,7 @@ pub async fn hash_kv(mut call: Invocation) -> Outcome {
 
 pub async fn defrag(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
-    let mut is_whole = true;
+    let mut all_succeeded = true;
     for endpoint in endpoints(&call, &settings).await? {
         let client = one(&settings, &endpoint).await?;
         let start = Instant::now();
@@ -255,9 +255,9 @@ pub async fn defrag(mut call: Invocation) -> Outcome {
             Ok(_) => stdout(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
             Err(failure) => {
                 stderr_line(format_args!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})"));
-                is_whole = false;
+                all_succeeded = false;
             }
         }
     }
-    if is_whole { Ok(()) } else { Err(Exit::Reported(FAILED)) }
+    if all_succeeded { Ok(()) } else { Err(Exit::Reported(FAILED)) }
 }

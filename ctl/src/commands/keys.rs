@@ -19,11 +19,11 @@ const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 pub async fn get(mut call: Invocation) -> Outcome {
     let request = range_request(&call.flags, &call.args)?;
-    let (client, mut printer, until) = call.connect().await?;
-    let answer = if call.flags.bool("stream") {
-        with_deadline(until, stream(&client, request)).await.unwrap_or_else(|_| Err(RpcError::timed_out(String::new())))?
+    let (client, mut printer, deadline) = call.connect().await?;
+    let response = if call.flags.bool("stream") {
+        with_deadline(deadline, stream(&client, request)).await.unwrap_or_else(|_| Err(RpcError::timed_out(String::new())))?
     } else {
-        client.range(request, until).await?
+        client.range(request, deadline).await?
     };
     if call.flags.bool("count-only") && printer.format != Format::Fields {
         return fail(BAD_ARGS, "--count-only is only for `--write-out=fields`");
@@ -34,20 +34,20 @@ pub async fn get(mut call: Invocation) -> Outcome {
         }
         printer.value_only = true;
     }
-    answer.print(printer)
+    response.print(printer)
 }
 
 /// Fetches a range in chunks, so that neither side has to hold it in a single message.
 async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, RpcError> {
-    let mut pieces = client.stream::<_, RangeStreamResponse>(method::RANGE_STREAM, futures::stream::iter([request]), false).await?;
-    let mut whole = RangeResponse::default();
-    while let Some(piece) = pieces.message().await?.and_then(|piece| piece.range_response) {
-        whole.kvs.extend(piece.kvs);
-        whole.header = piece.header.or(whole.header);
-        whole.more |= piece.more;
-        whole.count = whole.count.max(piece.count);
+    let mut chunks = client.stream::<_, RangeStreamResponse>(method::RANGE_STREAM, futures::stream::iter([request]), false).await?;
+    let mut merged = RangeResponse::default();
+    while let Some(chunk) = chunks.message().await?.and_then(|chunk| chunk.range_response) {
+        merged.kvs.extend(chunk.kvs);
+        merged.header = chunk.header.or(merged.header);
+        merged.more |= chunk.more;
+        merged.count = merged.count.max(chunk.count);
     }
-    Ok(whole)
+    Ok(merged)
 }
 
 /// The error for a `put` without a value.
@@ -56,8 +56,8 @@ pub const MISSING_VALUE: &str = "put command needs 1 argument and input from std
 const UNBOUNDED_END: &[u8] = b"\0";
 
 /// Builds the request of `get`, on the command line or in a txn.
-pub fn range_request(flags: &Flags, words: &[Arg]) -> Outcome<RangeRequest> {
-    let Some(key) = words.first() else {
+pub fn range_request(flags: &Flags, args: &[Arg]) -> Outcome<RangeRequest> {
+    let Some(key) = args.first() else {
         return fail(BAD_ARGS, "get command needs one argument as key and an optional argument as range_end");
     };
     if flags.bool("prefix") && flags.bool("from-key") {
@@ -67,7 +67,7 @@ pub fn range_request(flags: &Flags, words: &[Arg]) -> Outcome<RangeRequest> {
         return fail(BAD_ARGS, "`--keys-only` and `--count-only` cannot be set at the same time, choose one");
     }
     let serializable = is_serializable(&flags.text("consistency"), &flags.text("consistency"))?;
-    let (key, range_end) = range(flags, key, words.get(1))?;
+    let (key, range_end) = range(flags, key, args.get(1))?;
     let (order, target) = (flags.text("order"), flags.text("sort-by"));
     let sort_order = match &order.to_uppercase()[..] {
         "" => SortOrder::None,
@@ -126,15 +126,15 @@ fn range(flags: &Flags, key: &Arg, end: Option<&Arg>) -> Outcome<(Arg, Arg)> {
 
 pub async fn put(mut call: Invocation) -> Outcome {
     let request = put_request(&call.flags, &call.args)?;
-    let (client, printer, until) = call.connect().await?;
-    let answer: PutResponse = client.call(method::PUT, request, until).await?;
-    answer.print(printer)
+    let (client, printer, deadline) = call.connect().await?;
+    let response: PutResponse = client.call(method::PUT, request, deadline).await?;
+    response.print(printer)
 }
 
 /// Builds the request of `put`. Without a value argument, the value is read from stdin.
-pub fn put_request(flags: &Flags, words: &[Arg]) -> Outcome<PutRequest> {
-    let (Some(key), ignore_value) = (words.first(), flags.bool("ignore-value")) else { return fail(BAD_ARGS, MISSING_VALUE) };
-    let value = match words.get(1) {
+pub fn put_request(flags: &Flags, args: &[Arg]) -> Outcome<PutRequest> {
+    let (Some(key), ignore_value) = (args.first(), flags.bool("ignore-value")) else { return fail(BAD_ARGS, MISSING_VALUE) };
+    let value = match args.get(1) {
         Some(_) if ignore_value => return fail(BAD_ARGS, "put command needs only 1 argument when 'ignore-value' is set"),
         Some(value) => value.clone(),
         None if ignore_value => Arg::new(),
@@ -147,27 +147,27 @@ pub fn put_request(flags: &Flags, words: &[Arg]) -> Outcome<PutRequest> {
         }
     };
     let lease = parse_int(&flags.text("lease"), 16)
-        .or_else(|sentence| fail(BAD_ARGS, format!("bad lease ID ({sentence}), expecting ID in Hex")))?;
+        .or_else(|message| fail(BAD_ARGS, format!("bad lease ID ({message}), expecting ID in Hex")))?;
     let (prev_kv, ignore_lease) = (flags.bool("prev-kv"), flags.bool("ignore-lease"));
     Ok(PutRequest { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
 pub async fn del(mut call: Invocation) -> Outcome {
     let request = delete_request(&call.flags, &call.args)?;
-    let (client, printer, until) = call.connect().await?;
-    client.delete(request, until).await?.print(printer)
+    let (client, printer, deadline) = call.connect().await?;
+    client.delete(request, deadline).await?.print(printer)
 }
 
 /// Builds the request of `del`. An explicit range without `--range` prints a warning and waits.
-pub fn delete_request(flags: &Flags, words: &[Arg]) -> Outcome<DeleteRangeRequest> {
-    let ([key] | [key, _]) = words else {
+pub fn delete_request(flags: &Flags, args: &[Arg]) -> Outcome<DeleteRangeRequest> {
+    let ([key] | [key, _]) = args else {
         return fail(BAD_ARGS, "del command needs one argument as key and an optional argument as range_end");
     };
     if flags.bool("prefix") && flags.bool("from-key") {
         return fail(BAD_ARGS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
     }
-    let (key, range_end) = range(flags, key, words.get(1))?;
-    if let (Some(end), false) = (words.get(1), flags.bool("range")) {
+    let (key, range_end) = range(flags, key, args.get(1))?;
+    if let (Some(end), false) = (args.get(1), flags.bool("range")) {
         stderr_line(format_args!(
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. \
              You can provide `--range` flag to avoid the delay.",
@@ -185,16 +185,16 @@ const NOW: &str = "now";
 pub async fn compaction(mut call: Invocation) -> Outcome {
     call.expect_args(1, "compaction command needs 1 argument")?;
     let is_now = call.arg(0) == NOW;
-    let asked = if is_now { Ok(0) } else { parse_int(&text(&call.args[0]), 10) };
-    let asked = asked.map_err(|error| Exit::Error(FAILED, error.to_string()))?;
-    let (client, _, until) = call.connect().await?;
+    let requested = if is_now { Ok(0) } else { parse_int(&text(&call.args[0]), 10) };
+    let requested = requested.map_err(|error| Exit::Error(FAILED, error.to_string()))?;
+    let (client, _, deadline) = call.connect().await?;
     let revision = match is_now {
-        true => client.range(RangeRequest { key: vec![0], limit: 1, count_only: true, ..RangeRequest::default() }, until).await?.header,
+        true => client.range(RangeRequest { key: vec![0], limit: 1, count_only: true, ..RangeRequest::default() }, deadline).await?.header,
         false => None,
     };
-    let revision = revision.map_or(asked, |header| header.revision);
+    let revision = revision.map_or(requested, |header| header.revision);
     let request = CompactionRequest { revision, physical: call.flags.bool("physical") };
-    match client.call::<_, CompactionResponse>(method::COMPACT, request, until).await {
+    match client.call::<_, CompactionResponse>(method::COMPACT, request, deadline).await {
         // Already compacted at the current revision.
         Err(failure) if is_now && failure.is(COMPACTED) => {}
         compacted => drop(compacted?),

@@ -14,7 +14,7 @@ use tonic::Code;
 
 /// Parses a lease ID in hex, as all commands print it.
 fn id(call: &Invocation) -> Outcome<i64> {
-    parse_int(&call.arg(0), 16).or_else(|sentence| fail(BAD_ARGS, format!("bad lease ID arg ({sentence}), expecting ID in Hex")))
+    parse_int(&call.arg(0), 16).or_else(|message| fail(BAD_ARGS, format!("bad lease ID arg ({message}), expecting ID in Hex")))
 }
 
 /// These commands have no timeout, and fail with `NO_CONNECTION`.
@@ -36,11 +36,11 @@ struct Granted {
 
 pub async fn grant(mut call: Invocation) -> Outcome {
     call.expect_args(1, "lease grant command needs TTL argument")?;
-    let ttl = parse_int(&call.arg(0), 10).or_else(|sentence| fail(BAD_ARGS, format!("bad TTL ({sentence})")))?;
-    let (client, printer, until) = call.connect().await?;
+    let ttl = parse_int(&call.arg(0), 10).or_else(|message| fail(BAD_ARGS, format!("bad TTL ({message})")))?;
+    let (client, printer, deadline) = call.connect().await?;
     let request = LeaseGrantRequest { ttl, ..LeaseGrantRequest::default() };
     let granted: LeaseGrantResponse = client
-        .call(method::LEASE_GRANT, request, until)
+        .call(method::LEASE_GRANT, request, deadline)
         .await
         .or_else(|failure| fail(FAILED, format!("failed to grant lease ({failure})")))?;
     let json = Granted { header: granted.header, id: granted.id, ttl: granted.ttl, error: granted.error };
@@ -62,9 +62,9 @@ fn ttl_fields(fields: &mut Fields, header: Option<&ResponseHeader>, id: i64, ttl
 pub async fn revoke(mut call: Invocation) -> Outcome {
     call.expect_args(1, "lease revoke command needs 1 argument")?;
     let id = id(&call)?;
-    let (client, printer, until) = call.connect().await?;
+    let (client, printer, deadline) = call.connect().await?;
     let revoked: LeaseRevokeResponse = client
-        .call(method::LEASE_REVOKE, LeaseRevokeRequest { id }, until)
+        .call(method::LEASE_REVOKE, LeaseRevokeRequest { id }, deadline)
         .await
         .or_else(|failure| fail(FAILED, format!("failed to revoke lease ({failure})")))?;
     let binary = || fail(crate::exit::BAD_VALUE, "marshal unsupported for type *clientv3.LeaseRevokeResponse");
@@ -97,33 +97,33 @@ pub async fn time_to_live(mut call: Invocation) -> Outcome {
     // Connect first, so that a conflict of flags and variables is reported before a bad ID.
     let (client, printer, _) = call.connect().await?;
     let request = LeaseTimeToLiveRequest { id: id(&call)?, keys };
-    let answer: LeaseTimeToLiveResponse = client.call(method::LEASE_TIME_TO_LIVE, request, None).await.map_err(no_connection)?;
+    let response: LeaseTimeToLiveResponse = client.call(method::LEASE_TIME_TO_LIVE, request, None).await.map_err(no_connection)?;
     let json = TimeToLive {
-        header: answer.header,
-        id: answer.id,
-        ttl: answer.ttl,
-        granted_ttl: answer.granted_ttl,
-        keys: (!answer.keys.is_empty()).then(|| answer.keys.iter().cloned().map(Base64).collect()),
+        header: response.header,
+        id: response.id,
+        ttl: response.ttl,
+        granted_ttl: response.granted_ttl,
+        keys: (!response.keys.is_empty()).then(|| response.keys.iter().cloned().map(Base64).collect()),
     };
     let simple = |text: &mut crate::print::OutputBuffer| {
-        let id = hex(answer.id);
-        if answer.granted_ttl == 0 && answer.ttl == -1 {
+        let id = hex(response.id);
+        if response.granted_ttl == 0 && response.ttl == -1 {
             return text.line(format!("lease {id} already expired"));
         }
-        text.add(format!("lease {id} granted with TTL({}s), remaining({}s)", answer.granted_ttl, answer.ttl));
+        text.add(format!("lease {id} granted with TTL({}s), remaining({}s)", response.granted_ttl, response.ttl));
         if keys {
             text.add(", attached keys([");
-            text.add(answer.keys.join(&b' '));
+            text.add(response.keys.join(&b' '));
             text.add("])");
         }
         text.line("");
     };
     let fields = |fields: &mut Fields| {
-        ttl_fields(fields, answer.header.as_ref(), answer.id, answer.ttl);
-        fields.field("GrantedTTL", answer.granted_ttl);
-        answer.keys.iter().for_each(|key| fields.quoted("Key", key));
+        ttl_fields(fields, response.header.as_ref(), response.id, response.ttl);
+        fields.field("GrantedTTL", response.granted_ttl);
+        response.keys.iter().for_each(|key| fields.quoted("Key", key));
     };
-    printer.show_flat(answer.header.as_ref(), &json, simple, fields)
+    printer.show_flat(response.header.as_ref(), &json, simple, fields)
 }
 
 #[derive(Serialize)]
@@ -140,8 +140,8 @@ struct Lease {
 
 pub async fn list(mut call: Invocation) -> Outcome {
     let (client, printer, _) = call.connect().await?;
-    let answer: LeaseLeasesResponse = client.call(method::LEASE_LEASES, LeaseLeasesRequest {}, None).await.map_err(no_connection)?;
-    let json = Leases { header: answer.header, leases: answer.leases.iter().map(|lease| Lease { id: lease.id }).collect() };
+    let response: LeaseLeasesResponse = client.call(method::LEASE_LEASES, LeaseLeasesRequest {}, None).await.map_err(no_connection)?;
+    let json = Leases { header: response.header, leases: response.leases.iter().map(|lease| Lease { id: lease.id }).collect() };
     let simple = |text: &mut crate::print::OutputBuffer| {
         text.line(format!("found {} leases", json.leases.len()));
         json.leases.iter().for_each(|lease| text.line(hex(lease.id)));
@@ -163,8 +163,8 @@ struct KeptAlive {
     ttl: i64,
 }
 
-fn print_kept(printer: Printer, answer: &LeaseKeepAliveResponse) -> Outcome {
-    let json = KeptAlive { header: answer.header, id: answer.id, ttl: answer.ttl };
+fn print_kept(printer: Printer, response: &LeaseKeepAliveResponse) -> Outcome {
+    let json = KeptAlive { header: response.header, id: response.id, ttl: response.ttl };
     let simple = format!("lease {} keepalived with TTL({})", hex(json.id), json.ttl);
     printer.show_flat(
         json.header.as_ref(),
@@ -179,9 +179,9 @@ pub async fn keep(mut call: Invocation) -> Outcome {
     let id = id(&call)?;
     let (client, printer, _) = call.connect().await?;
     if !call.flags.bool("once") {
-        let mut answers = keep_alive(&client, id);
-        while let Some(answer) = answers.recv().await {
-            print_kept(printer, &answer)?;
+        let mut responses = keep_alive(&client, id);
+        while let Some(response) = responses.recv().await {
+            print_kept(printer, &response)?;
         }
         if printer.format == Format::Simple {
             stdout(format!("lease {} expired or revoked.\n", hex(id)).as_bytes());
@@ -190,12 +190,12 @@ pub async fn keep(mut call: Invocation) -> Outcome {
     }
     loop {
         let once = futures::stream::iter([LeaseKeepAliveRequest { id }]);
-        let answer = match client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, once, false).await {
-            Ok(mut answers) => answers.message().await.map_err(RpcError::from),
+        let response = match client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, once, false).await {
+            Ok(mut responses) => responses.message().await.map_err(RpcError::from),
             Err(failure) => Err(failure),
         };
-        match answer {
-            Ok(Some(answer)) if answer.ttl > 0 => return print_kept(printer, &answer),
+        match response {
+            Ok(Some(response)) if response.ttl > 0 => return print_kept(printer, &response),
             Ok(Some(_)) => return fail(NO_CONNECTION, LEASE_NOT_FOUND),
             Err(failure) if !matches!(failure.code, Code::Unavailable | Code::Internal) => return Err(no_connection(failure)),
             // Retry until the server is back.

@@ -46,10 +46,10 @@ impl LockKey {
             success: vec![op(Request::RequestPut(put)), owner()],
             failure: vec![op(Request::RequestRange(get)), owner()],
         };
-        let answer = client.txn(request, None).await?;
-        let found = found(&answer.responses, 0).and_then(|found| found.kvs.first()).map(|kv| kv.create_revision);
-        let revision = if answer.succeeded { answer.header.map(|header| header.revision) } else { found };
-        Ok((Self { key, revision: revision.unwrap_or_default() }, answer))
+        let response = client.txn(request, None).await?;
+        let found = found(&response.responses, 0).and_then(|found| found.kvs.first()).map(|kv| kv.create_revision);
+        let revision = if response.succeeded { response.header.map(|header| header.revision) } else { found };
+        Ok((Self { key, revision: revision.unwrap_or_default() }, response))
     }
 
     /// Waits until no older key is left.
@@ -63,8 +63,8 @@ impl LockKey {
             let mut watching = Watcher::new(client, false).watch(request).await;
             loop {
                 match watching.next().await {
-                    Some(said) if said.canceled => return fail(FAILED, said.reason()),
-                    Some(said) if said.events().iter().any(|event| event.r#type() == EventType::Delete) => break,
+                    Some(update) if update.canceled => return fail(FAILED, update.reason()),
+                    Some(update) if update.events().iter().any(|event| event.r#type() == EventType::Delete) => break,
                     Some(_) => {}
                     None => return fail(FAILED, "lost watcher waiting for delete"),
                 }
@@ -106,8 +106,8 @@ pub fn oldest(prefix: &[u8]) -> RangeRequest {
     }
 }
 
-fn found(answers: &[ResponseOp], place: usize) -> Option<&RangeResponse> {
-    match &answers.get(place)?.response {
+fn found(responses: &[ResponseOp], index: usize) -> Option<&RangeResponse> {
+    match &responses.get(index)?.response {
         Some(Response::ResponseRange(found)) => Some(found),
         _ => None,
     }
@@ -122,38 +122,38 @@ pub async fn lock(mut call: Invocation) -> Outcome {
     let mut session = Session::new(&client, ttl).await?;
     let prefix = [&call.args[0][..], b"/"].concat();
     let mut stop = StopSignal::listen();
-    let taking = async {
-        let (own, created) = LockKey::create(&client, &prefix, &session, Arg::new()).await?;
-        Ok((wait_for_lock(&client, &own, &prefix, &created).await?, own))
+    let acquiring = async {
+        let (lock_key, created) = LockKey::create(&client, &prefix, &session, Arg::new()).await?;
+        Ok((wait_for_lock(&client, &lock_key, &prefix, &created).await?, lock_key))
     };
-    let (revision, own) = run_or_revoke(&mut stop, &client, &session, taking).await?;
+    let (revision, lock_key) = run_or_revoke(&mut stop, &client, &session, acquiring).await?;
     if call.args.len() > 1 {
-        return run(&client, &own, revision, &call.args[1..], stop).await;
+        return run(&client, &lock_key, revision, &call.args[1..], stop).await;
     }
-    let kept = run_or_revoke(&mut stop, &client, &session, async { Ok(own.get(&client).await?) }).await?;
-    if kept.kvs.is_empty() {
+    let current = run_or_revoke(&mut stop, &client, &session, async { Ok(lock_key.get(&client).await?) }).await?;
+    if current.kvs.is_empty() {
         return fail(FAILED, "lock lost on init");
     }
-    kept.print(printer)?;
+    current.print(printer)?;
     tokio::select! {
-        () = stop.received() => stop.clean_up(own.delete(&client)).await,
+        () = stop.received() => stop.clean_up(lock_key.delete(&client)).await,
         () = session.lost() => fail(FAILED, "session expired"),
     }
 }
 
 /// Waits until the key from the `created` response holds the lock. Returns the revision at that
 /// point.
-async fn wait_for_lock(client: &Client, own: &LockKey, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
+async fn wait_for_lock(client: &Client, lock_key: &LockKey, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
     let owner = found(&created.responses, 1).and_then(|owner| owner.kvs.first());
-    if owner.is_none_or(|owner| owner.create_revision == own.revision) {
+    if owner.is_none_or(|owner| owner.create_revision == lock_key.revision) {
         return Ok(created.header.map_or(0, |header| header.revision));
     }
-    own.wait(client, prefix).await?;
-    let kept = own.get(client).await?;
-    if kept.kvs.is_empty() {
+    lock_key.wait(client, prefix).await?;
+    let current = lock_key.get(client).await?;
+    if current.kvs.is_empty() {
         return fail(FAILED, "mutex: session is expired");
     }
-    Ok(kept.header.map_or(0, |header| header.revision))
+    Ok(current.header.map_or(0, |header| header.revision))
 }
 
 /// Runs one step of acquiring a lock. On an error or a signal, revokes the session, so that other
@@ -169,14 +169,14 @@ pub async fn run_or_revoke<T>(stop: &mut StopSignal, client: &Client, session: &
 
 /// Runs a command with the lock in its environment, and exits with its status. Signals are left to
 /// the command, so that the lock is released only after it exits.
-async fn run(client: &Client, own: &LockKey, revision: i64, words: &[Arg], mut stop: StopSignal) -> Outcome {
-    let words: Vec<OsString> = words.iter().cloned().map(OsString::from_vec).collect();
-    let mut command = tokio::process::Command::new(&words[0]);
-    command.args(&words[1..]).stdin(Stdio::null());
-    command.env("ETCD_LOCK_KEY", OsString::from_vec(own.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
+async fn run(client: &Client, lock_key: &LockKey, revision: i64, args: &[Arg], mut stop: StopSignal) -> Outcome {
+    let args: Vec<OsString> = args.iter().cloned().map(OsString::from_vec).collect();
+    let mut command = tokio::process::Command::new(&args[0]);
+    command.args(&args[1..]).stdin(Stdio::null());
+    command.env("ETCD_LOCK_KEY", OsString::from_vec(lock_key.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
     let ended = command.status().await;
-    let unlocked = stop.clean_up(own.delete(client)).await;
-    match exec_error(&words[0], ended) {
+    let unlocked = stop.clean_up(lock_key.delete(client)).await;
+    match exec_error(&args[0], ended) {
         Some((code, why)) => fail(code, why),
         None => unlocked,
     }

@@ -25,15 +25,15 @@ fn row(member: &Member) -> Vec<String> {
 
 pub async fn list(mut call: Invocation) -> Outcome {
     let is_serializable = is_serializable(&call.flags.text("consistency"), "l")?;
-    let (client, printer, until) = call.connect().await?;
-    let answer: MemberListResponse = client.members(!is_serializable, until).await?;
+    let (client, printer, deadline) = call.connect().await?;
+    let response: MemberListResponse = client.members(!is_serializable, deadline).await?;
     if printer.format == Format::Table {
-        table(&HEADER, &answer.members.iter().map(row).collect::<Vec<_>>());
+        table(&HEADER, &response.members.iter().map(row).collect::<Vec<_>>());
         return Ok(());
     }
     let fields = |fields: &mut Fields| {
-        fields.header(answer.header.as_ref());
-        for member in &answer.members {
+        fields.header(response.header.as_ref());
+        for member in &response.members {
             fields.id("ID", member.id);
             fields.quoted("Name", &member.name);
             member.peer_ur_ls.iter().for_each(|url| fields.quoted("PeerURL", url));
@@ -42,15 +42,15 @@ pub async fn list(mut call: Invocation) -> Outcome {
             fields.gap();
         }
     };
-    let simple = |text: &mut OutputBuffer| answer.members.iter().for_each(|member| text.line(row(member).join(", ")));
-    let hex = HexMembers::new(answer.header.as_ref(), None, &answer.members);
-    show(printer, &answer, &hex, simple, Some(fields))
+    let simple = |text: &mut OutputBuffer| response.members.iter().for_each(|member| text.line(row(member).join(", ")));
+    let hex = HexMembers::new(response.header.as_ref(), None, &response.members);
+    show(printer, &response, &hex, simple, Some(fields))
 }
 
 /// Prints a membership response. These are the only ones whose JSON `--hex` affects.
 fn show<M: Message + Serialize>(
     printer: Printer,
-    answer: &M,
+    response: &M,
     hex: &HexMembers,
     simple: impl FnOnce(&mut OutputBuffer),
     fields: Option<impl FnOnce(&mut Fields)>,
@@ -61,49 +61,49 @@ fn show<M: Message + Serialize>(
         stdout(&line);
         return Ok(());
     }
-    printer.print(answer, || Ok(answer.encode_to_vec()), simple, fields)
+    printer.print(response, || Ok(response.encode_to_vec()), simple, fields)
 }
 
 /// Prints the result of a membership change.
 fn changed<M: Message + Serialize>(
     printer: Printer,
-    answer: &M,
+    response: &M,
     (header, member, members): (Option<&ResponseHeader>, Option<&Member>, &[Member]),
-    sentence: &str,
+    message: &str,
 ) -> Outcome {
-    let simple = |text: &mut OutputBuffer| text.line(format!("{sentence} cluster {:16x}", header.map_or(0, |header| header.cluster_id)));
-    show(printer, answer, &HexMembers::new(header, member, members), simple, None::<fn(&mut Fields)>)
+    let simple = |text: &mut OutputBuffer| text.line(format!("{message} cluster {:16x}", header.map_or(0, |header| header.cluster_id)));
+    show(printer, response, &HexMembers::new(header, member, members), simple, None::<fn(&mut Fields)>)
 }
 
 /// Resolves an argument to a member ID: a hex ID as in etcdctl, or else a name or peer URL. If
 /// nothing matches, returns the result of parsing it as an ID.
-pub async fn resolve_member(client: &ClientInner, word: &str, until: Deadline) -> Result<u64, String> {
+pub async fn resolve_member(client: &ClientInner, arg: &str, deadline: Deadline) -> Result<u64, String> {
     // A serializable read, so that this also works without quorum.
-    let members = client.members(false, until).await.map(|answer| answer.members).unwrap_or_default();
-    let id = parse_uint(word, 16).map_err(|error| error.to_string());
+    let members = client.members(false, deadline).await.map(|response| response.members).unwrap_or_default();
+    let id = parse_uint(arg, 16).map_err(|error| error.to_string());
     if let Ok(id) = id
         && members.iter().any(|member| member.id == id)
     {
         return Ok(id);
     }
-    let is_meant = |member: &&Member| !word.is_empty() && (member.name == word || member.peer_ur_ls.iter().any(|url| url == word));
-    match members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+    let is_match = |member: &&Member| !arg.is_empty() && (member.name == arg || member.peer_ur_ls.iter().any(|url| url == arg));
+    match members.iter().filter(is_match).collect::<Vec<_>>()[..] {
         [member] => Ok(member.id),
         _ => id,
     }
 }
 
-async fn id(call: &Invocation, client: &ClientInner, until: Deadline) -> Outcome<u64> {
-    let meant = resolve_member(client, &call.arg(0), until).await;
-    meant.or_else(|sentence| fail(BAD_ARGS, format!("bad member ID arg ({sentence}), expecting ID in Hex")))
+async fn id(call: &Invocation, client: &ClientInner, deadline: Deadline) -> Outcome<u64> {
+    let meant = resolve_member(client, &call.arg(0), deadline).await;
+    meant.or_else(|message| fail(BAD_ARGS, format!("bad member ID arg ({message}), expecting ID in Hex")))
 }
 
 pub async fn add(mut call: Invocation) -> Outcome {
     match &call.args[..] {
         [] => return fail(BAD_ARGS, "member name not provided"),
         [_] => {}
-        words => {
-            let urls = words.iter().map(|word| text(word)).filter(|word| word.to_lowercase().starts_with("http"));
+        args => {
+            let urls = args.iter().map(|arg| text(arg)).filter(|arg| arg.to_lowercase().starts_with("http"));
             let advice: String = urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
             return fail(BAD_ARGS, format!("too many arguments{advice}"));
         }
@@ -112,19 +112,19 @@ pub async fn add(mut call: Invocation) -> Outcome {
     if urls.is_empty() {
         return fail(BAD_ARGS, "member peer urls not provided");
     }
-    let (client, printer, until) = call.connect().await?;
+    let (client, printer, deadline) = call.connect().await?;
     let request = MemberAddRequest { peer_ur_ls: peer_urls(&urls)?, is_learner };
-    let answer: MemberAddResponse = client.call(method::MEMBER_ADD, request, until).await?;
-    let member = answer.member.clone().unwrap_or_default();
+    let response: MemberAddResponse = client.call(method::MEMBER_ADD, request, deadline).await?;
+    let member = response.member.clone().unwrap_or_default();
     let kind = if member.is_learner { " as learner " } else { " " };
-    let sentence = format!("Member {:16x} added{kind}to", member.id);
-    changed(printer, &answer, (answer.header.as_ref(), answer.member.as_ref(), &answer.members), &sentence)?;
+    let message = format!("Member {:16x} added{kind}to", member.id);
+    changed(printer, &response, (response.header.as_ref(), response.member.as_ref(), &response.members), &message)?;
     if printer.format != Format::Simple {
         return Ok(());
     }
     let mut text = OutputBuffer::default();
     text.line("");
-    settings(&name, &urls, member.id, &answer.members).iter().for_each(|line| text.line(line));
+    settings(&name, &urls, member.id, &response.members).iter().for_each(|line| text.line(line));
     text.print();
     Ok(())
 }
@@ -150,10 +150,10 @@ pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
     for url in urls.iter().map(|url| url.trim()) {
         let (scheme, rest) = url.split_once(':').unwrap_or(("", url));
         let is_scheme = |text: &str| text.starts_with(|first: char| first.is_ascii_alphabetic());
-        let wrong = match scheme {
+        let error = match scheme {
             "http" | "https" => {
-                let place = rest.trim_start_matches('/');
-                let (host, path) = place.split_once('/').map_or((place, false), |(host, _)| (host, true));
+                let address = rest.trim_start_matches('/');
+                let (host, path) = address.split_once('/').map_or((address, false), |(host, _)| (host, true));
                 match () {
                     () if !host.rsplit(']').next().is_some_and(|end| end.contains(':')) => {
                         "URL address does not have the form \"host:port\""
@@ -170,17 +170,17 @@ pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
             }
             _ => "URL scheme must be http, https, unix, or unixs",
         };
-        return fail(FAILED, format!("{wrong}: {url}"));
+        return fail(FAILED, format!("{error}: {url}"));
     }
     Ok(urls)
 }
 
 pub async fn remove(mut call: Invocation) -> Outcome {
     call.expect_args(1, "member ID is not provided")?;
-    let (client, printer, until) = call.connect().await?;
-    let id = id(&call, &client, until).await?;
-    let answer: MemberRemoveResponse = client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, until).await?;
-    changed(printer, &answer, (answer.header.as_ref(), None, &answer.members), &format!("Member {id:16x} removed from"))
+    let (client, printer, deadline) = call.connect().await?;
+    let id = id(&call, &client, deadline).await?;
+    let response: MemberRemoveResponse = client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, deadline).await?;
+    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} removed from"))
 }
 
 pub async fn update(mut call: Invocation) -> Outcome {
@@ -189,17 +189,17 @@ pub async fn update(mut call: Invocation) -> Outcome {
     if urls.is_empty() {
         return fail(BAD_ARGS, "member peer urls not provided");
     }
-    let (client, printer, until) = call.connect().await?;
-    let id = id(&call, &client, until).await?;
+    let (client, printer, deadline) = call.connect().await?;
+    let id = id(&call, &client, deadline).await?;
     let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(&urls)? };
-    let answer: MemberUpdateResponse = client.call(method::MEMBER_UPDATE, request, until).await?;
-    changed(printer, &answer, (answer.header.as_ref(), None, &answer.members), &format!("Member {id:16x} updated in"))
+    let response: MemberUpdateResponse = client.call(method::MEMBER_UPDATE, request, deadline).await?;
+    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} updated in"))
 }
 
 pub async fn promote(mut call: Invocation) -> Outcome {
     call.expect_args(1, "member ID is not provided")?;
-    let (client, printer, until) = call.connect().await?;
-    let id = id(&call, &client, until).await?;
-    let answer: MemberPromoteResponse = client.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }, until).await?;
-    changed(printer, &answer, (answer.header.as_ref(), None, &answer.members), &format!("Member {id:16x} promoted in"))
+    let (client, printer, deadline) = call.connect().await?;
+    let id = id(&call, &client, deadline).await?;
+    let response: MemberPromoteResponse = client.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }, deadline).await?;
+    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} promoted in"))
 }

@@ -41,16 +41,16 @@ pub async fn mirror(mut call: Invocation) -> Outcome {
         ..TlsSettings::default()
     };
     let settings = call.settings().await?;
-    let there = crate::settings::Settings { endpoints: vec![call.arg(0)], secure, user, ..settings.clone() };
-    let destination = client_of(&there, &there.endpoints, log::CLIENT).await?;
+    let destination_settings = crate::settings::Settings { endpoints: vec![call.arg(0)], secure, user, ..settings.clone() };
+    let destination = client_of(&destination_settings, &destination_settings.endpoints, log::CLIENT).await?;
     let source = client(&settings).await?;
     let (prefix, given, no_prefix) = (call.flags.bytes("prefix"), call.flags.bytes("dest-prefix"), call.flags.bool("no-dest-prefix"));
     if no_prefix && !given.is_empty() {
         return fail(BAD_ARGS, "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one");
     }
     let destination_prefix = if given.is_empty() && !no_prefix { prefix.clone() } else { given };
-    let ops_max = usize::try_from(call.flags.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
-    let mirror = Mirror { source, destination, prefix, destination_prefix, max_txn_ops: ops_max, copied: Arc::default() };
+    let max_txn_ops = usize::try_from(call.flags.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
+    let mirror = Mirror { source, destination, prefix, destination_prefix, max_txn_ops, copied: Arc::default() };
     let copied = mirror.copied.clone();
     tokio::spawn(async move {
         loop {
@@ -98,15 +98,15 @@ impl Mirror {
         let (key, range_end) = if self.prefix.is_empty() { (vec![0], vec![0]) } else { (self.prefix.clone(), prefix_end(&self.prefix)) };
         let request = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         let mut watching = Watcher::new(&self.source, false).watch(request).await;
-        while let Some(said) = watching.next().await {
-            if said.compact_revision != 0 {
+        while let Some(update) = watching.next().await {
+            if update.compact_revision != 0 {
                 return fail(FAILED, COMPACTED);
             }
-            if said.canceled {
-                return fail(FAILED, said.reason());
+            if update.canceled {
+                return fail(FAILED, update.reason());
             }
             let (mut last, mut ops) = (0, Vec::new());
-            for event in said.events() {
+            for event in update.events() {
                 let kv = event.kv.clone().unwrap_or_default();
                 if (last != 0 && kv.mod_revision > last) || ops.len() == self.max_txn_ops {
                     self.apply(std::mem::take(&mut ops)).await?;

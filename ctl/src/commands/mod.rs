@@ -37,24 +37,24 @@ impl Invocation {
     /// Connects, and returns what most commands need: the client, the printer and the deadline.
     async fn connect(&mut self) -> Outcome<(Client, Printer, Deadline)> {
         let settings = self.settings().await?;
-        let until = settings.deadline();
-        Ok((client(&settings).await?, settings.printer, until))
+        let deadline = settings.deadline();
+        Ok((client(&settings).await?, settings.printer, deadline))
     }
 
     /// Fails unless there are exactly `count` positional arguments.
-    fn expect_args(&self, count: usize, sentence: &str) -> Outcome {
-        if self.args.len() == count { Ok(()) } else { fail(BAD_ARGS, sentence) }
+    fn expect_args(&self, count: usize, message: &str) -> Outcome {
+        if self.args.len() == count { Ok(()) } else { fail(BAD_ARGS, message) }
     }
 
-    fn arg(&self, place: usize) -> String {
-        text(&self.args[place])
+    fn arg(&self, index: usize) -> String {
+        text(&self.args[index])
     }
 }
 
 /// Parses `--consistency`. As in etcdctl, the error for an invalid value quotes `named`, the value
 /// of `get`'s flag.
-fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
-    match word {
+fn is_serializable(arg: &str, named: &str) -> Outcome<bool> {
+    match arg {
         "s" => Ok(true),
         "l" => Ok(false),
         _ => fail(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(named.as_bytes()))),
@@ -64,7 +64,7 @@ fn is_serializable(word: &str, named: &str) -> Outcome<bool> {
 /// Splits a line of interactive input into arguments, honouring Go string literals and single
 /// quotes.
 fn split(line: &[u8]) -> Outcome<Vec<Arg>> {
-    let (mut words, mut rest) = (Vec::new(), line);
+    let (mut args, mut rest) = (Vec::new(), line);
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0c);
     while let Some((first, after)) = rest.split_first() {
         let end = match first {
@@ -73,7 +73,7 @@ fn split(line: &[u8]) -> Outcome<Vec<Arg>> {
             first if is_blank(first) => None,
             _ => {
                 let end = rest.iter().position(is_blank).unwrap_or(rest.len());
-                words.push(rest[..end].to_vec());
+                args.push(rest[..end].to_vec());
                 rest = &rest[end..];
                 continue;
             }
@@ -85,30 +85,30 @@ fn split(line: &[u8]) -> Outcome<Vec<Arg>> {
         };
         match first {
             b'"' => match rusd_gocompat::scan_quoted(&rest[..end + 2]) {
-                Some((word, _)) => words.push(word),
+                Some((arg, _)) => args.push(arg),
                 None => return fail(crate::exit::INVALID_INPUT, "invalid syntax"),
             },
-            _ => words.push(after[..end].to_vec()),
+            _ => args.push(after[..end].to_vec()),
         }
         rest = &after[end + 1..];
     }
-    Ok(words)
+    Ok(args)
 }
 
 /// Finds the closing double quote of a string literal.
 fn closing(text: &[u8]) -> Option<usize> {
-    let mut place = 0;
-    while *text.get(place)? != b'"' {
-        place += if text[place] == b'\\' { 2 } else { 1 };
+    let mut index = 0;
+    while *text.get(index)? != b'"' {
+        index += if text[index] == b'\\' { 2 } else { 1 };
     }
-    Some(place)
+    Some(index)
 }
 
 #[test]
 fn lines_are_split_as_etcdctl_splits_them() {
     let split = |line: &str| {
-        let words = split(line.as_bytes()).expect("it can be split");
-        words.iter().map(|word| text(word)).collect::<Vec<_>>().join("|")
+        let args = split(line.as_bytes()).expect("it can be split");
+        args.iter().map(|arg| text(arg)).collect::<Vec<_>>().join("|")
     };
     assert_eq!(split(r#"put "a b" 'c "d' e"f g" "\x41" """#), r#"put|a b|c "d|e"f|g"|A|"#);
     assert_eq!(split(r#""x"#), "x");

@@ -20,18 +20,18 @@ pub async fn add(mut call: Invocation) -> Outcome {
     call.expect_args(1, "role add command requires role name as its argument")?;
     let name = call.arg(0);
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthRoleAddResponse = client.call(method::ROLE_ADD, AuthRoleAddRequest { name: name.clone() }, None).await?;
+    let response: AuthRoleAddResponse = client.call(method::ROLE_ADD, AuthRoleAddRequest { name: name.clone() }, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("Role {name} created"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn delete(mut call: Invocation) -> Outcome {
     call.expect_args(1, "role delete command requires role name as its argument")?;
     let role = call.arg(0);
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthRoleDeleteResponse = client.call(method::ROLE_DELETE, AuthRoleDeleteRequest { role: role.clone() }, None).await?;
+    let response: AuthRoleDeleteResponse = client.call(method::ROLE_DELETE, AuthRoleDeleteRequest { role: role.clone() }, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("Role {role} deleted"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn get(mut call: Invocation) -> Outcome {
@@ -42,29 +42,29 @@ pub async fn get(mut call: Invocation) -> Outcome {
 
 /// Fetches a role and prints its permissions.
 pub async fn print(client: &Client, printer: Printer, role: &str) -> Outcome {
-    let answer: AuthRoleGetResponse = client.call(method::ROLE_GET, AuthRoleGetRequest { role: role.to_owned() }, None).await?;
+    let response: AuthRoleGetResponse = client.call(method::ROLE_GET, AuthRoleGetRequest { role: role.to_owned() }, None).await?;
     let simple = |text: &mut OutputBuffer| {
         text.line(format!("Role {role}"));
-        let everything = role == "root" && answer.perm.is_empty();
+        let everything = role == "root" && response.perm.is_empty();
         for (title, allowed) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
             text.line(title);
             if everything {
                 text.line("\t[, <open ended>");
             }
-            let fitting = answer.perm.iter().filter(|permission| [allowed, Type::Readwrite].contains(&permission.perm_type()));
+            let fitting = response.perm.iter().filter(|permission| [allowed, Type::Readwrite].contains(&permission.perm_type()));
             fitting.for_each(|permission| describe(permission, text));
         }
     };
     let fields = |fields: &mut Fields| {
-        fields.header(answer.header.as_ref());
-        for permission in &answer.perm {
+        fields.header(response.header.as_ref());
+        for permission in &response.perm {
             // etcdctl prints two spaces for this field only.
             fields.field("PermType", format!(" {}", permission.perm_type().as_str_name()));
             fields.quoted("Key", &permission.key);
             fields.quoted("RangeEnd", &permission.range_end);
         }
     };
-    printer.show(&answer, simple, fields)
+    printer.show(&response, simple, fields)
 }
 
 fn describe(Permission { key, range_end, .. }: &Permission, text: &mut OutputBuffer) {
@@ -92,13 +92,13 @@ fn describe(Permission { key, range_end, .. }: &Permission, text: &mut OutputBuf
 pub async fn list(mut call: Invocation) -> Outcome {
     call.expect_args(0, "role list command requires no arguments")?;
     let (client, printer, _) = call.connect().await?;
-    let answer: AuthRoleListResponse = client.call(method::ROLE_LIST, AuthRoleListRequest {}, None).await?;
+    let response: AuthRoleListResponse = client.call(method::ROLE_LIST, AuthRoleListRequest {}, None).await?;
     let fields = |fields: &mut Fields| {
-        fields.header(answer.header.as_ref());
-        let roles: String = answer.roles.iter().map(|role| format!(" {}", quote(role.as_bytes()))).collect();
+        fields.header(response.header.as_ref());
+        let roles: String = response.roles.iter().map(|role| format!(" {}", quote(role.as_bytes()))).collect();
         fields.text.line(format!("\"Roles\" :{roles}"));
     };
-    printer.show(&answer, |text| answer.roles.iter().for_each(|role| text.line(role)), fields)
+    printer.show(&response, |text| response.roles.iter().for_each(|role| text.line(role)), fields)
 }
 
 pub async fn grant(mut call: Invocation) -> Outcome {
@@ -112,9 +112,9 @@ pub async fn grant(mut call: Invocation) -> Outcome {
     let (client, printer, _) = call.connect().await?;
     let (name, perm) = (call.arg(0), Some(Permission { perm_type: kind.into(), key, range_end }));
     let request = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
-    let answer: AuthRoleGrantPermissionResponse = client.call(method::ROLE_GRANT_PERMISSION, request, None).await?;
+    let response: AuthRoleGrantPermissionResponse = client.call(method::ROLE_GRANT_PERMISSION, request, None).await?;
     let simple = |text: &mut OutputBuffer| text.line(format!("Role {name} updated"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 pub async fn revoke(mut call: Invocation) -> Outcome {
@@ -125,22 +125,22 @@ pub async fn revoke(mut call: Invocation) -> Outcome {
     let (client, printer, _) = call.connect().await?;
     let (role, shown) = (call.arg(0), call.arg(1));
     let request = AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end: range_end.clone() };
-    let answer: AuthRoleRevokePermissionResponse = client.call(method::ROLE_REVOKE_PERMISSION, request, None).await?;
+    let response: AuthRoleRevokePermissionResponse = client.call(method::ROLE_REVOKE_PERMISSION, request, None).await?;
     let what = match &range_end[..] {
         b"" => format!("key {shown}"),
         UNBOUNDED_END => format!("range [{shown}, <open ended>"),
         end => format!("range [{shown}, {})", text(end)),
     };
     let simple = |text: &mut OutputBuffer| text.line(format!("Permission of {what} is revoked from role {role}"));
-    printer.show(&answer, simple, |fields| fields.header(answer.header.as_ref()))
+    printer.show(&response, simple, |fields| fields.header(response.header.as_ref()))
 }
 
 /// Parses a key with an optional range end, or with `--prefix` or `--from-key`. An empty key means
 /// the first key.
-fn range(call: &Invocation, words: &[Arg]) -> Outcome<(Arg, Arg)> {
+fn range(call: &Invocation, args: &[Arg]) -> Outcome<(Arg, Arg)> {
     let (prefix, from_key) = (call.flags.bool("prefix"), call.flags.bool("from-key"));
-    let key = words[0].clone();
-    let end = match words.get(1) {
+    let key = args[0].clone();
+    let end = match args.get(1) {
         _ if key.is_empty() && !(prefix && from_key) => {
             return Ok((UNBOUNDED_END.to_vec(), if prefix || from_key { UNBOUNDED_END.to_vec() } else { Arg::new() }));
         }

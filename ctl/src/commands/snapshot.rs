@@ -26,10 +26,10 @@ pub async fn save(mut call: Invocation) -> Outcome {
     let shown = call.arg(0);
     let path = OsString::from_vec(call.args[0].clone());
     // A snapshot may take long, so there is no timeout by default.
-    let until = if call.flags.is_set("command-timeout") { settings.deadline() } else { None };
+    let deadline = if call.flags.is_set("command-timeout") { settings.deadline() } else { None };
     let mut part = path.clone();
     part.push(".part");
-    let saved = with_deadline(until, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
+    let saved = with_deadline(deadline, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
     if !matches!(saved, Ok(Ok(_))) {
         let _ = std::fs::remove_file(&part);
     }
@@ -56,7 +56,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         return fail(INTERRUPTED, format!("snapshot must be requested to one selected node, not multiple [{endpoints}]"));
     };
     let client = client_of(settings, &settings.endpoints, log::ENDPOINT_CLIENT).await.map_err(|exit| match exit {
-        Exit::Error(NO_CONNECTION, sentence) => Exit::Error(INTERRUPTED, sentence),
+        Exit::Error(NO_CONNECTION, message) => Exit::Error(INTERRUPTED, message),
         other => other,
     })?;
     // Readable by the owner only.
@@ -67,22 +67,22 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         Exit::Error(INTERRUPTED, format!("could not open {shown}.part (open {shown}.part: {why})"))
     })?;
     log::info(None, "created temporary db file", &[("path", format!("{shown}.part").into())]);
-    let (start, refused) = (Instant::now(), |failure: RpcError| {
+    let (start, stream_failed) = (Instant::now(), |failure: RpcError| {
         log::warn(log::ENDPOINT_CLIENT, "failed to receive from snapshot stream; closing", &[("error", failure.status().into())]);
         Exit::Error(INTERRUPTED, failure.status())
     });
     let request = futures::stream::iter([SnapshotRequest {}]);
     let opened = client.stream::<_, SnapshotResponse>(method::SNAPSHOT, request, false).await;
     log::info(log::ENDPOINT_CLIENT, "opened snapshot stream; downloading", &[]);
-    let mut pieces = opened.map_err(refused)?;
+    let mut chunks = opened.map_err(stream_failed)?;
     let (mut version, mut size) = (None, 0);
-    while let Some(piece) = pieces.message().await.map_err(|status| refused(status.into()))? {
+    while let Some(chunk) = chunks.message().await.map_err(|status| stream_failed(status.into()))? {
         if version.is_none() {
             log::info(None, "fetching snapshot", &[("endpoint", endpoint.as_str().into())]);
         }
-        version.get_or_insert(piece.version);
-        size += piece.blob.len() as u64;
-        file.write_all(&piece.blob).map_err(|error| failed("could not write snapshot", &error))?;
+        version.get_or_insert(chunk.version);
+        size += chunk.blob.len() as u64;
+        file.write_all(&chunk.blob).map_err(|error| failed("could not write snapshot", &error))?;
     }
     log::info(log::ENDPOINT_CLIENT, "completed snapshot read; closing", &[]);
     if size % PAGE_BYTES != CHECKSUM_BYTES {

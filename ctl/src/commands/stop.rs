@@ -49,13 +49,13 @@ impl StopSignal {
     /// unreachable. A second signal does not cancel it, because wrappers such as `timeout` send
     /// theirs twice.
     pub async fn clean_up<T, E: Into<Exit>>(&mut self, work: impl Future<Output = Result<T, E>>) -> Outcome<T> {
-        let patience = async {
+        let cleanup_timeout = async {
             self.received().await;
             tokio::time::sleep(CLEANUP_TIMEOUT).await;
         };
         tokio::select! {
             done = work => done.map_err(Into::into),
-            () = patience => fail(FAILED, CANCELED),
+            () = cleanup_timeout => fail(FAILED, CANCELED),
         }
     }
 }

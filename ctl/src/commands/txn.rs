@@ -66,22 +66,22 @@ fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
 /// Parses a `get`, `put` or `del` with its arguments and flags.
 fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     let invalid = |what: &str| Exit::Error(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
-    let words = split(line)?;
-    if words.len() < 2 {
+    let args = split(line)?;
+    if args.len() < 2 {
         return Err(invalid("compare "));
     }
-    let (path, words) = find(grammar, &words).map_err(|_| invalid(""))?;
+    let (path, args) = find(grammar, &args).map_err(|_| invalid(""))?;
     let mut flags = path.flags();
-    let words = flags.parse(&words).map_err(|_| {
+    let args = flags.parse(&args).map_err(|_| {
         stderr_line(format_args!("{}", usage(&path)));
         invalid("")
     })?;
     match path.command().name() {
         // Do not read the value from stdin: the rest of it belongs to the transaction.
-        "put" if words.len() == 1 && !flags.bool("ignore-value") => fail(BAD_ARGS, MISSING_VALUE),
-        "get" => range_request(&flags, &words).map(Request::RequestRange),
-        "put" => put_request(&flags, &words).map(Request::RequestPut),
-        "del" => delete_request(&flags, &words).map(Request::RequestDeleteRange),
+        "put" if args.len() == 1 && !flags.bool("ignore-value") => fail(BAD_ARGS, MISSING_VALUE),
+        "get" => range_request(&flags, &args).map(Request::RequestRange),
+        "put" => put_request(&flags, &args).map(Request::RequestPut),
+        "del" => delete_request(&flags, &args).map(Request::RequestDeleteRange),
         _ => Err(invalid("")),
     }
 }
@@ -148,6 +148,6 @@ fn comparisons_are_read() {
         (r#"mod("a") = "x""#, r#"invalid txn compare request: mod("a") = "x""#),
         ("mod", "malformed comparison: mod"),
     ] {
-        assert!(matches!(comparison(line.as_bytes()), Err(Exit::Error(INVALID_INPUT, told)) if told == why), "{line}");
+        assert!(matches!(comparison(line.as_bytes()), Err(Exit::Error(INVALID_INPUT, message)) if message == why), "{line}");
     }
 }

@@ -25,18 +25,18 @@ pub async fn watch(mut call: Invocation) -> Outcome {
     if key.is_empty() && !end.is_empty() {
         return fail(BAD_ARGS, format!("{KEY} is empty but got {RANGE_END}={}", quote(&end)));
     }
-    let named: Vec<Arg> = [key, end].into_iter().filter(|word| !word.is_empty()).collect();
+    let from_env: Vec<Arg> = [key, end].into_iter().filter(|arg| !arg.is_empty()).collect();
     if call.flags.bool("interactive") {
-        return interactive(call, &named).await;
+        return interactive(call, &from_env).await;
     }
-    let typed = match call.raw_args.iter().position(|word| word == b"watch") {
-        Some(place) => &call.raw_args[place + 1..],
+    let raw_args = match call.raw_args.iter().position(|arg| arg == b"watch") {
+        Some(index) => &call.raw_args[index + 1..],
         None => &call.raw_args[..],
     };
-    let (keys, command) = split_command(&call.args, typed, &named)?;
+    let (keys, command) = split_command(&call.args, raw_args, &from_env)?;
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    let request = request(&call.flags, &keys).map_err(|sentence| Exit::Error(BAD_ARGS, sentence))?;
+    let request = request(&call.flags, &keys).map_err(|message| Exit::Error(BAD_ARGS, message))?;
     let watching = Watcher::new(&client, true).watch(request).await;
     follow(watching, command, settings.printer).await?;
     fail(INTERRUPTED, "watch is canceled by the server")
@@ -44,16 +44,16 @@ pub async fn watch(mut call: Invocation) -> Outcome {
 
 /// Splits the arguments into keys and the command after `--`. `raw_args` still include flags and
 /// the separator; `from_env` are the keys from the environment.
-fn split_command(words: &[Arg], typed: &[Arg], named: &[Arg]) -> Outcome<(Vec<Arg>, Vec<Arg>)> {
-    let mark = typed.iter().position(|word| word == b"--");
-    let command = mark.map(|place| typed[place + 1..].to_vec()).unwrap_or_default();
-    if mark.is_some() && command.is_empty() {
+fn split_command(args: &[Arg], raw_args: &[Arg], from_env: &[Arg]) -> Outcome<(Vec<Arg>, Vec<Arg>)> {
+    let separator = raw_args.iter().position(|arg| arg == b"--");
+    let command = separator.map(|index| raw_args[index + 1..].to_vec()).unwrap_or_default();
+    if separator.is_some() && command.is_empty() {
         return fail(BAD_ARGS, "bad number of arguments (found separator --, but no commands)");
     }
-    let keys = &words[..words.len().saturating_sub(command.len())];
-    match (keys, named) {
+    let keys = &args[..args.len().saturating_sub(command.len())];
+    match (keys, from_env) {
         ([], []) => fail(BAD_ARGS, "bad number of arguments"),
-        ([], named) => Ok((named.to_vec(), command)),
+        ([], from_env) => Ok((from_env.to_vec(), command)),
         (keys, []) => Ok((keys.to_vec(), command)),
         _ => fail(BAD_ARGS, "bad number of arguments (found conflicting environment key)"),
     }
@@ -79,7 +79,7 @@ fn request(flags: &Flags, keys: &[Arg]) -> Result<WatchCreateRequest, String> {
 }
 
 /// Reads lines from stdin, each of which starts a watch or requests progress.
-async fn interactive(mut call: Invocation, named: &[Arg]) -> Outcome {
+async fn interactive(mut call: Invocation, from_env: &[Arg]) -> Outcome {
     let settings = call.settings().await?;
     let client = client(&settings).await?;
     let watcher = Watcher::new(&client, true);
@@ -94,17 +94,17 @@ async fn interactive(mut call: Invocation, named: &[Arg]) -> Outcome {
             }
         };
         let Some(line) = line else { return fail(INVALID_INPUT, "error reading watch request line: EOF") };
-        let (words, shown) = (split(&line)?, text(&line));
-        match words.first().map(|word| &word[..]) {
+        let (args, shown) = (split(&line)?, text(&line));
+        match args.first().map(|arg| &arg[..]) {
             None => stderr_line(format_args!("Invalid command: {shown} (watch and progress supported)")),
             Some(b"progress") => watcher.progress().await,
-            Some(b"watch") if words.len() < 2 && named.is_empty() => {
+            Some(b"watch") if args.len() < 2 && from_env.is_empty() => {
                 stderr_line(format_args!("Invalid command {shown} (command type or key is not provided)"));
             }
             Some(b"watch") => {
                 let mut flags = Flags::new(call.path.command().flags.iter(), std::iter::empty());
-                let rest = flags.parse(&words[1..]).map_err(|sentence| Exit::Error(BAD_ARGS, sentence))?;
-                let (keys, command) = split_command(&rest, &words[1..], named)?;
+                let rest = flags.parse(&args[1..]).map_err(|message| Exit::Error(BAD_ARGS, message))?;
+                let (keys, command) = split_command(&rest, &args[1..], from_env)?;
                 match request(&flags, &keys) {
                     Ok(request) => {
                         let watching = watcher.watch(request).await;
@@ -133,31 +133,31 @@ fn lines() -> mpsc::Receiver<Arg> {
 }
 
 async fn follow(mut watching: WatchStream, command: Vec<Arg>, printer: Printer) -> Outcome {
-    while let Some(said) = watching.next().await {
-        if said.canceled {
-            stderr_line(format_args!("watch was canceled ({})", said.reason()));
+    while let Some(update) = watching.next().await {
+        if update.canceled {
+            stderr_line(format_args!("watch was canceled ({})", update.reason()));
         }
-        if said.is_progress() {
-            stdout(format!("progress notify: {}\n", said.header.revision).as_bytes());
+        if update.is_progress() {
+            stdout(format!("progress notify: {}\n", update.header.revision).as_bytes());
         }
-        said.print(printer)?;
+        update.print(printer)?;
         if !command.is_empty() {
-            run(&said, &command).await?;
+            run(&update, &command).await?;
         }
     }
     Ok(())
 }
 
 /// Runs the command once per event, passing the event in environment variables.
-async fn run(said: &WatchUpdate, command: &[Arg]) -> Outcome {
-    let words: Vec<OsString> = command.iter().cloned().map(OsString::from_vec).collect();
-    for event in said.events() {
+async fn run(update: &WatchUpdate, command: &[Arg]) -> Outcome {
+    let args: Vec<OsString> = command.iter().cloned().map(OsString::from_vec).collect();
+    for event in update.events() {
         let kv = event.kv.clone().unwrap_or_default();
-        let mut child = tokio::process::Command::new(&words[0]);
-        child.args(&words[1..]).stdin(Stdio::null()).env("ETCD_WATCH_REVISION", said.header.revision.to_string());
+        let mut child = tokio::process::Command::new(&args[0]);
+        child.args(&args[1..]).stdin(Stdio::null()).env("ETCD_WATCH_REVISION", update.header.revision.to_string());
         child.env("ETCD_WATCH_EVENT_TYPE", quote(event_type(event).as_bytes()));
         child.env("ETCD_WATCH_KEY", quote(&kv.key)).env("ETCD_WATCH_VALUE", quote(&kv.value));
-        if let Some((_, why)) = exec_error(&words[0], child.status().await) {
+        if let Some((_, why)) = exec_error(&args[0], child.status().await) {
             let quoted: Vec<String> = command.iter().map(quote).collect();
             stderr_line(format_args!("command [{}] error ({why})", quoted.join(" ")));
             return Err(Exit::Reported(FAILED));

@@ -192,11 +192,11 @@ mod tests {
     use crate::line::CommandPath;
     use crate::own::PROGRAM;
 
-    fn subject(words: &[&str]) -> Result<(Subject, String), String> {
+    fn subject(args: &[&str]) -> Result<(Subject, String), String> {
         let path = CommandPath(vec![&PROGRAM, &SET]);
         let mut flags = path.flags();
-        let words = flags.parse(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("known flags");
-        let mut call = Invocation { path, flags, args: words, raw_args: Vec::new(), environment: Vec::new() };
+        let args = flags.parse(&args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>()).expect("known flags");
+        let mut call = Invocation { path, flags, args, raw_args: Vec::new(), environment: Vec::new() };
         match Subject::of(&mut call) {
             Ok(subject) => Ok((subject, call.flags.text("user"))),
             Err(Exit::Error(USAGE_ERROR, message)) => Err(message),
@@ -208,17 +208,17 @@ mod tests {
     fn user_flag_is_the_login_or_the_subject() {
         let keys = |prefix: &str| Subject::Keys(prefix.into());
         let calls = |kind, name: &str| Subject::Requests(kind, name.into());
-        for (words, expected, login) in [
+        for (args, expected, login) in [
             (&["/a/", "--size=1GiB"][..], keys("/a/"), ""),
             (&["", "--user=root:pw"], keys(""), "root:pw"),
             (&["--user=ann", "--in-flight=1"], calls(Kind::User, "ann"), ""),
             (&["--user=ann", "--login=root:pw"], calls(Kind::User, "ann"), "root:pw"),
             (&["--client=::1", "--user=root:pw"], calls(Kind::Client, "::1"), "root:pw"),
         ] {
-            assert_eq!(subject(words), Ok((expected, login.to_owned())), "{words:?}");
+            assert_eq!(subject(args), Ok((expected, login.to_owned())), "{args:?}");
         }
-        for words in [&[][..], &["a", "b"], &["a", "--client=::1"], &["--user=root:pw"], &["a", "--user=root:pw", "--login=root:pw"]] {
-            assert!(subject(words).is_err(), "{words:?}");
+        for args in [&[][..], &["a", "b"], &["a", "--client=::1"], &["--user=root:pw"], &["a", "--user=root:pw", "--login=root:pw"]] {
+            assert!(subject(args).is_err(), "{args:?}");
         }
     }
 }

@@ -36,8 +36,8 @@ struct Row {
 }
 
 pub async fn list(mut call: Invocation) -> Outcome {
-    if let Some(word) = call.args.first() {
-        return fail(USAGE_ERROR, format!("unexpected argument {}: list takes none", quote(word)));
+    if let Some(arg) = call.args.first() {
+        return fail(USAGE_ERROR, format!("unexpected argument {}: list takes none", quote(arg)));
     }
     apply_login(&mut call)?;
     let settings = call.settings().await?;
@@ -46,18 +46,18 @@ pub async fn list(mut call: Invocation) -> Outcome {
         return format.unsupported();
     }
     let endpoints = endpoint::endpoints(&call, &settings).await?;
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
-    for (endpoint, answer) in endpoints.iter().zip(join_all(endpoints.iter().map(|endpoint| fetch(&settings, endpoint))).await) {
-        match answer {
-            Ok(answer) => answers.push(answer),
+    let (mut responses, mut failures) = (Vec::new(), Vec::new());
+    for (endpoint, response) in endpoints.iter().zip(join_all(endpoints.iter().map(|endpoint| fetch(&settings, endpoint))).await) {
+        match response {
+            Ok(response) => responses.push(response),
             Err(why) => failures.push(format!("{endpoint}: {why}")),
         }
     }
-    if answers.is_empty() {
+    if responses.is_empty() {
         return fail(FAILED, failures.join("; "));
     }
     failures.iter().for_each(|failure| stderr_line(format_args!("Skipped {failure}")));
-    show(rows(answers), format);
+    show(rows(responses), format);
     Ok(())
 }
 
@@ -70,10 +70,10 @@ async fn fetch(settings: &Settings, endpoint: &str) -> Result<ListResponse, Stri
 }
 
 /// Merges the members' responses.
-fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
+fn rows(responses: Vec<ListResponse>) -> Vec<Row> {
     let mut rows: BTreeMap<(i32, Vec<u8>), Row> = BTreeMap::new();
-    for told in answers.into_iter().flat_map(|answer| answer.limits) {
-        let Limit { kind, prefix, name, most } = told.limit.unwrap_or_default();
+    for reported in responses.into_iter().flat_map(|response| response.limits) {
+        let Limit { kind, prefix, name, most } = reported.limit.unwrap_or_default();
         let (kind, name, shown) = match Kind::try_from(kind) {
             Ok(Kind::Size) => ("size", prefix, kind),
             Ok(Kind::Writes) => ("writes", prefix, kind),
@@ -85,7 +85,7 @@ fn rows(answers: Vec<ListResponse>) -> Vec<Row> {
         let quoted = quote(&name);
         let row = Row { kind, name: quoted[1..quoted.len() - 1].to_owned(), limit: most, used: 0, refused: 0 };
         let row = rows.entry((shown, name)).or_insert(row);
-        (row.used, row.refused) = (row.used.max(told.used), row.refused + told.refused);
+        (row.used, row.refused) = (row.used.max(reported.used), row.refused + reported.refused);
     }
     rows.into_values().collect()
 }
@@ -125,7 +125,7 @@ fn show(limits: Vec<Row>, format: Format) {
 #[test]
 fn rejections_are_summed_across_members() {
     use crate::pb::limits::Use;
-    let told = |used, refused| ListResponse {
+    let reported = |used, refused| ListResponse {
         limits: vec![Use {
             limit: Some(Limit { kind: Kind::Writes as i32, prefix: b"/a\n/".to_vec(), name: String::new(), most: 9 }),
             used,
@@ -133,5 +133,5 @@ fn rejections_are_summed_across_members() {
         }],
     };
     let expected = Row { kind: "writes", name: "/a\\n/".into(), limit: 9, used: 7, refused: 5 };
-    assert_eq!(rows(vec![told(7, 2), told(3, 3)]), [expected]);
+    assert_eq!(rows(vec![reported(7, 2), reported(3, 3)]), [expected]);
 }

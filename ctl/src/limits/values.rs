@@ -20,7 +20,7 @@ const UNITS: [(&str, u64); 9] = [
 /// Parses `1GiB`, `500MB`, `1.5Gi` or a number of bytes.
 pub fn size(text: &str) -> Outcome<u64> {
     let lower = text.trim().to_lowercase();
-    let (number, unit) = lower.split_at(lower.find(|letter: char| letter.is_alphabetic()).unwrap_or(lower.len()));
+    let (number, unit) = lower.split_at(lower.find(|ch: char| ch.is_alphabetic()).unwrap_or(lower.len()));
     let unit = unit.strip_suffix('b').unwrap_or(unit);
     let bytes = UNITS.iter().find(|(name, _)| *name == unit).and_then(|(_, bytes)| {
         let number = number.trim();

@@ -47,10 +47,10 @@ impl Command {
     }
 
     /// Finds a subcommand by its name or an unambiguous prefix.
-    fn next(&self, word: &[u8]) -> Option<&'static Command> {
-        let mut alike = self.subcommands.iter().filter(|command| command.name().as_bytes().starts_with(word));
-        let exact = self.subcommands.iter().find(|command| command.name().as_bytes() == word);
-        exact.or_else(|| alike.next().filter(|_| alike.next().is_none()))
+    fn next(&self, arg: &[u8]) -> Option<&'static Command> {
+        let mut matches = self.subcommands.iter().filter(|command| command.name().as_bytes().starts_with(arg));
+        let exact = self.subcommands.iter().find(|command| command.name().as_bytes() == arg);
+        exact.or_else(|| matches.next().filter(|_| matches.next().is_none()))
     }
 }
 
@@ -69,9 +69,9 @@ impl CommandPath {
     }
 
     pub fn flags(&self) -> Flags {
-        let (command, above) = (self.command(), &self.0[..self.0.len() - 1]);
+        let (command, ancestors) = (self.command(), &self.0[..self.0.len() - 1]);
         let own = command.flags.iter().chain(command.persistent_flags).chain([&HELP]);
-        Flags::new(own, above.iter().rev().flat_map(|command| command.persistent_flags))
+        Flags::new(own, ancestors.iter().rev().flat_map(|command| command.persistent_flags))
     }
 }
 
@@ -79,46 +79,46 @@ impl CommandPath {
 ///
 /// # Errors
 /// There is no such command.
-pub fn find(program: &'static Command, words: &[Arg]) -> Result<(CommandPath, Vec<Arg>), String> {
-    let (mut path, mut words) = (CommandPath(vec![program]), words.to_vec());
-    while let Some(place) = first_positional(&words, &path.flags()) {
-        match path.command().next(&words[place]) {
+pub fn find(program: &'static Command, args: &[Arg]) -> Result<(CommandPath, Vec<Arg>), String> {
+    let (mut path, mut args) = (CommandPath(vec![program]), args.to_vec());
+    while let Some(index) = first_positional(&args, &path.flags()) {
+        match path.command().next(&args[index]) {
             Some(command) => {
                 path.0.push(command);
-                words.remove(place);
+                args.remove(index);
             }
-            None if path.0.len() == 1 && !program.subcommands.is_empty() => return Err(unknown(program, &words[place])),
+            None if path.0.len() == 1 && !program.subcommands.is_empty() => return Err(unknown(program, &args[index])),
             None => break,
         }
     }
-    Ok((path, words))
+    Ok((path, args))
 }
 
 /// Index of the first argument that is neither a flag nor a flag's value.
-fn first_positional(words: &[Arg], flags: &Flags) -> Option<usize> {
-    let mut place = 0;
-    while let Some(word) = words.get(place) {
-        match word {
-            word if word == b"--" => return None,
-            word if flags.takes_next(word) => place += 1,
-            word if !word.is_empty() && !word.starts_with(b"-") => return Some(place),
+fn first_positional(args: &[Arg], flags: &Flags) -> Option<usize> {
+    let mut index = 0;
+    while let Some(arg) = args.get(index) {
+        match arg {
+            arg if arg == b"--" => return None,
+            arg if flags.takes_next(arg) => index += 1,
+            arg if !arg.is_empty() && !arg.starts_with(b"-") => return Some(index),
             _ => {}
         }
-        place += 1;
+        index += 1;
     }
     None
 }
 
-fn unknown(program: &Command, word: &[u8]) -> String {
-    let typed = text(word).to_lowercase();
-    let is_meant = |name: &str| strsim::levenshtein(&typed, name) <= MAX_SUGGESTION_DISTANCE || name.starts_with(&typed);
-    let meant: Vec<String> = program
+fn unknown(program: &Command, arg: &[u8]) -> String {
+    let typed = text(arg).to_lowercase();
+    let is_similar = |name: &str| strsim::levenshtein(&typed, name) <= MAX_SUGGESTION_DISTANCE || name.starts_with(&typed);
+    let suggestions: Vec<String> = program
         .subcommands
         .iter()
         .map(Command::name)
-        .filter(|name| *name != "help" && is_meant(name))
+        .filter(|name| *name != "help" && is_similar(name))
         .map(|name| format!("\t{name}\n"))
         .collect();
-    let advice = if meant.is_empty() { String::new() } else { format!("\n\nDid you mean this?\n{}", meant.concat()) };
-    format!("unknown command {} for {}{advice}", quote(word), quote(program.name().as_bytes()))
+    let advice = if suggestions.is_empty() { String::new() } else { format!("\n\nDid you mean this?\n{}", suggestions.concat()) };
+    format!("unknown command {} for {}{advice}", quote(arg), quote(program.name().as_bytes()))
 }

@@ -56,8 +56,8 @@ pub fn complete(program: &'static Command, args: &[Arg]) -> String {
     let Some((current, before)) = args.split_last() else { return String::new() };
     let Ok((path, _)) = find(program, before) else { return String::new() };
     // Some shells pass `=` as a separate argument.
-    let flag = before.iter().rev().find(|word| *word != b"=").filter(|word| path.flags().takes_next(word));
-    let offered: Vec<String> = if let Some(flag) = flag {
+    let flag = before.iter().rev().find(|arg| *arg != b"=").filter(|arg| path.flags().takes_next(arg));
+    let candidates: Vec<String> = if let Some(flag) = flag {
         let name = super::text(flag.trim_ascii()).trim_start_matches('-').to_owned();
         let name = if name == "w" { "write-out".to_owned() } else { name };
         VALUES.iter().filter(|(known, _)| *known == name).flat_map(|(_, values)| values.iter().map(ToString::to_string)).collect()
@@ -67,5 +67,5 @@ pub fn complete(program: &'static Command, args: &[Arg]) -> String {
         path.command().subcommands.iter().map(|command| command.name().to_owned()).collect()
     };
     let typed = super::text(current);
-    offered.iter().filter(|offer| offer.starts_with(&typed) || typed == "=").map(|offer| format!("{offer}\n")).collect()
+    candidates.iter().filter(|candidate| candidate.starts_with(&typed) || typed == "=").map(|candidate| format!("{candidate}\n")).collect()
 }

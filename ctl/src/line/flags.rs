@@ -35,8 +35,8 @@ impl Flag {
         Self::new(name, FlagKind::Bool, "false", help)
     }
 
-    pub const fn short(self, letter: char) -> Self {
-        Self { shorthand: Some(letter), ..self }
+    pub const fn short(self, shorthand: char) -> Self {
+        Self { shorthand: Some(shorthand), ..self }
     }
 
     /// Whether the flag takes no value, so that the next argument is not consumed.
@@ -98,16 +98,16 @@ impl Flags {
         self.0.iter().position(|row| row.flag.name == name)
     }
 
-    fn index_of_shorthand(&self, letter: u8) -> Option<usize> {
-        self.0.iter().position(|row| row.flag.shorthand == Some(char::from(letter)))
+    fn index_of_shorthand(&self, shorthand: u8) -> Option<usize> {
+        self.0.iter().position(|row| row.flag.shorthand == Some(char::from(shorthand)))
     }
 
     /// Whether `arg` is a flag that consumes the next argument, judging by these flags.
-    pub fn takes_next(&self, word: &[u8]) -> bool {
-        let alone = |place: Option<usize>| place.is_some_and(|place| self.0[place].flag.is_switch());
-        match word {
-            [b'-', b'-', name @ ..] => !word.contains(&b'=') && !alone(self.index(&text(name))),
-            [b'-', letter] => *letter != b'=' && !alone(self.index_of_shorthand(*letter)),
+    pub fn takes_next(&self, arg: &[u8]) -> bool {
+        let is_switch_at = |index: Option<usize>| index.is_some_and(|index| self.0[index].flag.is_switch());
+        match arg {
+            [b'-', b'-', name @ ..] => !arg.contains(&b'=') && !is_switch_at(self.index(&text(name))),
+            [b'-', shorthand] => *shorthand != b'=' && !is_switch_at(self.index_of_shorthand(*shorthand)),
             _ => false,
         }
     }
@@ -116,58 +116,58 @@ impl Flags {
     ///
     /// # Errors
     /// pflag's message for an invalid flag.
-    pub fn parse(&mut self, words: &[Arg]) -> Result<Vec<Arg>, String> {
-        let (mut rest, mut words) = (Vec::new(), words.iter());
-        while let Some(word) = words.next() {
-            match &word[..] {
+    pub fn parse(&mut self, args: &[Arg]) -> Result<Vec<Arg>, String> {
+        let (mut rest, mut args) = (Vec::new(), args.iter());
+        while let Some(arg) = args.next() {
+            match &arg[..] {
                 b"--" => {
-                    rest.extend(words.cloned());
+                    rest.extend(args.cloned());
                     break;
                 }
-                [b'-', b'-', long @ ..] => self.long(long, &mut words)?,
-                [b'-', letters @ ..] if !letters.is_empty() => self.shorthands(letters, &mut words)?,
-                _ => rest.push(word.clone()),
+                [b'-', b'-', long @ ..] => self.long(long, &mut args)?,
+                [b'-', shorthands @ ..] if !shorthands.is_empty() => self.shorthands(shorthands, &mut args)?,
+                _ => rest.push(arg.clone()),
             }
         }
         Ok(rest)
     }
 
-    fn long<'a>(&mut self, long: &[u8], words: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
+    fn long<'a>(&mut self, long: &[u8], args: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
         if matches!(long[0], b'-' | b'=') {
             return Err(format!("bad flag syntax: --{}", text(long)));
         }
         let equals = long.iter().position(|byte| *byte == b'=');
         let name = text(&long[..equals.unwrap_or(long.len())]);
-        let place = self.index(&name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+        let index = self.index(&name).ok_or_else(|| format!("unknown flag: --{name}"))?;
         let value = match equals {
             Some(at) => &long[at + 1..],
-            None if self.0[place].flag.is_switch() => b"true",
-            None => words.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
+            None if self.0[index].flag.is_switch() => b"true",
+            None => args.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
         };
-        self.set(place, value)
+        self.set(index, value)
     }
 
-    fn shorthands<'a>(&mut self, mut letters: &[u8], words: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
-        while let Some((letter, rest)) = letters.split_first() {
-            let quoted = || format!("{} in -{}", rusd_gocompat::quote_char(char::from(*letter)), text(letters));
-            let place = self.index_of_shorthand(*letter).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
+    fn shorthands<'a>(&mut self, mut shorthands: &[u8], args: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
+        while let Some((shorthand, rest)) = shorthands.split_first() {
+            let quoted = || format!("{} in -{}", rusd_gocompat::quote_char(char::from(*shorthand)), text(shorthands));
+            let index = self.index_of_shorthand(*shorthand).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
             let (value, left): (&[u8], &[u8]) = match rest {
                 [b'=', value @ ..] if !value.is_empty() => (value, b""),
-                _ if self.0[place].flag.is_switch() => (b"true", rest),
-                [] => (words.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?, b""),
+                _ if self.0[index].flag.is_switch() => (b"true", rest),
+                [] => (args.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?, b""),
                 value => (value, b""),
             };
-            self.set(place, value)?;
-            letters = left;
+            self.set(index, value)?;
+            shorthands = left;
         }
         Ok(())
     }
 
-    fn set(&mut self, place: usize, value: &[u8]) -> Result<(), String> {
-        let row = &mut self.0[place];
+    fn set(&mut self, index: usize, value: &[u8]) -> Result<(), String> {
+        let row = &mut self.0[index];
         row.read(value).map_err(|cause| {
-            let letter = row.flag.shorthand.map(|letter| format!("-{letter}, ")).unwrap_or_default();
-            format!("invalid argument {} for \"{letter}--{}\" flag: {cause}", rusd_gocompat::quote(value), row.flag.name)
+            let shorthand = row.flag.shorthand.map(|shorthand| format!("-{shorthand}, ")).unwrap_or_default();
+            format!("invalid argument {} for \"{shorthand}--{}\" flag: {cause}", rusd_gocompat::quote(value), row.flag.name)
         })
     }
 
@@ -179,8 +179,8 @@ impl Flags {
     /// Sets a flag from the environment. Like etcdctl, ignores a parse error and keeps the partial
     /// value.
     pub fn set_from_env(&mut self, name: &str, value: &[u8]) {
-        if let Some(place) = self.index(name) {
-            let _ = self.0[place].read(value);
+        if let Some(index) = self.index(name) {
+            let _ = self.0[index].read(value);
         }
     }
 
@@ -248,8 +248,8 @@ impl Flags {
 }
 
 impl FlagState {
-    fn read(&mut self, word: &[u8]) -> Result<(), String> {
-        let string = text(word);
+    fn read(&mut self, arg: &[u8]) -> Result<(), String> {
+        let string = text(arg);
         // A failed parse still stores a value, which Go uses wherever it ignores the error.
         let (value, read) = match self.flag.kind {
             FlagKind::Bool => keep_partial(rusd_gocompat::parse_bool(&string), Value::Bool),
@@ -259,7 +259,7 @@ impl FlagState {
                 Ok(nanos) => (Value::Duration(nanos), Ok(())),
                 Err(error) => (Value::Duration(0), Err(error.to_string())),
             },
-            FlagKind::Text => (Value::Text(word.to_vec()), Ok(())),
+            FlagKind::Text => (Value::Text(arg.to_vec()), Ok(())),
             FlagKind::List => {
                 let new = string.lines().next().unwrap_or_default().split(',').map(str::to_owned);
                 let known = if let (true, Value::List(known)) = (self.is_set, &self.value) { known.clone() } else { Vec::new() };

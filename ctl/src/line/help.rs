@@ -33,9 +33,9 @@ pub fn usage(path: &CommandPath) -> String {
     let (command, name) = (path.command(), path.name());
     let mut usage = String::from("Usage:");
     if command.run.is_some() {
-        let above = CommandPath(path.0[..path.0.len() - 1].to_vec()).name();
+        let parent = CommandPath(path.0[..path.0.len() - 1].to_vec()).name();
         let flags = if command.name() == "completion" { "" } else { " [flags]" };
-        let _ = write!(usage, "\n  {above} {}{flags}", command.usage);
+        let _ = write!(usage, "\n  {parent} {}{flags}", command.usage);
     }
     if !command.subcommands.is_empty() {
         let _ = write!(usage, "\n  {name} [command]");
@@ -81,16 +81,16 @@ pub fn options(program: &'static Command) -> String {
 
 /// Lists flags by name, with their types and defaults. Includes `--help` if `command_name` is
 /// given.
-fn table(flags: &[&Flag], helped: Option<&str>) -> String {
+fn table(flags: &[&Flag], command_name: Option<&str>) -> String {
     let mut rows: Vec<(&str, String, String)> = flags.iter().map(|flag| (flag.name, head(flag), described(flag))).collect();
-    rows.extend(helped.map(|name| ("help", "  -h, --help".to_owned(), format!("help for {name}"))));
+    rows.extend(command_name.map(|name| ("help", "  -h, --help".to_owned(), format!("help for {name}"))));
     rows.sort_by_key(|(name, ..)| *name);
     let width = rows.iter().map(|(_, head, _)| head.len()).max().unwrap_or_default();
     rows.iter().map(|(_, head, help)| format!("{head:width$}   {help}\n")).collect()
 }
 
 fn head(flag: &Flag) -> String {
-    let letter = flag.shorthand.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
+    let shorthand = flag.shorthand.map_or("    ".to_owned(), |shorthand| format!("-{shorthand}, "));
     let takes = match flag.kind {
         FlagKind::Bool => "",
         FlagKind::Int => " int",
@@ -99,7 +99,7 @@ fn head(flag: &Flag) -> String {
         FlagKind::Text => " string",
         FlagKind::List => " strings",
     };
-    format!("  {letter}--{}{takes}", flag.name)
+    format!("  {shorthand}--{}{takes}", flag.name)
 }
 
 fn described(flag: &Flag) -> String {

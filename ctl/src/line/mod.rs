@@ -23,6 +23,6 @@ pub use help::{ACCESS, CLUSTER, CONCURRENCY, KEYS, UTILITY, help, options, usage
 pub type Arg = Vec<u8>;
 
 /// Converts an argument to a string, lossily, for names, numbers and messages.
-pub fn text(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).into_owned()
+pub fn text(arg: &[u8]) -> String {
+    String::from_utf8_lossy(arg).into_owned()
 }

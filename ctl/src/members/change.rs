@@ -39,20 +39,20 @@ pub struct Added {
 
 /// Removes a member permanently.
 pub async fn remove(client: &Client, id: u64) -> Outcome {
-    let ask = async || {
+    let send = async || {
         let request = MemberRemoveRequest { id };
         client.call::<_, MemberRemoveResponse>(method::MEMBER_REMOVE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
     };
-    retry_until_listed("remove the member", client, ask, |members| members.iter().all(|member| member.id != id).then_some(())).await
+    retry_until_listed("remove the member", client, send, |members| members.iter().all(|member| member.id != id).then_some(())).await
 }
 
 /// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
 pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before: &[u64]) -> Outcome<Added> {
-    let ask = async || {
+    let send = async || {
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
         client.call::<_, MemberAddResponse>(method::MEMBER_ADD, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
     };
-    retry_until_listed("add the member", client, ask, |members| {
+    retry_until_listed("add the member", client, send, |members| {
         let added = find_new_member(members, peer_urls, before)?;
         Some(Added { id: added.id, members: members.to_vec() })
     })
@@ -89,17 +89,17 @@ pub fn are_same(these: &[String], those: &[String]) -> bool {
 async fn retry_until_listed<T>(
     what: &str,
     client: &Client,
-    ask: impl AsyncFn() -> Result<(), RpcError>,
+    send: impl AsyncFn() -> Result<(), RpcError>,
     found: impl Fn(&[Member]) -> Option<T>,
 ) -> Outcome<T> {
-    let (began, mut told) = (Instant::now(), None::<Instant>);
+    let (began, mut last_report) = (Instant::now(), None::<Instant>);
     loop {
-        let asked = ask().await;
+        let result = send().await;
         let listed = client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await;
-        if let Some(found) = listed.as_ref().ok().and_then(|answer| found(&answer.members)) {
+        if let Some(found) = listed.as_ref().ok().and_then(|response| found(&response.members)) {
             return Ok(found);
         }
-        let failure = match (asked, listed) {
+        let failure = match (result, listed) {
             (Err(failure), _) | (Ok(()), Err(failure)) => failure,
             (Ok(()), Ok(_)) => {
                 return fail(FAILED, format!("the request to {what} succeeded, but the member list does not show the change"));
@@ -108,9 +108,9 @@ async fn retry_until_listed<T>(
         if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
             return fail(FAILED, format!("failed to {what}: {failure}"));
         }
-        if told.is_none_or(|told| told.elapsed() > REPORT_INTERVAL) {
+        if last_report.is_none_or(|last_report| last_report.elapsed() > REPORT_INTERVAL) {
             stderr_line(format_args!("waiting until the cluster is ready to {what}: {failure}"));
-            told = Some(Instant::now());
+            last_report = Some(Instant::now());
         }
         sleep(RETRY_DELAY).await;
     }

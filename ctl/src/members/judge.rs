@@ -32,29 +32,29 @@ impl Preflight<'_> {
 
     /// Whether all reachable members are rusd, which promotes a pending voter automatically.
     pub fn is_all_rusd(&self) -> bool {
-        let mut answering = self.cluster.members.iter().filter(|member| member.is_reachable()).peekable();
-        answering.peek().is_some() && answering.all(|member| member.program == Some("rusd"))
+        let mut reachable = self.cluster.members.iter().filter(|member| member.is_reachable()).peekable();
+        reachable.peek().is_some() && reachable.all(|member| member.program == Some("rusd"))
     }
 
     /// Resolves `target` to a member that may be replaced, or explains why it may not.
-    pub fn check_replace(&self, word: &str, down: &[String]) -> Result<MemberSpec, String> {
+    pub fn check_replace(&self, target: &str, down: &[String]) -> Result<MemberSpec, String> {
         self.check_quorum()?;
         let members = &self.cluster.members;
-        let is_meant = |member: &&Member| {
-            member.name == word || member.id.eq_ignore_ascii_case(word) || member.peer_urls.iter().any(|url| url == word)
+        let is_target = |member: &&Member| {
+            member.name == target || member.id.eq_ignore_ascii_case(target) || member.peer_urls.iter().any(|url| url == target)
         };
-        let member = match members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+        let member = match members.iter().filter(is_target).collect::<Vec<_>>()[..] {
             [member] => member,
             [] => {
                 let names: Vec<&str> = members.iter().map(|member| &member.name[..]).collect();
                 let add = self.connection.rusd("add NAME --peer-urls=URL").command;
                 return Err(format!(
-                    "member {word:?} not found; the members are {}. If it was already removed, add it again: `{add}`",
+                    "member {target:?} not found; the members are {}. If it was already removed, add it again: `{add}`",
                     names.join(", ")
                 ));
             }
             [..] => {
-                return Err(format!("ambiguous member name {word:?}; use the ID from `rusd ctl member list`"));
+                return Err(format!("ambiguous member name {target:?}; use the ID from `rusd ctl member list`"));
             }
         };
         if member.role == Role::Unstarted {
@@ -77,18 +77,18 @@ impl Preflight<'_> {
     /// Returns the member if it has already been added. The error explains why it cannot be.
     pub fn check_add(&self, wanted: &MemberSpec) -> Result<Option<MemberSpec>, String> {
         self.check_quorum()?;
-        let is_it = |member: &&Member| {
+        let is_same = |member: &&Member| {
             are_same(&member.peer_urls, &wanted.peer_urls) && (member.role == Role::Unstarted || member.name == wanted.name)
         };
-        if let Some(there) = self.cluster.members.iter().find(is_it) {
-            return Ok(Some(member_spec(there)));
+        if let Some(existing) = self.cluster.members.iter().find(is_same) {
+            return Ok(Some(member_spec(existing)));
         }
-        if let Some(there) = self.cluster.members.iter().find(|member| member.name == wanted.name) {
+        if let Some(existing) = self.cluster.members.iter().find(|member| member.name == wanted.name) {
             let replace = self.connection.rusd(&format!("replace {}", wanted.name)).command;
             return Err(format!(
                 "member {} already exists at {}. Choose another name, or if that member is dead: `{replace}`",
-                there.name,
-                there.peer_urls.join(",")
+                existing.name,
+                existing.peer_urls.join(",")
             ));
         }
         self.check_urls_unused(&wanted.peer_urls, None)?;
@@ -104,7 +104,7 @@ impl Preflight<'_> {
         let mut staying = self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
         match staying.find(|member| overlap(&member.peer_urls, peer_urls)) {
             None => Ok(()),
-            Some(there) => Err(format!("peer URL conflict: {} already uses {}; give the new member different URLs", there.name, there.peer_urls.join(","))),
+            Some(existing) => Err(format!("peer URL conflict: {} already uses {}; give the new member different URLs", existing.name, existing.peer_urls.join(","))),
         }
     }
 
@@ -112,15 +112,15 @@ impl Preflight<'_> {
     /// `--listen-client-http-urls` the client port serves none. If no member does, the operator
     /// must confirm with `is_down`.
     pub fn connected_with(&self, former: &MemberSpec, is_down: bool) -> Result<Vec<String>, String> {
-        let answering: Vec<&Member> = self.cluster.members.iter().filter(|member| member.is_reachable()).collect();
-        if !is_down && answering.iter().all(|member| member.program.is_none()) {
+        let reachable: Vec<&Member> = self.cluster.members.iter().filter(|member| member.is_reachable()).collect();
+        if !is_down && reachable.iter().all(|member| member.program.is_none()) {
             return Err(format!(
                 "cannot verify that {0} is down: it is unreachable from here, but no other member serves /metrics at its client URL to show whether {0} is connected. If you know that it is down, repeat the command with --is-down",
                 former.name
             ));
         }
         let id = format!("{:x}", former.id);
-        Ok(answering.iter().filter(|member| member.connected.contains(&id)).map(|member| member.name.clone()).collect())
+        Ok(reachable.iter().filter(|member| member.connected.contains(&id)).map(|member| member.name.clone()).collect())
     }
 
     /// Whether enough voters are reachable to elect a leader.
@@ -214,36 +214,36 @@ mod tests {
         Cluster { has_quorum: (count - down.len()) > count / 2, is_listed: true, members, notes: Vec::new() }
     }
 
-    fn check_replace(cluster: &Cluster, word: &str, down: &[&str]) -> Result<String, String> {
-        let typed = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
+    fn check_replace(cluster: &Cluster, target: &str, down: &[&str]) -> Result<String, String> {
+        let connection = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
         let down: Vec<String> = down.iter().map(ToString::to_string).collect();
-        Preflight { cluster, connection: &typed }.check_replace(word, &down).map(|seat| seat.name)
+        Preflight { cluster, connection: &connection }.check_replace(target, &down).map(|seat| seat.name)
     }
 
     fn check_add(cluster: &Cluster, name: &str, url: &str) -> Result<Option<u64>, String> {
         let wanted = MemberSpec { name: name.into(), peer_urls: vec![url.into()], ..MemberSpec::default() };
-        Preflight { cluster, connection: &ConnectionArgs::default() }.check_add(&wanted).map(|there| there.map(|there| there.id))
+        Preflight { cluster, connection: &ConnectionArgs::default() }.check_add(&wanted).map(|existing| existing.map(|existing| existing.id))
     }
 
     #[test]
     fn dead_member_is_found_by_name_id_or_url() {
-        for word in ["c", "c1", "C1", "http://c:2380"] {
-            assert_eq!(check_replace(&cluster(3, &["c"]), word, &[]), Ok("c".into()), "{word}");
+        for target in ["c", "c1", "C1", "http://c:2380"] {
+            assert_eq!(check_replace(&cluster(3, &["c"]), target, &[]), Ok("c".into()), "{target}");
         }
     }
 
     #[test]
     fn each_error_names_a_remedy() {
-        let refused = |cluster: &Cluster, word: &str| check_replace(cluster, word, &[]).expect_err("it is refused");
-        for (cluster, word, part) in [
+        let refused = |cluster: &Cluster, target: &str| check_replace(cluster, target, &[]).expect_err("it is refused");
+        for (cluster, target, part) in [
             (cluster(3, &[]), "c", "c is still running at http://c:2379. Stop it before"),
             (cluster(3, &["b", "c"]), "c", "1 of 3 voters reachable, 2 needed"),
             (cluster(3, &["c"]), "x", "the members are a, b, c. If it was already removed, add it again: `rusd add NAME"),
             (cluster(5, &["c", "d"]), "c", "`rusd replace c --also-down=d --endpoints=http://a:2379`"),
             (Cluster { is_listed: false, ..cluster(3, &["c"]) }, "c", "no endpoint returned the member list"),
         ] {
-            let said = refused(&cluster, word);
-            assert!(said.contains(part), "{said}");
+            let message = refused(&cluster, target);
+            assert!(message.contains(part), "{message}");
         }
         assert_eq!(check_replace(&cluster(5, &["c", "d"]), "c", &["d"]), Ok("c".into()));
     }
@@ -251,15 +251,15 @@ mod tests {
     #[test]
     fn peer_urls_in_use_are_rejected() {
         let cluster = cluster(3, &["c"]);
-        let judge = Preflight { cluster: &cluster, connection: &ConnectionArgs::default() };
-        let former = judge.check_replace("c", &[]).expect("it is dead");
+        let preflight = Preflight { cluster: &cluster, connection: &ConnectionArgs::default() };
+        let former = preflight.check_replace("c", &[]).expect("it is dead");
         let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         for taken in ["http://b:2380", "http://new:2380,http://b:2380/"] {
-            let said = judge.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
-            assert!(said.contains("b already uses http://b:2380"), "{said}");
+            let message = preflight.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
+            assert!(message.contains("b already uses http://b:2380"), "{message}");
         }
-        assert_eq!(judge.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
-        assert!(check_add(&cluster, "d", "http://c:2380/").is_err_and(|said| said.contains("c already uses http://c:2380")));
+        assert_eq!(preflight.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
+        assert!(check_add(&cluster, "d", "http://c:2380/").is_err_and(|message| message.contains("c already uses http://c:2380")));
     }
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
         cluster.members[0].connected.clear();
         assert_eq!(connected(&cluster, false), Ok(Vec::new()));
         cluster.members.iter_mut().for_each(|member| member.program = None);
-        assert!(connected(&cluster, false).is_err_and(|said| said.contains("--is-down")));
+        assert!(connected(&cluster, false).is_err_and(|message| message.contains("--is-down")));
         assert_eq!(connected(&cluster, true), Ok(Vec::new()));
     }
 
@@ -284,8 +284,8 @@ mod tests {
         let mut cluster = cluster(4, &["c", "d"]);
         cluster.members[3].is_voter = false;
         cluster.has_quorum = true;
-        let said = check_replace(&cluster, "d", &["c"]).expect_err("it is refused");
-        assert!(said.contains("2 reachable, 3 needed. Start or replace c first"), "{said}");
+        let message = check_replace(&cluster, "d", &["c"]).expect_err("it is refused");
+        assert!(message.contains("2 reachable, 3 needed. Start or replace c first"), "{message}");
         assert_eq!(check_replace(&cluster, "c", &["d"]), Ok("c".into()));
     }
 
@@ -295,15 +295,15 @@ mod tests {
         cluster.members.push(member("d", Role::Learner));
         assert_eq!(check_replace(&cluster, "c", &[]), Ok("c".into()));
         cluster.members.iter_mut().for_each(|member| member.program = Some("etcd"));
-        assert!(check_replace(&cluster, "c", &[]).is_err_and(|said| said.contains("member promote d1")));
+        assert!(check_replace(&cluster, "c", &[]).is_err_and(|message| message.contains("member promote d1")));
     }
 
     #[test]
     fn add_is_idempotent() {
         let mut cluster = cluster(3, &[]);
         assert_eq!(check_add(&cluster, "d", "http://d:2380"), Ok(None));
-        assert!(check_add(&cluster, "d", "http://c:2380").is_err_and(|said| said.contains("c already uses http://c:2380")));
-        assert!(check_add(&cluster, "c", "http://d:2380").is_err_and(|said| said.contains("`rusd replace c`")));
+        assert!(check_add(&cluster, "d", "http://c:2380").is_err_and(|message| message.contains("c already uses http://c:2380")));
+        assert!(check_add(&cluster, "c", "http://d:2380").is_err_and(|message| message.contains("`rusd replace c`")));
         cluster.members.push(member("d", Role::Unstarted));
         assert_eq!(check_add(&cluster, "new", "http://d:2380"), Ok(Some(0xd1)));
     }

@@ -88,58 +88,58 @@ async fn run_add(mut call: Invocation) -> Outcome {
         return fail(USAGE_ERROR, format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"));
     }
     let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner"));
-    let desk = ClusterAdmin::open(&mut call).await?;
-    let cluster = desk.inspect().await?;
-    let judge = Preflight { cluster: &cluster, connection: &desk.connection };
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let cluster = admin.inspect().await?;
+    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
     let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner };
     let waits = call.flags.bool("wait");
-    if let Some(there) = judge.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
-        stderr_line(format_args!("{} has already been added as member {:x}.", wanted.name, there.id));
-        return desk.wait_if_requested(&wanted, there.id, waits).await;
+    if let Some(existing) = preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
+        stderr_line(format_args!("{} has already been added as member {:x}.", wanted.name, existing.id));
+        return admin.wait_if_requested(&wanted, existing.id, waits).await;
     }
-    let added = desk.add(&cluster, &wanted).await?;
-    desk.show(&wanted, &added, "Added", judge.is_all_rusd());
-    desk.wait_if_requested(&wanted, added.id, waits).await
+    let added = admin.add(&cluster, &wanted).await?;
+    admin.show(&wanted, &added, "Added", preflight.is_all_rusd());
+    admin.wait_if_requested(&wanted, added.id, waits).await
 }
 
 async fn run_replace(mut call: Invocation) -> Outcome {
-    let word = single_arg(&call.args, "expected the name or ID of the member to replace: rusd replace NAME")?;
+    let arg = single_arg(&call.args, "expected the name or ID of the member to replace: rusd replace NAME")?;
     let flags = &call.flags;
     let given = Some(flags.text("peer-urls")).filter(|urls| !urls.is_empty()).map(|urls| peer_urls(&urls)).transpose()?;
     let down: Vec<String> = flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
     let (is_down, waits) = (flags.bool("is-down"), flags.bool("wait"));
-    let desk = ClusterAdmin::open(&mut call).await?;
-    let (cluster, former) = desk.confirm_dead(&word, &down, is_down).await?;
-    let judge = Preflight { cluster: &cluster, connection: &desk.connection };
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let (cluster, former) = admin.confirm_dead(&arg, &down, is_down).await?;
+    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
     let wanted = MemberSpec { peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()), ..former.clone() };
-    judge.check_urls_unused(&wanted.peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
-    change::remove(&desk.client, former.id).await?;
+    preflight.check_urls_unused(&wanted.peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
+    change::remove(&admin.client, former.id).await?;
     // The cluster is now a member short, so print how to finish if this command is interrupted.
     let learner = if wanted.is_learner { " --learner" } else { "" };
-    let again = desk.connection.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
+    let add_command = admin.connection.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
     stderr_line(format_args!(
-        "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: `{again}`",
+        "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: `{add_command}`",
         former.name,
         former.id,
         former.peer_urls.join(",")
     ));
-    let added = match desk.add(&cluster, &wanted).await {
+    let added = match admin.add(&cluster, &wanted).await {
         Ok(added) => added,
         Err(exit) => {
-            stderr_line(format_args!("{} was removed but not added again. Fix the error below, then run: `{again}`", wanted.name));
+            stderr_line(format_args!("{} was removed but not added again. Fix the error below, then run: `{add_command}`", wanted.name));
             return Err(exit);
         }
     };
-    desk.show(&wanted, &added, &format!("Removed {:x} and added", former.id), judge.is_all_rusd());
-    desk.wait_if_requested(&wanted, added.id, waits).await
+    admin.show(&wanted, &added, &format!("Removed {:x} and added", former.id), preflight.is_all_rusd());
+    admin.wait_if_requested(&wanted, added.id, waits).await
 }
 
 /// Returns the single positional argument.
-fn single_arg(words: &[Arg], sentence: &str) -> Outcome<String> {
-    match words {
-        [word] if !word.is_empty() => Ok(text(word)),
-        [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {:?}; {sentence}", text(second))),
-        _ => fail(USAGE_ERROR, sentence),
+fn single_arg(args: &[Arg], message: &str) -> Outcome<String> {
+    match args {
+        [arg] if !arg.is_empty() => Ok(text(arg)),
+        [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {:?}; {message}", text(second))),
+        _ => fail(USAGE_ERROR, message),
     }
 }
 
@@ -153,14 +153,14 @@ struct ClusterAdmin {
 
 impl ClusterAdmin {
     async fn open(call: &mut Invocation) -> Outcome<Self> {
-        let typed = connection_args(call);
+        let connection = connection_args(call);
         let settings = call.settings().await?;
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
         // The dead member is probably among the endpoints; do not log every failed attempt.
         let client = client_of(&settings, &settings.endpoints, SILENT).await?;
-        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, client, connection: typed })
+        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, client, connection })
     }
 
     /// Inspects the cluster, waiting for an election if the leader has just died.
@@ -178,32 +178,32 @@ impl ClusterAdmin {
     }
 
     /// Returns the member to replace, once its peers have also lost their connections to it.
-    async fn confirm_dead(&self, word: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, MemberSpec)> {
+    async fn confirm_dead(&self, arg: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, MemberSpec)> {
         let began = Instant::now();
         loop {
             let cluster = self.inspect().await?;
-            let judge = Preflight { cluster: &cluster, connection: &self.connection };
-            let former = judge.check_replace(word, down).or_else(|why| fail(FAILED, why))?;
-            match judge.connected_with(&former, is_down).or_else(|why| fail(FAILED, why))? {
-                friends if friends.is_empty() => return Ok((cluster, former)),
-                friends if began.elapsed() > FAILURE_DETECTION_TIMEOUT => {
-                    let sentence = format!(
+            let preflight = Preflight { cluster: &cluster, connection: &self.connection };
+            let former = preflight.check_replace(arg, down).or_else(|why| fail(FAILED, why))?;
+            match preflight.connected_with(&former, is_down).or_else(|why| fail(FAILED, why))? {
+                peers if peers.is_empty() => return Ok((cluster, former)),
+                peers if began.elapsed() > FAILURE_DETECTION_TIMEOUT => {
+                    let message = format!(
                         "{} is still running: unreachable from here, but connected to {}. Stop it before replacing it",
                         former.name,
-                        friends.join(" and ")
+                        peers.join(" and ")
                     );
-                    return fail(FAILED, sentence);
+                    return fail(FAILED, message);
                 }
-                friends => stderr_line(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, friends.join(" and "))),
+                peers => stderr_line(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, peers.join(" and "))),
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn add(&self, cluster: &Cluster, wanted: &MemberSpec) -> Outcome<Added> {
-        let gets_vote_by_itself = Preflight { cluster, connection: &self.connection }.is_all_rusd();
+        let auto_promotes = Preflight { cluster, connection: &self.connection }.is_all_rusd();
         let before: Vec<u64> = cluster.members.iter().map(|member| member_spec(member).id).collect();
-        change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !gets_vote_by_itself, &before).await
+        change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !auto_promotes, &before).await
     }
 
     /// Prints what was done, and what the operator must do on the member's host.

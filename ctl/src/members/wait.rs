@@ -57,13 +57,13 @@ struct Progress {
 impl CatchUpWaiter<'_> {
     /// Waits without a timeout.
     pub async fn wait(&self) -> Outcome {
-        let (mut waits_for, mut next, mut goal) = ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
+        let (mut waits_for, mut next, mut target_index) = ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
         loop {
-            let looked = {
-                let mut look = pin!(self.inspect(&mut goal));
+            let result = {
+                let mut poll = pin!(self.inspect(&mut target_index));
                 loop {
                     tokio::select! {
-                        looked = &mut look => break looked?,
+                        result = &mut poll => break result?,
                         () = sleep_until(next) => {
                             stderr_line(format_args!("waiting for {}: {waits_for}", self.name));
                             next = Instant::now() + REPORT_INTERVAL;
@@ -71,7 +71,7 @@ impl CatchUpWaiter<'_> {
                     }
                 }
             };
-            match looked {
+            match result {
                 Some(missing) => waits_for = missing,
                 None => break,
             }
@@ -90,7 +90,7 @@ impl CatchUpWaiter<'_> {
 
     /// Returns what is still pending, or `None` when done. `target_index` is the commit index at
     /// the time the member first responded.
-    async fn inspect(&self, goal: &mut Option<u64>) -> Outcome<Option<String>> {
+    async fn inspect(&self, target_index: &mut Option<u64>) -> Outcome<Option<String>> {
         let members = match self.members().await {
             Ok(members) => members,
             Err(why) => return Ok(Some(format!("cluster unavailable: {why}"))),
@@ -101,24 +101,24 @@ impl CatchUpWaiter<'_> {
         let vars = self.vars(&member.client_ur_ls).await;
         if member.client_ur_ls.is_empty() {
             return Ok(Some(match vars.iter().find_map(|raft| self.lag(raft)) {
-                Some(lacking) => format!("receiving data, {lacking} entries behind"),
+                Some(lag) => format!("receiving data, {lag} entries behind"),
                 None => "not started yet. If it was started, check its log".into(),
             }));
         }
         let seen = match self.inspector.inspect(&member.client_ur_ls).await {
             Ok(seen) => seen,
-            Err(silent) => return Ok(Some(format!("started, but unreachable at {}: {}", silent.endpoint, silent.why))),
+            Err(unreachable) => return Ok(Some(format!("started, but unreachable at {}: {}", unreachable.endpoint, unreachable.why))),
         };
-        if goal.is_none() {
-            *goal = self.committed(&members).await;
+        if target_index.is_none() {
+            *target_index = self.committed(&members).await;
         }
-        let Some(goal) = *goal else {
+        let Some(target_index) = *target_index else {
             return Ok(Some("started, but no other member reports its commit index".into()));
         };
         let is_rusd = seen.page.text.lines().any(|line| line.starts_with("rusd_"));
-        let applied = seen.status.map_or(goal, |status| status.raft_applied_index);
-        if applied < goal {
-            return Ok(Some(format!("catching up, {} entries behind", goal - applied)));
+        let applied = seen.status.map_or(target_index, |status| status.raft_applied_index);
+        if applied < target_index {
+            return Ok(Some(format!("catching up, {} entries behind", target_index - applied)));
         }
         if member.is_learner && !self.is_learner {
             return self.promote().await;
@@ -128,16 +128,16 @@ impl CatchUpWaiter<'_> {
     }
 
     async fn members(&self) -> Result<Vec<Member>, String> {
-        let answer = self.client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())?;
-        Ok(answer.members)
+        let response = self.client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())?;
+        Ok(response.members)
     }
 
     /// The highest commit index among the other members; `None` if none reports one.
     async fn committed(&self, members: &[Member]) -> Option<u64> {
         let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-        let looks = members.iter().filter(|member| member.id != self.id).map(|member| self.inspector.inspect(&member.client_ur_ls));
+        let probes = members.iter().filter(|member| member.id != self.id).map(|member| self.inspector.inspect(&member.client_ur_ls));
         // Advertised URLs may not be reachable from here.
-        let (listed, others) = futures::join!(futures::future::join_all(looks), self.inspector.inspect_others(&urls));
+        let (listed, others) = futures::join!(futures::future::join_all(probes), self.inspector.inspect_others(&urls));
         let seen = listed.iter().flatten().chain(&others).filter(|seen| seen.id() != Some(self.id));
         seen.filter_map(|seen| seen.status.as_ref().ok()).map(|status| status.raft_index).max()
     }
@@ -145,8 +145,8 @@ impl CatchUpWaiter<'_> {
     /// Promotes the member if it is ready.
     async fn promote(&self) -> Outcome<Option<String>> {
         let request = MemberPromoteRequest { id: self.id };
-        let asked = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await;
-        match asked {
+        let result = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await;
+        match result {
             Ok(_) => Ok(None),
             Err(failure) if failure.is(ALREADY_VOTER) => Ok(None),
             Err(failure) if failure.is(NOT_READY) => Ok(Some("started, but must catch up before promotion".into())),
@@ -165,12 +165,12 @@ impl CatchUpWaiter<'_> {
     /// Fetches the Raft status from every endpoint and from `urls`, skipping those that do not
     /// respond.
     async fn vars(&self, urls: &[String]) -> Vec<Raft> {
-        let asks = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
+        let requests = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
             let (_, mut stream) = self.inspector.dial(endpoint).await.ok()?;
             let page = timeout(REQUEST_TIMEOUT, http_get(&mut stream, "/debug/vars")).await.ok()?.ok()?;
             serde_json::from_str::<Vars>(&page.text).ok().map(|vars| vars.raft)
         });
-        futures::future::join_all(asks).await.into_iter().flatten().collect()
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
@@ -178,19 +178,19 @@ impl CatchUpWaiter<'_> {
 /// counts, so some member must confirm it. etcd and early builds of rusd have only the list.
 fn votes(id: u64, is_rusd: bool, vars: &[Raft]) -> bool {
     let id = format!("{id:x}");
-    let told: Vec<&Vec<String>> = vars.iter().filter_map(|raft| raft.voters.as_ref()).collect();
-    if told.is_empty() {
+    let reported: Vec<&Vec<String>> = vars.iter().filter_map(|raft| raft.voters.as_ref()).collect();
+    if reported.is_empty() {
         return !is_rusd || !vars.is_empty();
     }
-    told.iter().any(|voters| voters.contains(&id))
+    reported.iter().any(|voters| voters.contains(&id))
 }
 
 #[test]
 fn rusd_voter_counts_once_a_member_reports_it() {
-    let told = |voters: &[&str]| Raft { voters: Some(voters.iter().map(ToString::to_string).collect()), ..Raft::default() };
+    let reported = |voters: &[&str]| Raft { voters: Some(voters.iter().map(ToString::to_string).collect()), ..Raft::default() };
     assert!(!votes(0xc, true, &[]), "no member has responded");
-    assert!(!votes(0xc, true, &[told(&["a", "b"])]));
-    assert!(votes(0xc, true, &[told(&["a", "b"]), told(&["a", "b", "c"])]));
+    assert!(!votes(0xc, true, &[reported(&["a", "b"])]));
+    assert!(votes(0xc, true, &[reported(&["a", "b"]), reported(&["a", "b", "c"])]));
     assert!(votes(0xc, false, &[]) && votes(0xc, false, &[Raft::default()]));
 }
 

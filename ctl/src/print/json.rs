@@ -31,10 +31,10 @@ impl Serialize for ResponseOp {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 let mut map = serializer.serialize_map(None)?;
                 match self.0 {
-                    Some(Response::ResponseRange(answer)) => map.serialize_entry("response_range", answer)?,
-                    Some(Response::ResponsePut(answer)) => map.serialize_entry("response_put", answer)?,
-                    Some(Response::ResponseDeleteRange(answer)) => map.serialize_entry("response_delete_range", answer)?,
-                    Some(Response::ResponseTxn(answer)) => map.serialize_entry("response_txn", answer)?,
+                    Some(Response::ResponseRange(response)) => map.serialize_entry("response_range", response)?,
+                    Some(Response::ResponsePut(response)) => map.serialize_entry("response_put", response)?,
+                    Some(Response::ResponseDeleteRange(response)) => map.serialize_entry("response_delete_range", response)?,
+                    Some(Response::ResponseTxn(response)) => map.serialize_entry("response_txn", response)?,
                     None => {}
                 }
                 map.end()

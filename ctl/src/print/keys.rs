@@ -75,13 +75,13 @@ impl PrintKv for DeleteRangeResponse {
 impl PrintKv for TxnResponse {
     fn simple(&self, printer: Printer, text: &mut OutputBuffer) {
         text.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
-        for answer in self.responses.iter().filter_map(|answer| answer.response.as_ref()) {
+        for response in self.responses.iter().filter_map(|response| response.response.as_ref()) {
             text.line("");
-            match answer {
-                Response::ResponseRange(answer) => answer.simple(printer, text),
-                Response::ResponsePut(answer) => answer.simple(printer, text),
-                Response::ResponseDeleteRange(answer) => answer.simple(printer, text),
-                Response::ResponseTxn(answer) => answer.simple(printer, text),
+            match response {
+                Response::ResponseRange(response) => response.simple(printer, text),
+                Response::ResponsePut(response) => response.simple(printer, text),
+                Response::ResponseDeleteRange(response) => response.simple(printer, text),
+                Response::ResponseTxn(response) => response.simple(printer, text),
             }
         }
     }
@@ -89,12 +89,12 @@ impl PrintKv for TxnResponse {
     fn fields(&self, fields: &mut Fields) {
         fields.header(self.header.as_ref());
         fields.field("Succeeded", self.succeeded);
-        for answer in self.responses.iter().filter_map(|answer| answer.response.as_ref()) {
-            match answer {
-                Response::ResponseRange(answer) => answer.fields(fields),
-                Response::ResponsePut(answer) => answer.fields(fields),
-                Response::ResponseDeleteRange(answer) => answer.fields(fields),
-                Response::ResponseTxn(answer) => answer.fields(fields),
+        for response in self.responses.iter().filter_map(|response| response.response.as_ref()) {
+            match response {
+                Response::ResponseRange(response) => response.fields(fields),
+                Response::ResponsePut(response) => response.fields(fields),
+                Response::ResponseDeleteRange(response) => response.fields(fields),
+                Response::ResponseTxn(response) => response.fields(fields),
             }
         }
     }
@@ -126,7 +126,7 @@ impl WatchUpdate {
             return printer.format.unsupported();
         }
         let binary = || {
-            let answer = WatchResponse {
+            let response = WatchResponse {
                 header: Some(self.header),
                 events: self.events().to_vec(),
                 compact_revision: self.compact_revision,
@@ -134,7 +134,7 @@ impl WatchUpdate {
                 created: self.created,
                 ..WatchResponse::default()
             };
-            Ok(answer.encode_to_vec())
+            Ok(response.encode_to_vec())
         };
         let simple = |text: &mut OutputBuffer| {
             for event in self.events() {
@@ -160,7 +160,7 @@ pub fn event_type(event: &Event) -> &'static str {
 
 #[test]
 fn watch_update_serializes_as_in_go() {
-    let said = WatchUpdate { header: ResponseHeader { revision: 3, ..ResponseHeader::default() }, ..WatchUpdate::default() };
+    let update = WatchUpdate { header: ResponseHeader { revision: 3, ..ResponseHeader::default() }, ..WatchUpdate::default() };
     let expected = r#"{"Header":{"revision":3},"Events":null,"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#;
-    assert_eq!(String::from_utf8_lossy(&super::json::text(&said)), expected);
+    assert_eq!(String::from_utf8_lossy(&super::json::text(&update)), expected);
 }

@@ -90,13 +90,13 @@ pub struct Printer {
 
 impl Printer {
     /// Prints a response.
-    pub fn show<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut OutputBuffer), fields: impl FnOnce(&mut Fields)) -> Outcome {
-        self.print(answer, || Ok(answer.encode_to_vec()), simple, Some(fields))
+    pub fn show<M: Message + Serialize>(self, response: &M, simple: impl FnOnce(&mut OutputBuffer), fields: impl FnOnce(&mut Fields)) -> Outcome {
+        self.print(response, || Ok(response.encode_to_vec()), simple, Some(fields))
     }
 
     /// Prints a response that has no `fields` format in etcdctl.
-    pub fn show_without_fields<M: Message + Serialize>(self, answer: &M, simple: impl FnOnce(&mut OutputBuffer)) -> Outcome {
-        self.print(answer, || Ok(answer.encode_to_vec()), simple, None::<fn(&mut Fields)>)
+    pub fn show_without_fields<M: Message + Serialize>(self, response: &M, simple: impl FnOnce(&mut OutputBuffer)) -> Outcome {
+        self.print(response, || Ok(response.encode_to_vec()), simple, None::<fn(&mut Fields)>)
     }
 
     /// Prints a response that the Go client converts to its own type: its JSON is flat, and its

@@ -3,13 +3,13 @@
 use super::OutputBuffer;
 
 /// Prints a table with centered headers and right-aligned cells.
-pub fn table(head: &[&str], rows: &[Vec<String>]) {
-    let head: Vec<String> = head.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
+pub fn table(header: &[&str], rows: &[Vec<String>]) {
+    let header: Vec<String> = header.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
     let width = |column: usize| {
-        let cells = rows.iter().map(|row| &row[column]).chain([&head[column]]);
+        let cells = rows.iter().map(|row| &row[column]).chain([&header[column]]);
         cells.map(|cell| cell.chars().count()).max().unwrap_or_default()
     };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let widths: Vec<usize> = (0..header.len()).map(width).collect();
     let rule = |left: &str, between: &str, right: &str| {
         let parts: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         format!("{left}{}{right}", parts.join(between))
@@ -17,7 +17,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) {
     let line = |cells: Vec<String>| format!("│ {} │", cells.join(" │ "));
     let mut text = OutputBuffer::default();
     text.line(rule("┌", "┬", "┐"));
-    text.line(line(head.iter().zip(&widths).map(|(name, width)| format!("{name:^width$}")).collect()));
+    text.line(line(header.iter().zip(&widths).map(|(name, width)| format!("{name:^width$}")).collect()));
     if !rows.is_empty() {
         text.line(rule("├", "┼", "┤"));
     }

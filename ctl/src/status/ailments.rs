@@ -111,18 +111,18 @@ pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
                 vec![("client and peer", "--cert-file and --peer-cert-file", client)]
             }
             (client, peer) => {
-                let client = client.map(|ends| ("client", "--cert-file", ends));
-                client.into_iter().chain(peer.map(|ends| ("peer", "--peer-cert-file", ends))).collect()
+                let client = client.map(|expiry| ("client", "--cert-file", expiry));
+                client.into_iter().chain(peer.map(|expiry| ("peer", "--peer-cert-file", expiry))).collect()
             }
         };
-        for (whom, flag, ends) in sides {
-            let left = ends - scene.now_secs;
+        for (audience, flag, expiry) in sides {
+            let left = expiry - scene.now_secs;
             if left >= CERT_WARN_DAYS * DAY_SECS {
                 continue;
             }
             let when = if left < 0 { format!("expired {} ago", days(-left)) } else { format!("expires in {}", days(left)) };
             let text = format!(
-                "The {whom} certificate of {} {when}. Replace the file given by {flag}; no restart is needed.",
+                "The {audience} certificate of {} {when}. Replace the file given by {flag}; no restart is needed.",
                 member.name
             );
             let command = "openssl x509 -noout -subject -enddate -in FILE".into();
@@ -153,11 +153,11 @@ pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
 /// Reports databases that are mostly free space.
 pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
     let sizes = scene.reachable().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
-    let loose = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
+    let fragmented = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {
         format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", iec_bytes(size), iec_bytes(used))
     };
-    loose
+    fragmented
         .map(|(member, size, used)| {
             let next = vec![scene.connection.ctl_at(&[member], "defrag")];
             finding("store_loose", member, text(&member.name, size, used), next)

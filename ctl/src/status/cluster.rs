@@ -84,9 +84,9 @@ impl Cluster {
                 (_, look) => look,
             });
         }
-        let (again, agreed) = futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
+        let (rechecks, agreed) = futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
         cluster.has_quorum = agreed.is_some();
-        cluster.members = members.iter().zip(&seen).zip(again).map(|((member, seen), again)| Member::new(member, seen, again)).collect();
+        cluster.members = members.iter().zip(&seen).zip(rechecks).map(|((member, seen), rechecks)| Member::new(member, seen, rechecks)).collect();
         cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
         (cluster, agreed)
     }
@@ -94,24 +94,24 @@ impl Cluster {
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.
 async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
-    let asks = inspector.endpoints().iter().map(|endpoint| async move {
-        let asking = async {
+    let requests = inspector.endpoints().iter().map(|endpoint| async move {
+        let request = async {
             inspector.dial(endpoint).await.map_err(|silent| silent.why)?;
             let client = inspector.client(endpoint).await?;
             client.members(false, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())
         };
-        timeout(REQUEST_TIMEOUT, asking).await.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.into()))
+        timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.into()))
     });
-    let mut answers: FuturesUnordered<_> = asks.collect();
-    let mut refusal = None;
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(answer) => return Ok(Some(answer.members)),
-            Err(why) if AUTH_ERRORS.contains(&&why[..]) => refusal = Some(why),
+    let mut responses: FuturesUnordered<_> = requests.collect();
+    let mut error = None;
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(response) => return Ok(Some(response.members)),
+            Err(why) if AUTH_ERRORS.contains(&&why[..]) => error = Some(why),
             Err(_) => {}
         }
     }
-    match refusal {
+    match error {
         Some(why) if why == AUTH_ERRORS[0] => fail(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER")),
         Some(why) => fail(NO_CONNECTION, why),
         None => Ok(None),
@@ -121,48 +121,48 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
 /// Requests a linearizable member list. Skips members without a leader, where it would only time
 /// out.
 async fn linearizable_members(seen: &[Result<ProbeResult, Unreachable>]) -> Option<Vec<pb::Member>> {
-    let led = seen.iter().flatten().filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
-    let asks = led.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
-        let answer = timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT))).await;
-        Some(answer.ok()?.ok()?.members)
+    let with_leader = seen.iter().flatten().filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
+    let requests = with_leader.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
+        let response = timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT))).await;
+        Some(response.ok()?.ok()?.members)
     });
-    let answers: FuturesUnordered<_> = asks.collect();
-    Box::pin(answers.filter_map(future::ready)).next().await
+    let responses: FuturesUnordered<_> = requests.collect();
+    Box::pin(responses.filter_map(future::ready)).next().await
 }
 
 /// Queries each reachable member again, once it should have applied what was committed at the first
 /// probe, and fetches its KV hash.
 async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<String>) -> Vec<Recheck> {
-    let asked = |seen: &Result<ProbeResult, Unreachable>| {
+    let reachable = |seen: &Result<ProbeResult, Unreachable>| {
         let seen = seen.as_ref().ok()?;
         Some((seen.client.clone()?, seen.status.as_ref().ok()?.clone()))
     };
-    let members: Vec<Option<(Client, StatusResponse)>> = seen.iter().map(asked).collect();
-    let answers = || members.iter().flatten().map(|(_, status)| status);
-    let committed = answers().map(|status| status.raft_index).max().unwrap_or_default();
-    let revision = answers().filter_map(|status| status.header).map(|header| header.revision).min().unwrap_or_default();
-    let size = answers().map(|status| status.db_size_in_use).max().unwrap_or_default();
-    let is_hashed = answers().count() > 1 && revision > 0 && size <= MAX_HASHED_BYTES;
-    if answers().count() > 1 && size > MAX_HASHED_BYTES {
+    let members: Vec<Option<(Client, StatusResponse)>> = seen.iter().map(reachable).collect();
+    let responses = || members.iter().flatten().map(|(_, status)| status);
+    let committed = responses().map(|status| status.raft_index).max().unwrap_or_default();
+    let revision = responses().filter_map(|status| status.header).map(|header| header.revision).min().unwrap_or_default();
+    let size = responses().map(|status| status.db_size_in_use).max().unwrap_or_default();
+    let is_hashed = responses().count() > 1 && revision > 0 && size <= MAX_HASHED_BYTES;
+    if responses().count() > 1 && size > MAX_HASHED_BYTES {
         notes.push("KV hashes not compared: the database is too large. Run: rusd ctl endpoint hashkv --cluster".into());
     }
-    let asks = members.iter().map(|member| async move {
+    let requests = members.iter().map(|member| async move {
         let Some((client, _)) = member else { return (Recheck::default(), None) };
         let hashing = async { if is_hashed { Some(hash(client, revision).await) } else { None } };
         let (status, hash) = futures::join!(caught_up(client, committed), hashing);
-        let (hash, refusal) = match hash {
+        let (hash, error) = match hash {
             Some(Ok(hash)) => (Some(hash), None),
             Some(Err(why)) => (None, Some(why)),
             None => (None, None),
         };
-        (Recheck { status, hash, committed }, refusal)
+        (Recheck { status, hash, committed }, error)
     });
-    let (again, refusals): (Vec<Recheck>, Vec<Option<String>>) = join_all(asks).await.into_iter().unzip();
+    let (rechecks, errors): (Vec<Recheck>, Vec<Option<String>>) = join_all(requests).await.into_iter().unzip();
     // Learners never serve HashKV.
-    if let Some(why) = refusals.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
+    if let Some(why) = errors.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
         notes.push(format!("KV hashes not compared on all members: {why}."));
     }
-    again
+    rechecks
 }
 
 async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> {

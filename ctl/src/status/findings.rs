@@ -104,7 +104,7 @@ impl CheckContext<'_> {
         if !self.cluster.is_listed && up == 0 {
             return Vec::new();
         }
-        let is_brink = self.cluster.has_quorum && self.cluster.is_listed && up == needed && up < voters;
+        let is_at_risk = self.cluster.has_quorum && self.cluster.is_listed && up == needed && up < voters;
         let down = self.cluster.members.iter().filter(|member| member.role == Role::Down);
         let finding = |member: &Member| {
             let at = member
@@ -114,11 +114,11 @@ impl CheckContext<'_> {
                 .map(|endpoint| format!(" at {endpoint}"))
                 .unwrap_or_default();
             let why = member.error.as_deref().unwrap_or_default();
-            let brink = if is_brink && member.is_voter { " One more voter failure loses quorum." } else { "" };
+            let risk = if is_at_risk && member.is_voter { " One more voter failure loses quorum." } else { "" };
             Finding {
                 name: "member_down",
                 members: vec![member.name.clone()],
-                text: format!("Member {} is unreachable{at}: {why}.{brink}", member.name),
+                text: format!("Member {} is unreachable{at}: {why}.{risk}", member.name),
                 next: vec![self.log_of(member)],
             }
         };
@@ -222,7 +222,7 @@ impl CheckContext<'_> {
         // With two clocks there is no median. Report the one that is ahead, since it expires leases
         // and certificates early.
         let Some((right, (least, most))) = clocks.get(clocks.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
-        let is_off = |clock: (f64, f64)| clock.0 - most > MAX_CLOCK_SKEW_SECS || least - clock.1 > MAX_CLOCK_SKEW_SECS;
+        let is_skewed = |clock: (f64, f64)| clock.0 - most > MAX_CLOCK_SKEW_SECS || least - clock.1 > MAX_CLOCK_SKEW_SECS;
         let finding = |(member, clock): &(&Member, (f64, f64))| {
             let off = (f64::midpoint(clock.0, clock.1) - f64::midpoint(least, most)).round();
             let side = if off > 0.0 { "ahead of" } else { "behind" };
@@ -238,7 +238,7 @@ impl CheckContext<'_> {
                 next: vec![Step { on: Some(member.name.clone()), command: "timedatectl".into() }],
             }
         };
-        clocks.iter().filter(|(_, clock)| is_off(*clock)).map(finding).collect()
+        clocks.iter().filter(|(_, clock)| is_skewed(*clock)).map(finding).collect()
     }
 
     fn learners(&self) -> Vec<Finding> {
@@ -257,11 +257,11 @@ impl CheckContext<'_> {
         if voters % 2 == 1 || voters == 0 || !self.cluster.is_listed {
             return Vec::new();
         }
-        let bears = match voters {
+        let tolerance = match voters {
             2 => "Even number of voters: with 2, any failure loses quorum.".to_owned(),
             _ => format!("Even number of voters: {voters} tolerate the loss of {}, the same as {}.", voters / 2 - 1, voters - 1),
         };
-        let text = format!("{bears} Add or remove a member.");
+        let text = format!("{tolerance} Add or remove a member.");
         let next = vec![self.connection.rusd("add NAME --peer-urls=URL")];
         vec![Finding { name: "even_voters", members: Vec::new(), text, next }]
     }

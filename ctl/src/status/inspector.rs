@@ -54,9 +54,9 @@ pub struct Unreachable {
 
 impl Inspector {
     /// Loads the TLS files named by the flags.
-    pub fn new(settings: Settings, patience: Duration) -> Outcome<Self> {
-        let careless = EndpointConnector::new(&TlsSettings { skips_verification: true, ..settings.secure.clone() })?;
-        Ok(Self { connector: EndpointConnector::new(&settings.secure)?, insecure: careless, settings, timeout_per_member: patience })
+    pub fn new(settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
+        let insecure = EndpointConnector::new(&TlsSettings { skips_verification: true, ..settings.secure.clone() })?;
+        Ok(Self { connector: EndpointConnector::new(&settings.secure)?, insecure, settings, timeout_per_member })
     }
 
     /// Normalizes an endpoint to a URL, for comparison.
@@ -79,12 +79,12 @@ impl Inspector {
         let date = page.as_ref().and_then(|page| page.as_ref().ok()?.date_secs);
         let clock = date.map(|date| (date as f64 - got, date as f64 + DATE_LAG_SECS - sent));
         // A rejected or missing client certificate shows up only on the first read.
-        let refusal = page.as_ref().and_then(|page| page.as_ref().err()).map(without_errno);
+        let read_error = page.as_ref().and_then(|page| page.as_ref().err()).map(without_errno);
         let hangs = page.is_none();
         let page = page.and_then(Result::ok).unwrap_or_default();
         match status {
             Err(why) if page.text.is_empty() => {
-                let why = if hangs { self.no_response_message() } else { self.explain(&endpoint, refusal.unwrap_or(why)).await };
+                let why = if hangs { self.no_response_message() } else { self.explain(&endpoint, read_error.unwrap_or(why)).await };
                 Err(Unreachable { endpoint, why, certificate_ends })
             }
             status => Ok(ProbeResult { endpoint, client, status, page, certificate_ends, clock }),
@@ -94,9 +94,9 @@ impl Inspector {
     /// Diagnoses why an endpoint gave no usable response.
     async fn explain(&self, endpoint: &str, why: String) -> String {
         let url = self.connector.url(endpoint);
-        let secret = url.replacen("http://", "https://", 1);
-        if secret != url && matches!(timeout(self.timeout_per_member, self.insecure.dial_http(&secret)).await, Ok(Ok(_))) {
-            return format!("the server uses TLS, so its URL is {secret}");
+        let https_url = url.replacen("http://", "https://", 1);
+        if https_url != url && matches!(timeout(self.timeout_per_member, self.insecure.dial_http(&https_url)).await, Ok(Ok(_))) {
+            return format!("the server uses TLS, so its URL is {https_url}");
         }
         if why.contains(DEADLINE_EXCEEDED) { self.no_response_message() } else { why }
     }
@@ -123,7 +123,7 @@ impl Inspector {
     }
 
     async fn fetch_status(&self, endpoint: &str) -> (Option<Client>, Result<StatusResponse, String>) {
-        let asking = async {
+        let request = async {
             let client = self.client(endpoint).await?;
             match client.status(Some(Instant::now() + self.timeout_per_member)).await {
                 Ok(status) => Ok((client, status)),
@@ -131,7 +131,7 @@ impl Inspector {
                 Err(failure) => Err(if failure.is_timeout { failure.text } else { failure.to_string() }),
             }
         };
-        match timeout(self.timeout_per_member, asking).await {
+        match timeout(self.timeout_per_member, request).await {
             Ok(Ok((client, status))) => (Some(client), Ok(status)),
             Ok(Err(why)) => (None, Err(why)),
             Err(_) => (None, Err(DEADLINE_EXCEEDED.into())),
@@ -163,8 +163,8 @@ impl Inspector {
 impl ProbeResult {
     /// The member ID that it reports.
     pub fn id(&self) -> Option<u64> {
-        let told = self.status.as_ref().ok().and_then(|status| status.header).map(|header| header.member_id);
-        told.or_else(|| u64::from_str_radix(self.page.label("etcd_server_id")?, 16).ok())
+        let reported = self.status.as_ref().ok().and_then(|status| status.header).map(|header| header.member_id);
+        reported.or_else(|| u64::from_str_radix(self.page.label("etcd_server_id")?, 16).ok())
     }
 }
 

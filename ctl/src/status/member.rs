@@ -123,7 +123,7 @@ impl Member {
         self.rusd_version.as_deref().or(self.version.as_deref())
     }
 
-    pub fn new(listed: &pb::Member, seen: &Result<ProbeResult, Unreachable>, again: Recheck) -> Self {
+    pub fn new(listed: &pb::Member, seen: &Result<ProbeResult, Unreachable>, recheck: Recheck) -> Self {
         let mut member = Self {
             name: listed.name.clone(),
             id: format!("{:x}", listed.id),
@@ -133,13 +133,13 @@ impl Member {
             ..Self::default()
         };
         match seen {
-            Ok(seen) => member.read(seen, again),
-            Err(silent) => {
+            Ok(seen) => member.read(seen, recheck),
+            Err(unreachable) => {
                 let is_unstarted = listed.name.is_empty() && listed.client_ur_ls.is_empty();
                 member.role = if is_unstarted { Role::Unstarted } else { Role::Down };
-                member.error = Some(if is_unstarted { "added but never started".into() } else { silent.why.clone() });
-                member.certificate_ends = silent.certificate_ends;
-                member.endpoint = Some(silent.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
+                member.error = Some(if is_unstarted { "added but never started".into() } else { unreachable.why.clone() });
+                member.certificate_ends = unreachable.certificate_ends;
+                member.endpoint = Some(unreachable.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
             }
         }
         if member.name.is_empty() {
@@ -153,7 +153,7 @@ impl Member {
         !matches!(self.role, Role::Down | Role::Unstarted)
     }
 
-    fn read(&mut self, seen: &ProbeResult, again: Recheck) {
+    fn read(&mut self, seen: &ProbeResult, recheck: Recheck) {
         let page = &seen.page;
         let size = |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
         let is = |name: &str| page.metric(name) == Some(1.0);
@@ -188,7 +188,7 @@ impl Member {
         // `Date` has whole seconds, so report 0 if that is within the bounds.
         self.clock_offset_secs = seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
         match &seen.status {
-            Ok(status) => self.read_status(status, again),
+            Ok(status) => self.read_status(status, recheck),
             // Authentication needs a leader.
             Err(why) if why.contains(DEADLINE_EXCEEDED) && !self.has_leader => {}
             Err(why) => self.complaints.push(why.clone()),
@@ -196,12 +196,12 @@ impl Member {
     }
 
     /// The Status RPC overrides the metrics, which may be a few seconds stale.
-    fn read_status(&mut self, status: &StatusResponse, again: Recheck) {
-        let latest = again.status.as_ref().unwrap_or(status);
+    fn read_status(&mut self, status: &StatusResponse, recheck: Recheck) {
+        let latest = recheck.status.as_ref().unwrap_or(status);
         let of = |status: &StatusResponse| (status.header.map_or(0, |header| header.revision), status.raft_applied_index);
         let size = |size: i64| u64::try_from(size).ok().filter(|size| *size > 0);
         let member = latest.header.map_or(0, |header| header.member_id);
-        self.is_still = again.status.is_some() && of(latest) == of(status);
+        self.is_still = recheck.status.is_some() && of(latest) == of(status);
         self.role = match () {
             () if latest.is_learner => Role::Learner,
             () if latest.leader == member && member != 0 => Role::Leader,
@@ -213,12 +213,12 @@ impl Member {
         self.revision = Some(of(latest).0);
         self.raft_term = Some(latest.raft_term);
         self.raft_applied_index = Some(latest.raft_applied_index);
-        self.behind_entries = Some(again.committed.saturating_sub(latest.raft_applied_index));
+        self.behind_entries = Some(recheck.committed.saturating_sub(latest.raft_applied_index));
         self.db_size_bytes = size(latest.db_size).or(self.db_size_bytes);
         self.db_size_in_use_bytes = size(latest.db_size_in_use).or(self.db_size_in_use_bytes);
         self.quota_bytes = size(latest.db_size_quota).or(self.quota_bytes);
         self.is_downgraded = latest.downgrade_info.as_ref().is_some_and(|info| info.enabled);
-        let hash = again.hash;
+        let hash = recheck.hash;
         self.hash = hash.map(|found| Hash { hash: found.hash, revision: found.hash_revision, compact_revision: found.compact_revision });
         for error in &latest.errors {
             match alarm(error) {

@@ -62,12 +62,12 @@ static PROGRAM: Command = Command { usage: "rusd", persistent_flags: GLOBAL, sub
 /// Runs `rusd status`. `arguments` are those after the command name.
 pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     let path = path();
-    let typed: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
+    let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let mut flags = path.flags();
-    let words = match flags.parse(&typed) {
-        Ok(words) => words,
-        Err(sentence) => {
-            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_duration_hint(&sentence)));
+    let args = match flags.parse(&raw_args) {
+        Ok(args) => args,
+        Err(message) => {
+            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_duration_hint(&message)));
             return ExitCode::from(USAGE_ERROR);
         }
     };
@@ -76,7 +76,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
         return ExitCode::SUCCESS;
     }
     let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    execute(Invocation { path, flags, args: words, raw_args: typed, environment }, |call| Box::pin(status(call)))
+    execute(Invocation { path, flags, args, raw_args, environment }, |call| Box::pin(status(call)))
 }
 
 fn path() -> CommandPath {
@@ -117,19 +117,19 @@ async fn status(mut call: Invocation) -> Outcome {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return fail(USAGE_ERROR, "unsupported output format: status prints text, or -w json");
     }
-    let patience = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
-    let cluster = Cluster::inspect(&Inspector::new(settings, patience)?).await?;
+    let probe_timeout = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
+    let cluster = Cluster::inspect(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
     let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
     if format == Format::Json {
-        let answer = StatusReport {
+        let report = StatusReport {
             is_well: findings.is_empty(),
             has_majority: cluster.has_quorum,
             members: &cluster.members,
             findings: &findings,
             notes: &cluster.notes,
         };
-        stdout(&[&json::text(&answer)[..], b"\n"].concat());
+        stdout(&[&json::text(&report)[..], b"\n"].concat());
     } else {
         show::show(&cluster, &findings, now_secs, show::width()).print();
     }

@@ -40,23 +40,23 @@ pub struct ConnectionArgs {
 
 impl ConnectionArgs {
     /// An etcdctl command for the whole cluster.
-    pub fn ctl(&self, words: &str) -> Step {
-        Step { on: None, command: format!("rusd ctl{}{} {words}", self.endpoints, self.others) }
+    pub fn ctl(&self, args: &str) -> Step {
+        Step { on: None, command: format!("rusd ctl{}{} {args}", self.endpoints, self.others) }
     }
 
     /// One of rusd's own commands, which accept the same flags.
-    pub fn rusd(&self, words: &str) -> Step {
-        Step { on: None, command: format!("rusd {words}{}{}", self.endpoints, self.others) }
+    pub fn rusd(&self, args: &str) -> Step {
+        Step { on: None, command: format!("rusd {args}{}{}", self.endpoints, self.others) }
     }
 
     /// An etcdctl command for these members only, at the URLs where they responded.
-    pub fn ctl_at(&self, members: &[&Member], words: &str) -> Step {
+    pub fn ctl_at(&self, members: &[&Member], args: &str) -> Step {
         let urls: Vec<&str> = members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
         let urls = shell_quote(&urls.join(","));
         // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
-            true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {words}", self.others),
-            false => format!("rusd ctl --endpoints={urls}{} {words}", self.others),
+            true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {args}", self.others),
+            false => format!("rusd ctl --endpoints={urls}{} {args}", self.others),
         };
         Step { on: None, command }
     }

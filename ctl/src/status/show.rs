@@ -72,23 +72,23 @@ fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usiz
 }
 
 fn cells(member: &Member, now_secs: i64) -> [String; 8] {
-    let or_nothing = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
+    let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
     let percent = |size: u64, quota: u64| (u128::from(size) * 100).checked_div(u128::from(quota));
     let share = member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
     let share = share.map(|share| format!(" {share}%")).unwrap_or_default();
-    let first_end = member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
-    let certificate = first_end.map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
+    let first_expiry = member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
+    let certificate = first_expiry.map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
     let own = member.alarms.iter().filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| sanitize(&alarm.name)).collect();
     let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };
     [
         sanitize(&member.name),
         role.to_owned(),
-        or_nothing(member.own_version().map(sanitize)),
-        or_nothing(member.behind_entries.map(|behind| behind.to_string())),
-        or_nothing(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
-        or_nothing(member.disk_free_bytes.map(iec_bytes)),
-        or_nothing(certificate),
+        or_unknown(member.own_version().map(sanitize)),
+        or_unknown(member.behind_entries.map(|behind| behind.to_string())),
+        or_unknown(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
+        or_unknown(member.disk_free_bytes.map(iec_bytes)),
+        or_unknown(certificate),
         if alarms.is_empty() { UNKNOWN.to_owned() } else { alarms.join(",") },
     ]
 }
@@ -105,10 +105,10 @@ fn truncate(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
-fn wrapped(text: &mut OutputBuffer, sentence: &str, width: usize) {
-    let sentence = sanitize(sentence);
+fn wrapped(text: &mut OutputBuffer, message: &str, width: usize) {
+    let message = sanitize(message);
     let mut line = String::new();
-    for word in sentence.split(' ') {
+    for word in message.split(' ') {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
             text.line(std::mem::take(&mut line));
         }

@@ -87,8 +87,8 @@ fn each_fault_has_a_named_finding() {
     for (name, members, change) in cases {
         assert_eq!(found(change), [(name, members.to_owned())]);
     }
-    let is_loose = |cluster: &mut Cluster| cluster.members[0].db_size_bytes = Some(200 << 20);
-    assert_eq!(found(is_loose), [("store_loose", "a".to_owned())]);
+    let fragment = |cluster: &mut Cluster| cluster.members[0].db_size_bytes = Some(200 << 20);
+    assert_eq!(found(fragment), [("store_loose", "a".to_owned())]);
     let is_added = |cluster: &mut Cluster| {
         cluster.members.extend([Member { is_voter: true, ..member("new", Role::Unstarted) }, member("e", Role::Follower)]);
     };

@@ -66,14 +66,14 @@ async fn run(mut call: Invocation) -> Outcome {
         return fail(USAGE_ERROR, format!("--interval must be at least {MIN_INTERVAL:?}"));
     }
     let order = (PrefixOrder::named(&call.flags.text("sort"))?, ClientOrder::named(&call.flags.text("sort-clients"))?);
-    let is_patient = call.flags.is_set("command-timeout");
+    let has_timeout_flag = call.flags.is_set("command-timeout");
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return format.unsupported();
     }
     let is_once = call.flags.bool("once") || format == Format::Json || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal();
-    let observer = Observer::new(settings, is_patient).await?;
+    let observer = Observer::new(settings, has_timeout_flag).await?;
     if is_once { once(observer, &prefix, interval, order, format).await } else { live(observer, View::new(prefix, order), interval).await }
 }
 
@@ -100,11 +100,11 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
         screen.show(&view.lines(screen.size()));
         let mut seen = None;
         {
-            let asking = observer.observe(&prefix);
-            tokio::pin!(asking);
+            let sampling = observer.observe(&prefix);
+            tokio::pin!(sampling);
             while seen.is_none() {
                 tokio::select! {
-                    observed = &mut asking => seen = Some(observed?),
+                    observed = &mut sampling => seen = Some(observed?),
                     key = keys.recv() => match view.press(key.unwrap_or(Key::Quit)) {
                         Action::Quit => return Ok(()),
                         Action::Resample => break,
@@ -132,12 +132,12 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
 }
 
 /// Parses the value of an enumerated flag.
-fn parse_choice<T: Copy>(flag: &str, word: &str, known: &[(&str, T)]) -> Outcome<T> {
-    match known.iter().find(|(name, _)| *name == word) {
+fn parse_choice<T: Copy>(flag: &str, value: &str, known: &[(&str, T)]) -> Outcome<T> {
+    match known.iter().find(|(name, _)| *name == value) {
         Some((_, found)) => Ok(*found),
         None => {
             let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-            fail(USAGE_ERROR, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(word.as_bytes())))
+            fail(USAGE_ERROR, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(value.as_bytes())))
         }
     }
 }

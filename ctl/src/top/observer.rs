@@ -48,10 +48,10 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub async fn new(settings: Settings, is_patient: bool) -> Outcome<Self> {
+    pub async fn new(settings: Settings, has_timeout_flag: bool) -> Outcome<Self> {
         let any = client_of(&settings, &settings.endpoints, log::SILENT).await?;
-        let patience = if is_patient { settings.command_timeout } else { REQUEST_TIMEOUT };
-        let mut observer = Self { settings, request_timeout: patience, any, members: Vec::new(), clients: HashMap::new() };
+        let request_timeout = if has_timeout_flag { settings.command_timeout } else { REQUEST_TIMEOUT };
+        let mut observer = Self { settings, request_timeout, any, members: Vec::new(), clients: HashMap::new() };
         // Advertised URLs may not resolve from here, so prefer the given endpoints.
         let known = join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint))).await;
         observer.clients = known.into_iter().flatten().collect();
@@ -75,15 +75,15 @@ impl Observer {
     /// No member has ever responded, or authentication failed.
     pub async fn observe(&mut self, prefix: &[u8]) -> Outcome<Observation> {
         match self.any.members(false, self.deadline()).await {
-            Ok(answer) => self.members = answer.members,
+            Ok(response) => self.members = response.members,
             // Keep using the last known member list.
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
-        let asking = PrefixesRequest { prefix: prefix.to_vec() };
-        let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, asking, self.deadline());
-        let asked = join_all(self.members.iter().map(|member| self.sample(member, prefix)));
-        let (prefixes, seen) = join(prefixes, asked).await;
+        let request = PrefixesRequest { prefix: prefix.to_vec() };
+        let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, request, self.deadline());
+        let sampling = join_all(self.members.iter().map(|member| self.sample(member, prefix)));
+        let (prefixes, seen) = join(prefixes, sampling).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
             match client {
@@ -100,7 +100,7 @@ impl Observer {
     /// Samples a member. Also returns its client for reuse, and why client statistics are
     /// unavailable.
     async fn sample(&self, member: &Member, prefix: &[u8]) -> (MemberSample, Option<Client>, Option<String>) {
-        let silent = |why| MemberSample {
+        let unreachable = |why| MemberSample {
             member: member.clone(),
             status: None,
             error: Some(why),
@@ -110,23 +110,23 @@ impl Observer {
         };
         let client = match self.client(member).await {
             Ok(client) => client,
-            Err(why) => return (silent(why), None, None),
+            Err(why) => return (unreachable(why), None, None),
         };
         let begun = Instant::now();
         let status = match client.status(self.deadline()).await {
             Ok(status) => status,
-            Err(failure) => return (silent(failure.text), None, None),
+            Err(failure) => return (unreachable(failure.text), None, None),
         };
-        let answered_in = begun.elapsed();
+        let latency = begun.elapsed();
         let reading = async { http_get(&mut client.dial_http().await?, "/metrics").await };
-        let asking = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.deadline());
-        let (read, clients) = join(timeout(self.request_timeout, reading), asking).await;
+        let request = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.deadline());
+        let (read, clients) = join(timeout(self.request_timeout, reading), request).await;
         let (clients, refusal) = match clients {
             Ok(clients) => (Some(clients), None),
             Err(failure) => (None, Some(describe(&failure))),
         };
         let page = read.ok().and_then(Result::ok).unwrap_or_default();
-        (MemberSample { member: member.clone(), status: Some(status), error: None, latency: answered_in, page, clients }, Some(client), refusal)
+        (MemberSample { member: member.clone(), status: Some(status), error: None, latency, page, clients }, Some(client), refusal)
     }
 
     async fn client(&self, member: &Member) -> Result<Client, String> {

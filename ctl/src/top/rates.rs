@@ -22,8 +22,8 @@ pub enum PrefixOrder {
 impl PrefixOrder {
     pub const NAMES: [(&str, Self); 3] = [("size", Self::Size), ("growth", Self::Growth), ("writes", Self::Writes)];
 
-    pub fn named(word: &str) -> Outcome<Self> {
-        parse_choice("sort", word, &Self::NAMES)
+    pub fn named(value: &str) -> Outcome<Self> {
+        parse_choice("sort", value, &Self::NAMES)
     }
 
     pub fn name(self) -> &'static str {
@@ -55,8 +55,8 @@ impl ClientOrder {
         ("refused", Self::Refused),
     ];
 
-    pub fn named(word: &str) -> Outcome<Self> {
-        parse_choice("sort-clients", word, &Self::NAMES)
+    pub fn named(value: &str) -> Outcome<Self> {
+        parse_choice("sort-clients", value, &Self::NAMES)
     }
 }
 
@@ -184,22 +184,22 @@ impl Rates {
 
     /// Sorts in descending order.
     pub fn sort(&mut self, (prefixes, clients): (PrefixOrder, ClientOrder)) {
-        let most = |figure: Option<f64>| Reverse(figure.unwrap_or_default() as i64);
+        let descending = |figure: Option<f64>| Reverse(figure.unwrap_or_default() as i64);
         self.prefixes.sort_by_key(|row| match prefixes {
             PrefixOrder::Size => (Reverse(i64::try_from(row.history).unwrap_or(i64::MAX)), Reverse(0)),
-            PrefixOrder::Growth => (most(row.history_growth_per_second), Reverse(row.history)),
-            PrefixOrder::Writes => (most(row.changes_per_second.map(|changes| changes * 100.0)), Reverse(row.history)),
+            PrefixOrder::Growth => (descending(row.history_growth_per_second), Reverse(row.history)),
+            PrefixOrder::Writes => (descending(row.changes_per_second.map(|changes| changes * 100.0)), Reverse(row.history)),
         });
         self.clients.sort_by_key(|row| match clients {
-            ClientOrder::Calls => (most(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
+            ClientOrder::Calls => (descending(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
             ClientOrder::Bytes => {
                 let bytes = row.written_bytes_per_second.unwrap_or_default() + row.sent_bytes_per_second.unwrap_or_default();
-                (most(Some(bytes)), Reverse(row.watchers))
+                (descending(Some(bytes)), Reverse(row.watchers))
             }
             // Break ties by the total: the client that filled the database may have stopped.
-            ClientOrder::Written => (most(row.written_bytes_per_second), Reverse(row.written_bytes)),
+            ClientOrder::Written => (descending(row.written_bytes_per_second), Reverse(row.written_bytes)),
             ClientOrder::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
-            ClientOrder::Refused => (most(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
+            ClientOrder::Refused => (descending(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
         });
         if clients == ClientOrder::Written {
             // Clients that write under the selected prefix come first.
@@ -259,7 +259,7 @@ fn printable(name: &[u8]) -> String {
     quoted[1..quoted.len() - 1].to_owned()
 }
 
-fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds: f64) -> PrefixRow {
+fn prefix(part: &inspect::Prefix, was: Option<u64>, window_millis: u64, seconds: f64) -> PrefixRow {
     PrefixRow {
         prefix: printable(&part.name),
         name: part.name.clone(),
@@ -269,7 +269,7 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds:
         revisions: part.revisions,
         history: part.history_bytes,
         history_growth_per_second: was.and_then(|was| rate(part.history_bytes as f64 - was as f64, seconds)),
-        changes_per_second: rate(part.changes as f64, lately_millis as f64 / 1000.0),
+        changes_per_second: rate(part.changes as f64, window_millis as f64 / 1000.0),
         watchers: part.watchers,
     }
 }
@@ -278,9 +278,9 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, lately_millis: u64, seconds:
 type Counters = [u64; 7];
 
 /// Sums each client's counters across members.
-fn sums<'a>(answers: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Counters> {
+fn sums<'a>(responses: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Counters> {
     let mut sums: HashMap<(&str, &str), Counters> = HashMap::new();
-    for client in answers.flat_map(|answer| &answer.clients) {
+    for client in responses.flat_map(|response| &response.clients) {
         let (sent, late) = (client.sent_bytes, client.late_events);
         let more = [client.calls, client.writes, client.written_bytes, sent, client.watchers, late, client.refused];
         let sum = sums.entry((&client.host[..], &client.user[..])).or_default();
@@ -294,14 +294,14 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
     // A member without an earlier sample contributes no delta.
     let was = sums(now.members.iter().filter_map(|seen| earlier(seen).or(seen.clients.as_ref())));
     let mut asks: HashMap<(&str, &str), Vec<&inspect::Ask>> = HashMap::new();
-    for client in now.members.iter().filter_map(|seen| seen.clients.as_ref()).flat_map(|answer| &answer.clients) {
+    for client in now.members.iter().filter_map(|seen| seen.clients.as_ref()).flat_map(|response| &response.clients) {
         let known = asks.entry((&client.host, &client.user)).or_default();
         known.extend(client.asks.iter().filter(|ask| !known.contains(ask)).collect::<Vec<_>>());
         known.sort_by_key(|ask| !ask.may_write);
     }
-    let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(|((host, user), figures)| {
+    let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(|((host, user), counters)| {
         let was = was.get(&(host, user)).copied().unwrap_or_default();
-        let grown = |place: usize| rate(figures[place].saturating_sub(was[place]) as f64, seconds);
+        let grown = |place: usize| rate(counters[place].saturating_sub(was[place]) as f64, seconds);
         let asks = asks.get(&(host, user)).map_or(&[][..], Vec::as_slice);
         ClientRow {
             client: if host.is_empty() { "other".into() } else { host.to_owned() },
@@ -310,11 +310,11 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
             writes_per_second: grown(1),
             written_bytes_per_second: grown(2),
             sent_bytes_per_second: grown(3),
-            watchers: figures[4],
-            written_bytes: figures[2],
-            late_events: figures[5],
+            watchers: counters[4],
+            written_bytes: counters[2],
+            late_events: counters[5],
             refused_per_second: grown(6),
-            refused: figures[6],
+            refused: counters[6],
             asks_for: asks.iter().map(|ask| format!("{} {}*", ask.method, printable(&ask.prefix))).collect(),
             writes_here: asks.iter().any(|ask| ask.may_write),
         }
@@ -323,7 +323,7 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
 }
 
 fn slow(seen: &MemberSample) -> impl Iterator<Item = SlowRow> {
-    seen.clients.iter().flat_map(|answer| &answer.slow).map(move |call| SlowRow {
+    seen.clients.iter().flat_map(|response| &response.slow).map(move |call| SlowRow {
         seconds_ago: call.ago_millis / 1000,
         took_millis: call.took_millis,
         client: call.client.clone(),

@@ -19,19 +19,19 @@ pub struct Table {
 
 impl Table {
     /// The last `text_columns` columns hold text.
-    fn new(head: &[&str], texts: usize, rows: Vec<Vec<String>>) -> Self {
+    fn new(header: &[&str], text_columns: usize, rows: Vec<Vec<String>>) -> Self {
         let width =
-            |column: usize| rows.iter().map(|row| row[column].chars().count()).chain([head[column].len()]).max().unwrap_or_default();
-        let widths: Vec<usize> = (0..head.len()).map(width).collect();
-        let words = head.len() - texts;
-        let names: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
-        Self { header: line(&names, &widths, words), lines: rows.iter().map(|row| line(row, &widths, words)).collect() }
+            |column: usize| rows.iter().map(|row| row[column].chars().count()).chain([header[column].len()]).max().unwrap_or_default();
+        let widths: Vec<usize> = (0..header.len()).map(width).collect();
+        let first_text_column = header.len() - text_columns;
+        let names: Vec<String> = header.iter().map(|name| (*name).to_owned()).collect();
+        Self { header: line(&names, &widths, first_text_column), lines: rows.iter().map(|row| line(row, &widths, first_text_column)).collect() }
     }
 }
 
 /// Joins cells into a line. Those from `first_text_column` on are left-aligned.
-fn line(cells: &[String], widths: &[usize], words: usize) -> String {
-    let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| match column < words {
+fn line(cells: &[String], widths: &[usize], first_text_column: usize) -> String {
+    let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| match column < first_text_column {
         true => format!("{cell:>width$}"),
         false => format!("{cell:width$}"),
     });
@@ -115,8 +115,8 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             escape_unprintable(&row.asks_for[..row.asks_for.len().min(MAX_TOP_REQUESTS)].join(", ")),
         ]
     };
-    let head = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
-    Table::new(&head, 3, rows.iter().map(cells).collect())
+    let header = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
+    Table::new(&header, 3, rows.iter().map(cells).collect())
 }
 
 pub fn slow_calls(rows: &[SlowRow]) -> Table {

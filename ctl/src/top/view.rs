@@ -54,10 +54,10 @@ impl View {
     fn select(&mut self, name: Option<(Vec<u8>, bool)>) {
         let Some(rates) = &self.rates else { return };
         // A selection on the first row stays there, to track the top entry.
-        let place = name
+        let index = name
             .filter(|_| self.selected > 0)
             .and_then(|(name, is_key)| rates.prefixes.iter().position(|row| row.name == name && row.is_key == is_key));
-        self.selected = place.unwrap_or(self.selected).min(rates.prefixes.len().saturating_sub(1));
+        self.selected = index.unwrap_or(self.selected).min(rates.prefixes.len().saturating_sub(1));
     }
 
     pub fn press(&mut self, key: Key) -> Action {
@@ -121,21 +121,21 @@ impl View {
 }
 
 /// Appends up to `rows` rows of a table, scrolled so that the selected one is visible.
-fn add(lines: &mut Vec<Line>, table: Table, rows: usize, chosen: Option<usize>) {
+fn add(lines: &mut Vec<Line>, table: Table, rows: usize, selected: Option<usize>) {
     if table.lines.is_empty() || rows == 0 {
         return;
     }
     lines.push((Style::Bold, table.header));
-    let first = chosen.map_or(0, |chosen| (chosen + 1).saturating_sub(rows));
-    for (place, line) in table.lines.into_iter().enumerate().skip(first).take(rows) {
-        lines.push((if chosen == Some(place) { Style::Selected } else { Style::Plain }, line));
+    let first = selected.map_or(0, |selected| (selected + 1).saturating_sub(rows));
+    for (index, line) in table.lines.into_iter().enumerate().skip(first).take(rows) {
+        lines.push((if selected == Some(index) { Style::Selected } else { Style::Plain }, line));
     }
     lines.push((Style::Plain, String::new()));
 }
 
 fn next_choice<T: Copy + PartialEq>(now: T, known: &[(&str, T)]) -> T {
-    let place = known.iter().position(|(_, one)| *one == now).map_or(0, |place| (place + 1) % known.len());
-    known[place].1
+    let index = known.iter().position(|(_, one)| *one == now).map_or(0, |index| (index + 1) % known.len());
+    known[index].1
 }
 
 #[cfg(test)]
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn selected_row_is_always_visible() {
         let mut view = view(100);
-        for place in 0..150 {
-            assert!(selected(&view, 24).ends_with(&format!(" /{}/*", place.min(99))), "{place}");
+        for index in 0..150 {
+            assert!(selected(&view, 24).ends_with(&format!(" /{}/*", index.min(99))), "{index}");
             assert_eq!(view.press(Key::Down), Action::Redraw);
         }
         view.press(Key::Up);

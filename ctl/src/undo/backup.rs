@@ -71,8 +71,8 @@ pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     let limit = usize::try_from(flags.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let (mut keys, mut out) = (backup.keys, RangePrinter::begin(printer, backup.revision));
     while out.count < limit {
-        let Some(kept) = keys.next() else { return out.end(false) };
-        let mut kv = KeyValue::from(kept.or_else(|error| fail(FAILED, error))?);
+        let Some(backup_key) = keys.next() else { return out.end(false) };
+        let mut kv = KeyValue::from(backup_key.or_else(|error| fail(FAILED, error))?);
         if flags.bool("keys-only") {
             kv.value.clear();
         }

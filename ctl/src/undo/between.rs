@@ -67,19 +67,19 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
         return fail(USAGE_ERROR, format!("--to={to} is older than --from={from}; swap them"));
     }
     let times = times(cluster).await;
-    let mut teller = DiffPrinter { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
-    teller.begin(&times);
-    let were = OldKeys::Revision(Pages::new(cluster, keys, from));
-    let (mut pairs, mut batch) = (Pairs { before: were, after: Pages::new(cluster, keys, to) }, Batch::new());
+    let mut printer = DiffPrinter { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
+    printer.begin(&times);
+    let before = OldKeys::Revision(Pages::new(cluster, keys, from));
+    let (mut pairs, mut batch) = (Pairs { before, after: Pages::new(cluster, keys, to) }, Batch::new());
     let mut progress = Progress::new("compared");
     while let Some(pair) = pairs.next().await? {
         progress.step(1);
         if !is_same(&pair) && batch.add(pair) {
-            teller.print_batch(&mut batch).await?;
+            printer.print_batch(&mut batch).await?;
         }
     }
-    teller.print_batch(&mut batch).await?;
-    teller.end();
+    printer.print_batch(&mut batch).await?;
+    printer.end();
     Ok(())
 }
 

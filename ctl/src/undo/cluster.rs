@@ -42,7 +42,7 @@ impl Cluster {
     pub async fn current_revision(&self, keys: &KeyRange) -> Outcome<i64> {
         let request = RangeRequest { limit: 1, ..self.page_request(keys.key.clone(), keys, 0) };
         match self.client.range(request, self.settings.deadline()).await {
-            Ok(answer) => Ok(answer.header.map_or(0, |header| header.revision)),
+            Ok(response) => Ok(response.header.map_or(0, |header| header.revision)),
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_timeout => {
                 let (endpoints, waited) = (self.client.endpoints.join(", "), format_duration(self.settings.command_timeout));
@@ -61,14 +61,14 @@ impl Cluster {
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
-            let some = &rest[..self.max_txn_ops.get().min(rest.len())];
-            let ask = |key: &&[u8]| RequestOp {
+            let chunk = &rest[..self.max_txn_ops.get().min(rest.len())];
+            let range_op = |key: &&[u8]| RequestOp {
                 request: Some(Request::RequestRange(RangeRequest { key: key.to_vec(), revision, ..RangeRequest::default() })),
             };
-            let request = TxnRequest { success: some.iter().map(ask).collect(), ..TxnRequest::default() };
+            let request = TxnRequest { success: chunk.iter().map(range_op).collect(), ..TxnRequest::default() };
             match self.client.txn(request, self.settings.deadline()).await {
-                Ok(answer) => found.extend(range_results(answer, some.len())?),
-                Err(failure) if failure.is(TOO_MANY_OPS) && some.len() > 1 => self.max_txn_ops.set(some.len() / 2),
+                Ok(response) => found.extend(range_results(response, chunk.len())?),
+                Err(failure) if failure.is(TOO_MANY_OPS) && chunk.len() > 1 => self.max_txn_ops.set(chunk.len() / 2),
                 Err(failure) => return Err(failure),
             }
         }
@@ -78,14 +78,14 @@ impl Cluster {
     /// Whether a lease is alive.
     pub async fn is_lease_alive(&self, id: i64) -> Result<bool, RpcError> {
         let known = self.leases.borrow().get(&id).copied();
-        if let Some(lives) = known {
-            return Ok(lives);
+        if let Some(is_lease_alive) = known {
+            return Ok(is_lease_alive);
         }
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let answer: Result<LeaseTimeToLiveResponse, RpcError> =
+        let response: Result<LeaseTimeToLiveResponse, RpcError> =
             self.client.call(method::LEASE_TIME_TO_LIVE, request, self.settings.deadline()).await;
-        let lives = match answer {
-            Ok(answer) => answer.ttl >= 0,
+        let is_lease_alive = match response {
+            Ok(response) => response.ttl >= 0,
             Err(failure) if failure.is(crate::client::LEASE_NOT_FOUND) => false,
             // Permissions on a lease's keys are checked only if the lease exists.
             Err(failure) if failure.is(crate::client::PERMISSION_DENIED) => true,
@@ -95,8 +95,8 @@ impl Cluster {
         if leases.len() >= MAX_CACHED_LEASES {
             leases.clear();
         }
-        leases.insert(id, lives);
-        Ok(lives)
+        leases.insert(id, is_lease_alive);
+        Ok(is_lease_alive)
     }
 
     /// Clears the lease cache, after a lease turned out to have expired.
@@ -114,32 +114,32 @@ impl Cluster {
             ..WatchCreateRequest::default()
         };
         let mut watching = Watcher::new(&self.client, false).watch(request).await;
-        let said = timeout(self.settings.command_timeout, watching.next()).await.ok()??;
-        Some(said.compact_revision).filter(|revision| *revision > 0)
+        let update = timeout(self.settings.command_timeout, watching.next()).await.ok()??;
+        Some(update.compact_revision).filter(|revision| *revision > 0)
     }
 
     /// Fails a command that needs a compacted revision, naming the oldest available one.
     pub async fn fail_compacted<T>(&self, keys: &KeyRange, revision: i64) -> Outcome<T> {
-        let oldest = match self.oldest_revision(keys, revision).await {
-            Some(oldest) => format!("the oldest available revision is {oldest}"),
+        let oldest_revision = match self.oldest_revision(keys, revision).await {
+            Some(oldest_revision) => format!("the oldest available revision is {oldest_revision}"),
             None => "later revisions may still be available".into(),
         };
         fail(
             FAILED,
             format!(
-                "revision {revision} was compacted: {oldest}. Older data exists only in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... --put`"
+                "revision {revision} was compacted: {oldest_revision}. Older data exists only in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... --put`"
             ),
         )
     }
 }
 
-fn range_results(answer: TxnResponse, asked: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, RpcError> {
-    if answer.responses.len() != asked {
-        let text = format!("the server returned {} responses to {asked} requests", answer.responses.len());
+fn range_results(response: TxnResponse, requested: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, RpcError> {
+    if response.responses.len() != requested {
+        let text = format!("the server returned {} responses to {requested} requests", response.responses.len());
         return Err(RpcError { code: Code::Internal, text, is_timeout: false });
     }
-    Ok(answer.responses.into_iter().map(|answer| match answer.response {
-        Some(Response::ResponseRange(mut answer)) => answer.kvs.pop(),
+    Ok(response.responses.into_iter().map(|response| match response.response {
+        Some(Response::ResponseRange(mut response)) => response.kvs.pop(),
         _ => None,
     }))
 }
@@ -166,12 +166,12 @@ impl<'a> Pages<'a> {
             && let Some(key) = self.next.take()
         {
             let request = self.cluster.page_request(key, self.keys, self.revision);
-            let answer = match self.cluster.client.range(request, self.cluster.settings.deadline()).await {
+            let response = match self.cluster.client.range(request, self.cluster.settings.deadline()).await {
                 Err(failure) if failure.is(COMPACTED) => return self.cluster.fail_compacted(self.keys, self.revision).await,
-                answer => answer?,
+                response => response?,
             };
-            self.next = answer.kvs.last().filter(|_| answer.more).map(|last| [&last.key[..], &[0]].concat());
-            self.page.extend(answer.kvs);
+            self.next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], &[0]].concat());
+            self.page.extend(response.kvs);
         }
         Ok(self.page.front())
     }

@@ -30,7 +30,7 @@ impl DiffOptions {
     pub fn read(flags: &Flags) -> Outcome<Self> {
         match usize::try_from(flags.int("lines")) {
             Ok(0) => Ok(Self { max_lines: usize::MAX, hex: flags.bool("hex") }),
-            Ok(lines_max) => Ok(Self { max_lines: lines_max, hex: flags.bool("hex") }),
+            Ok(max_lines) => Ok(Self { max_lines, hex: flags.bool("hex") }),
             Err(_) => fail(USAGE_ERROR, "--lines must be the number of lines to show per diff, or 0 for all"),
         }
     }
@@ -42,18 +42,18 @@ impl DiffOptions {
         let pieces = if are_texts { lines } else { rows };
         let (old, new) = (pieces(was), pieces(is));
         let (mut shown, mut left) = (Vec::new(), 0);
-        for (gone, come) in hunks(&old, &new) {
-            let is_pair = are_texts && gone.len() == come.len();
-            let sides = [("-", &old, gone.clone(), &new, come.start), ("+", &new, come, &old, gone.start)];
-            for (sign, own, places, others, beside) in sides {
-                for (step, place) in places.enumerate() {
+        for (removed, added) in hunks(&old, &new) {
+            let is_pair = are_texts && removed.len() == added.len();
+            let sides = [("-", &old, removed.clone(), &new, added.start), ("+", &new, added, &old, removed.start)];
+            for (sign, own, indexes, others, beside) in sides {
+                for (step, index) in indexes.enumerate() {
                     if shown.len() >= self.max_lines {
                         left += 1;
                         continue;
                     }
                     let line = match are_texts {
-                        true => excerpt(own[place], is_pair.then(|| others[beside + step])),
-                        false => row(own[place], place * HEX_ROW_BYTES),
+                        true => excerpt(own[index], is_pair.then(|| others[beside + step])),
+                        false => row(own[index], index * HEX_ROW_BYTES),
                     };
                     shown.push(format!("{sign} {line}"));
                 }
@@ -142,13 +142,13 @@ fn excerpt(line: &[u8], other: Option<&[u8]>) -> String {
 }
 
 /// Formats a hex dump line: offset, bytes, ASCII.
-fn row(bytes: &[u8], place: usize) -> String {
+fn row(bytes: &[u8], index: usize) -> String {
     let mut digits = String::new();
     for byte in bytes {
         let _ = write!(digits, " {byte:02x}");
     }
-    let letters = bytes.iter().map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
-    format!("{place:08x} {digits:width$}  |{}|", letters.collect::<String>(), width = 3 * HEX_ROW_BYTES)
+    let ascii = bytes.iter().map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
+    format!("{index:08x} {digits:width$}  |{}|", ascii.collect::<String>(), width = 3 * HEX_ROW_BYTES)
 }
 
 #[cfg(test)]

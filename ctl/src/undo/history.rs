@@ -30,35 +30,35 @@ pub enum ReplayEnd {
 }
 
 /// Passes all events of a watch up to revision `newest` to `on_event`.
-pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut see: impl FnMut(&Event)) -> ReplayEnd {
+pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut on_event: impl FnMut(&Event)) -> ReplayEnd {
     if request.start_revision > newest {
         return ReplayEnd::Complete;
     }
     let watcher = Watcher::new(&cluster.client, false);
-    let (mut watching, mut heard, mut assured) = (watcher.watch(request).await, Instant::now(), 0);
-    while heard.elapsed() < IDLE_TIMEOUT.max(cluster.settings.command_timeout) {
-        let said = match timeout(PROGRESS_REQUEST_DELAY, watching.next()).await {
-            Ok(Some(said)) => said,
+    let (mut watching, mut last_event_at, mut confirmations) = (watcher.watch(request).await, Instant::now(), 0);
+    while last_event_at.elapsed() < IDLE_TIMEOUT.max(cluster.settings.command_timeout) {
+        let update = match timeout(PROGRESS_REQUEST_DELAY, watching.next()).await {
+            Ok(Some(update)) => update,
             Ok(None) => return ReplayEnd::Canceled("the history watch was closed".into()),
             Err(_) => {
                 watcher.progress().await;
                 continue;
             }
         };
-        if said.compact_revision > 0 {
-            return ReplayEnd::Compacted(said.compact_revision);
+        if update.compact_revision > 0 {
+            return ReplayEnd::Compacted(update.compact_revision);
         }
-        if said.canceled {
-            return ReplayEnd::Canceled(said.reason());
+        if update.canceled {
+            return ReplayEnd::Canceled(update.reason());
         }
-        if said.is_progress() {
-            assured += u32::from(said.header.revision >= newest);
+        if update.is_progress() {
+            confirmations += u32::from(update.header.revision >= newest);
         } else {
-            (heard, assured) = (Instant::now(), 0);
-            said.events().iter().for_each(&mut see);
+            (last_event_at, confirmations) = (Instant::now(), 0);
+            update.events().iter().for_each(&mut on_event);
         }
-        let told = said.events().last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
-        if told >= newest || assured >= PROGRESS_CONFIRMATIONS {
+        let last_revision = update.events().last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
+        if last_revision >= newest || confirmations >= PROGRESS_CONFIRMATIONS {
             return ReplayEnd::Complete;
         }
     }
@@ -67,10 +67,10 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
 
 /// Replays all changes after `revision` in the range that spans `keys`. Returns whether the history
 /// was complete; if not, it is compacted or unreadable.
-pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl FnMut(&Event)) -> Result<bool, RpcError> {
+pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, on_event: impl FnMut(&Event)) -> Result<bool, RpcError> {
     let (Some(first), Some(last)) = (keys.iter().min(), keys.iter().max()) else { return Ok(true) };
-    let question = RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
-    let Some(header) = cluster.client.range(question, cluster.settings.deadline()).await?.header else { return Ok(false) };
+    let range_request = RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
+    let Some(header) = cluster.client.range(range_request, cluster.settings.deadline()).await?.header else { return Ok(false) };
     let newest = header.revision;
     if newest <= revision {
         return Ok(newest == revision);
@@ -82,5 +82,5 @@ pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, see: impl F
         start_revision: revision + 1,
         ..WatchCreateRequest::default()
     };
-    Ok(read(cluster, request, newest, see).await == ReplayEnd::Complete)
+    Ok(read(cluster, request, newest, on_event).await == ReplayEnd::Complete)
 }

@@ -16,9 +16,9 @@ pub struct TxnSize {
 
 impl TxnSize {
     /// Adds a change. Returns whether it starts a new transaction.
-    pub fn starts_new_txn(&mut self, change: &Event, ops_max: usize) -> bool {
+    pub fn starts_new_txn(&mut self, change: &Event, max_ops: usize) -> bool {
         let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len()) + OP_OVERHEAD_BYTES;
-        let is_full = self.ops == 0 || self.ops >= ops_max || self.bytes + bytes > MAX_TXN_BYTES;
+        let is_full = self.ops == 0 || self.ops >= max_ops || self.bytes + bytes > MAX_TXN_BYTES;
         *self = if is_full { Self { ops: 1, bytes } } else { Self { ops: self.ops + 1, bytes: self.bytes + bytes } };
         is_full
     }
@@ -27,12 +27,12 @@ impl TxnSize {
 #[test]
 fn transactions_are_split_by_ops_and_bytes() {
     let count = |sizes: &[usize]| {
-        let mut load = TxnSize::default();
+        let mut size_so_far = TxnSize::default();
         let change = |size: &usize| Event {
             kv: Some(crate::pb::KeyValue { value: vec![0; *size], ..crate::pb::KeyValue::default() }),
             ..Event::default()
         };
-        sizes.iter().filter(|size| load.starts_new_txn(&change(size), 128)).count()
+        sizes.iter().filter(|size| size_so_far.starts_new_txn(&change(size), 128)).count()
     };
     assert_eq!((count(&[]), count(&[1]), count(&[1; 128]), count(&[1; 129])), (0, 1, 1, 2));
     // An oversized change gets a transaction of its own.

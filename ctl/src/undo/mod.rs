@@ -94,15 +94,15 @@ async fn run_diff(mut call: Invocation) -> Outcome {
 
 async fn run_undo(mut call: Invocation) -> Outcome {
     let keys = KeyRange::read(&call.flags, &call.args)?;
-    let order = RestoreOptions::read(&call.flags)?;
+    let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
     let cluster = connect(&settings).await?;
-    let Some(target) = target::find("to-revision", &call.flags, &cluster, &keys, order.confirmation).await? else {
+    let Some(target) = target::find("to-revision", &call.flags, &cluster, &keys, options.confirmation).await? else {
         return recent::show(&cluster, &keys).await;
     };
-    let plan = Plan::make(&cluster, &keys, Source::Revision(target), order).await?;
-    let again = format!("Run `rusd undo` with --to-revision={target} to resume");
-    confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &again).await
+    let plan = Plan::make(&cluster, &keys, Source::Revision(target), options).await?;
+    let resume_hint = format!("Run `rusd undo` with --to-revision={target} to resume");
+    confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &resume_hint).await
 }
 
 async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
@@ -113,21 +113,21 @@ async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
     {
         return fail(USAGE_ERROR, format!("--{flag} only affects printing and conflicts with --put"));
     }
-    let wanted = BackupQuery {
+    let query = BackupQuery {
         path: OsString::from_vec(file.clone()).into(),
         key: keys.key.clone(),
         range_end: keys.end.clone(),
         revision: call.flags.int("rev").max(0),
     };
-    let order = RestoreOptions::read(&call.flags)?;
+    let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
-    let found = open(&wanted).or_else(|error| fail(FAILED, error))?;
+    let found = open(&query).or_else(|error| fail(FAILED, error))?;
     if !call.flags.bool("put") {
         return backup::print(found, &call.flags, settings.printer);
     }
     let cluster = connect(&settings).await?;
     let source = format!("revision {} of the backup", found.revision);
-    let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), order).await?;
+    let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), options).await?;
     confirm_and_apply(&cluster, &keys, plan, &source, "Run the same command again to resume").await
 }
 
@@ -140,7 +140,7 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
 
 /// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;
 /// `resume_hint` is printed if writing fails partway.
-async fn confirm_and_apply(cluster: &Cluster, keys: &KeyRange, plan: Plan, source: &str, again: &str) -> Outcome {
+async fn confirm_and_apply(cluster: &Cluster, keys: &KeyRange, plan: Plan, source: &str, resume_hint: &str) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);
     match plan.options.confirmation {
@@ -149,7 +149,7 @@ async fn confirm_and_apply(cluster: &Cluster, keys: &KeyRange, plan: Plan, sourc
         Confirmation::Yes => {}
         Confirmation::Prompt => show::confirm()?,
     }
-    let done = write::all(cluster, plan, format, again).await?;
+    let done = write::all(cluster, plan, format, resume_hint).await?;
     show::done(done, format);
     Ok(())
 }

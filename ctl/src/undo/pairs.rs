@@ -29,14 +29,14 @@ impl OldKeys<'_> {
         match self {
             Self::Revision(pages) => Ok(pages.peek().await?.map(|kv| &kv.key[..])),
             // An error is reported by `take`.
-            Self::Backup(kept) => Ok(kept.peek().map(|kept| kept.as_ref().map_or(&b""[..], |kept| &kept.key[..]))),
+            Self::Backup(keys) => Ok(keys.peek().map(|keys| keys.as_ref().map_or(&b""[..], |keys| &keys.key[..]))),
         }
     }
 
     fn take(&mut self) -> Outcome<Option<KeyValue>> {
         match self {
             Self::Revision(pages) => Ok(pages.take()),
-            Self::Backup(kept) => kept.next().transpose().map(|kept| kept.map(KeyValue::from)).or_else(|error| fail(FAILED, error)),
+            Self::Backup(keys) => keys.next().transpose().map(|keys| keys.map(KeyValue::from)).or_else(|error| fail(FAILED, error)),
         }
     }
 }

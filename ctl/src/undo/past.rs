@@ -88,7 +88,7 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     let detail = DiffOptions::read(flags)?;
     let newest = cluster.current_revision(keys).await?;
     let format = cluster.settings.printer.format;
-    let mut teller = HistoryPrinter {
+    let mut printer = HistoryPrinter {
         detail,
         times: times(cluster).await,
         was: None,
@@ -96,12 +96,12 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
         is_gap: false,
         out: ChangeWriter { format, limit, tail: VecDeque::new(), count: 0, left_out: 0 },
     };
-    teller.out.begin(keys);
+    printer.out.begin(keys);
     let mut oldest = 1;
     let mut from = oldest;
     loop {
         let request = WatchCreateRequest { key: keys.key.clone(), start_revision: from, ..WatchCreateRequest::default() };
-        match history::read(cluster, request, newest, |event| teller.event(event)).await {
+        match history::read(cluster, request, newest, |event| printer.event(event)).await {
             ReplayEnd::Complete => break,
             ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
             ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
@@ -118,10 +118,10 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
             then => then?.pop().flatten(),
         };
         // A compaction keeps a deletion made at the compaction revision itself.
-        from = if then.is_some() || teller.last == oldest { oldest + 1 } else { oldest };
-        teller.compacted(oldest, then);
+        from = if then.is_some() || printer.last == oldest { oldest + 1 } else { oldest };
+        printer.compacted(oldest, then);
     }
-    teller.out.end(newest, oldest, keys);
+    printer.out.end(newest, oldest, keys);
     Ok(())
 }
 

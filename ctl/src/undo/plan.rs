@@ -37,7 +37,7 @@ pub enum Confirmation {
 
 impl RestoreOptions {
     pub fn read(flags: &Flags) -> Outcome<Self> {
-        let permission = match (flags.bool("dry-run"), flags.bool("yes")) {
+        let confirmation = match (flags.bool("dry-run"), flags.bool("yes")) {
             (true, true) => return fail(USAGE_ERROR, "--dry-run and --yes are mutually exclusive"),
             (true, _) => Confirmation::DryRun,
             (_, true) => Confirmation::Yes,
@@ -47,7 +47,7 @@ impl RestoreOptions {
         if with_expired && flags.bool("skip-expired") {
             return fail(USAGE_ERROR, "--with-expired and --skip-expired are mutually exclusive");
         }
-        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation: permission })
+        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation })
     }
 }
 
@@ -105,18 +105,18 @@ pub struct Plan {
 
 impl Plan {
     /// Computes the plan. Writes nothing.
-    pub async fn make(cluster: &Cluster, keys: &KeyRange, source: Source, order: RestoreOptions) -> Outcome<Self> {
+    pub async fn make(cluster: &Cluster, keys: &KeyRange, source: Source, options: RestoreOptions) -> Outcome<Self> {
         let now = cluster.current_revision(keys).await?;
-        let (were, revision) = match source {
+        let (before, revision) = match source {
             Source::Revision(revision) if revision > now => {
                 return fail(FAILED, format!("revision {revision} is in the future; the current revision is {now}"));
             }
             Source::Revision(revision) => (OldKeys::Revision(Pages::new(cluster, keys, revision)), Some(revision)),
-            Source::Backup(kept) => (OldKeys::Backup(kept.peekable()), None),
+            Source::Backup(backup_keys) => (OldKeys::Backup(backup_keys.peekable()), None),
         };
-        let mut pairs = Pairs { before: were, after: Pages::new(cluster, keys, now) };
+        let mut pairs = Pairs { before, after: Pages::new(cluster, keys, now) };
         let plan = Self {
-            options: order,
+            options,
             now,
             deleted: Tally::default(),
             changed: Tally::default(),
@@ -136,8 +136,8 @@ impl Plan {
             progress.step(1);
         }
         planner.flush_batch().await?;
-        let Planner { mut plan, unchanged: stay, .. } = planner;
-        plan.first.extend(stay);
+        let Planner { mut plan, unchanged, .. } = planner;
+        plan.first.extend(unchanged);
         plan.first.truncate(MAX_LISTED_KEYS);
         Ok(plan)
     }
@@ -196,15 +196,15 @@ impl Planner<'_> {
     }
 
     async fn restore(&mut self, was: KeyValue, is: Option<KeyValue>) -> Outcome {
-        let holder = is.as_ref().map_or(0, |is| is.lease);
+        let current_lease = is.as_ref().map_or(0, |is| is.lease);
         // Keys are deleted with their lease, so this lease is alive and a client relies on it, such
         // as a newly elected leader.
-        if holder != 0 && holder != was.lease {
+        if current_lease != 0 && current_lease != was.lease {
             self.plan.held += 1;
             return Ok(());
         }
-        let lives = was.lease != 0 && (holder == was.lease || self.cluster.is_lease_alive(was.lease).await?);
-        let lease = if lives { was.lease } else { 0 };
+        let is_alive = was.lease != 0 && (current_lease == was.lease || self.cluster.is_lease_alive(was.lease).await?);
+        let lease = if is_alive { was.lease } else { 0 };
         if is.as_ref().is_some_and(|is| is.value == was.value && is.lease == lease) {
             return Ok(());
         }
@@ -213,7 +213,7 @@ impl Planner<'_> {
             self.plan.skipped += 1;
             return Ok(());
         }
-        self.plan.leased += u64::from(lives);
+        self.plan.leased += u64::from(is_alive);
         self.plan.expired += u64::from(was.lease != lease);
         let (since, tally) = match is {
             Some(_) => (ChangeKind::Changed, &mut self.plan.changed),

@@ -79,11 +79,11 @@ fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
         let is_same = plan.skipped + plan.held == 0;
         text.line(if is_same { "Nothing to do: the keys are unchanged." } else { "Nothing to do." });
     } else {
-        let gone = if plan.options.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
+        let new_keys_action = if plan.options.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
         let rows = [
             (plan.deleted.keys, "deleted since", "will be restored", Some(plan.deleted.bytes)),
             (plan.changed.keys, "changed since", "will be reverted", Some(plan.changed.bytes)),
-            (plan.created, "created since", gone, None),
+            (plan.created, "created since", new_keys_action, None),
         ];
         for (count, since, done, size) in rows.into_iter().filter(|(count, ..)| *count > 0) {
             let size = size.map(|size| format!(", {}", iec_bytes(size))).unwrap_or_default();
@@ -137,12 +137,12 @@ fn notes(plan: &Plan, text: &mut OutputBuffer) {
 pub fn confirm() -> Outcome {
     crate::print::stderr("Proceed? (yes/no) ");
     let _ = std::io::stderr().flush();
-    let mut answer = String::new();
-    let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES), &mut answer);
+    let mut input = String::new();
+    let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES), &mut input);
     if !std::io::stdin().is_terminal() {
         crate::print::stderr_line("");
     }
-    match answer.trim().to_lowercase().as_str() {
+    match input.trim().to_lowercase().as_str() {
         "y" | "yes" if read.is_ok() => Ok(()),
         "" => fail(FAILED, "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run to preview"),
         _ => fail(FAILED, "nothing was changed"),
@@ -165,6 +165,6 @@ pub fn done(done: WriteSummary, format: Format) {
         text.push(b'\n');
         return stdout(&text);
     }
-    let alone = if count == 0 { String::new() } else { format!(", {count} skipped") };
-    stdout(format!("{written} {} done{alone}.\n", if written == 1 { "key" } else { "keys" }).as_bytes());
+    let skipped = if count == 0 { String::new() } else { format!(", {count} skipped") };
+    stdout(format!("{written} {} done{skipped}.\n", if written == 1 { "key" } else { "keys" }).as_bytes());
 }

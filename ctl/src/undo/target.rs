@@ -41,8 +41,8 @@ impl RevisionTimes {
 
     /// A lower bound on a revision's age; `None` if it predates all samples.
     pub fn of(&self, revision: i64) -> Option<Duration> {
-        let place = self.revisions.iter().position(|(_, known)| *known >= revision).filter(|place| *place > 0)?;
-        Duration::try_from_secs_f64(self.revisions[place].0).ok()
+        let index = self.revisions.iter().position(|(_, known)| *known >= revision).filter(|index| *index > 0)?;
+        Duration::try_from_secs_f64(self.revisions[index].0).ok()
     }
 }
 
@@ -52,18 +52,18 @@ pub fn age(times: &[RevisionTimes], revision: i64) -> Option<Duration> {
 }
 
 /// Resolves `--before`, or the revision flag named `flag`. `None` if neither is set.
-pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &KeyRange, permission: Confirmation) -> Outcome<Option<i64>> {
+pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &KeyRange, confirmation: Confirmation) -> Outcome<Option<i64>> {
     match (flags.is_set(flag), flags.is_set("before")) {
         (true, true) => fail(USAGE_ERROR, format!("--{flag} and --before are mutually exclusive")),
         (true, _) if flags.int(flag) < 1 => fail(USAGE_ERROR, "revisions begin at 1"),
         (true, _) => Ok(Some(flags.int(flag))),
         (_, true) if flags.duration("before").is_zero() => fail(USAGE_ERROR, "--before must be a positive duration, such as 5m"),
-        (_, true) => at(flags.duration("before"), cluster, keys, permission).await.map(Some),
+        (_, true) => at(flags.duration("before"), cluster, keys, confirmation).await.map(Some),
         _ => Ok(None),
     }
 }
 
-async fn at(ago: Duration, cluster: &Cluster, keys: &KeyRange, permission: Confirmation) -> Outcome<i64> {
+async fn at(ago: Duration, cluster: &Cluster, keys: &KeyRange, confirmation: Confirmation) -> Outcome<i64> {
     let times = times(cluster).await;
     let advice =
         format!("Run `rusd undo` without --before and --to-revision to list recent deletions of {} with their revisions", keys.described);
@@ -75,17 +75,17 @@ async fn at(ago: Duration, cluster: &Cluster, keys: &KeyRange, permission: Confi
         let known = format_duration(Duration::from_secs(longest as u64));
         return fail(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
     };
-    let (asked, noted) = (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
+    let (requested, sample_age) = (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
-        crate::print::stderr_line(format_args!("{noted} ago the current revision was {revision}."));
+        crate::print::stderr_line(format_args!("{sample_age} ago the current revision was {revision}."));
         return Ok(revision);
     }
     // Either nothing was written in between, or it was not sampled.
-    let sentence = format!("the latest known revision from at least {asked} ago is {revision}, sampled {noted} ago");
-    if permission == Confirmation::Yes {
-        return fail(FAILED, format!("{sentence}. To go back that far, use --to-revision={revision} instead of --before"));
+    let message = format!("the latest known revision from at least {requested} ago is {revision}, sampled {sample_age} ago");
+    if confirmation == Confirmation::Yes {
+        return fail(FAILED, format!("{message}. To go back that far, use --to-revision={revision} instead of --before"));
     }
-    crate::print::stderr_line(format_args!("Warning: {sentence}."));
+    crate::print::stderr_line(format_args!("Warning: {message}."));
     Ok(revision)
 }
 
@@ -96,29 +96,29 @@ fn is_too_old(age: Duration, ago: Duration) -> bool {
 
 /// Fetches the samples of every endpoint that has them.
 pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
-    let ask = |endpoint| async move { timeout(cluster.settings.command_timeout, fetch_times(cluster, endpoint)).await.ok()?.ok()? };
-    futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten().collect()
+    let fetch = |endpoint| async move { timeout(cluster.settings.command_timeout, fetch_times(cluster, endpoint)).await.ok()?.ok()? };
+    futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(fetch)).await.into_iter().flatten().collect()
 }
 
 async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
     // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {TIMES_PATH} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut answer).await?;
-    Ok(read(&answer))
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await?;
+    Ok(read(&response))
 }
 
-fn read(answer: &[u8]) -> Option<RevisionTimes> {
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let is_found = answer.split(|byte| *byte == b' ').nth(1) == Some(&b"200"[..]);
-    serde_json::from_slice(&answer[end + 4..]).ok().filter(|_| is_found)
+fn read(response: &[u8]) -> Option<RevisionTimes> {
+    let end = response.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let is_found = response.split(|byte| *byte == b' ').nth(1) == Some(&b"200"[..]);
+    serde_json::from_slice(&response[end + 4..]).ok().filter(|_| is_found)
 }
 
 #[test]
 fn times_map_to_revisions_and_back() {
-    let answer = b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{\"known_seconds\":90.5,\"revisions\":[[90.5,7],[60,9],[5,20]]}";
-    let times = read(answer).expect("a valid response");
+    let response = b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{\"known_seconds\":90.5,\"revisions\":[[90.5,7],[60,9],[5,20]]}";
+    let times = read(response).expect("a valid response");
     let before = |seconds| times.before(Duration::from_secs(seconds)).map(|(revision, _)| revision);
     assert_eq!(
         (before(91), before(90), before(60), before(30), before(5), before(1)),

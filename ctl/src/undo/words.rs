@@ -108,8 +108,8 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// Parses the only argument as a single key.
-    pub fn one(words: &[Arg]) -> Outcome<Self> {
-        match words {
+    pub fn one(args: &[Arg]) -> Outcome<Self> {
+        match args {
             [] => fail(USAGE_ERROR, "missing key"),
             [key] if key.is_empty() => fail(USAGE_ERROR, "the key must not be empty"),
             [key] => Ok(Self { key: key.clone(), end: Arg::new(), described: format!("the key {}", quote(key)) }),
@@ -118,13 +118,13 @@ impl KeyRange {
     }
 
     /// Parses a prefix from the only argument, or from `--prefix`.
-    pub fn from_prefix(flags: &Flags, words: &[Arg]) -> Outcome<Self> {
-        match (flags.is_set("prefix"), words) {
+    pub fn from_prefix(flags: &Flags, args: &[Arg]) -> Outcome<Self> {
+        match (flags.is_set("prefix"), args) {
             (true, []) => Ok(Self::prefixed(&flags.bytes("prefix"))),
             (false, [prefix]) => Ok(Self::prefixed(prefix)),
             (false, []) => fail(USAGE_ERROR, "missing prefix: give one, or --prefix= for all keys"),
-            (true, [word, ..]) | (false, [_, word, ..]) => {
-                fail(USAGE_ERROR, format!("unexpected argument {}: diff takes one prefix", quote(word)))
+            (true, [arg, ..]) | (false, [_, arg, ..]) => {
+                fail(USAGE_ERROR, format!("unexpected argument {}: diff takes one prefix", quote(arg)))
             }
         }
     }
@@ -137,18 +137,18 @@ impl KeyRange {
     }
 
     /// Parses a key range from the arguments, `--prefix` or `--from-key`.
-    pub fn read(flags: &Flags, words: &[Arg]) -> Outcome<Self> {
+    pub fn read(flags: &Flags, args: &[Arg]) -> Outcome<Self> {
         let (prefix, first) = (flags.bytes("prefix"), flags.bytes("from-key"));
         let keys = |key: &[u8], end: &[u8], described: String| Ok(Self { key: key.to_vec(), end: end.to_vec(), described });
-        match (flags.is_set("prefix"), flags.is_set("from-key"), words) {
+        match (flags.is_set("prefix"), flags.is_set("from-key"), args) {
             (true, true, _) => fail(USAGE_ERROR, "--prefix and --from-key are mutually exclusive"),
-            (true, _, [word, ..]) => fail(
+            (true, _, [arg, ..]) => fail(
                 USAGE_ERROR,
-                format!("--prefix takes a value here, as in --prefix={}; unexpected argument {}", text(word), quote(word)),
+                format!("--prefix takes a value here, as in --prefix={}; unexpected argument {}", text(arg), quote(arg)),
             ),
-            (_, true, [word, ..]) => fail(
+            (_, true, [arg, ..]) => fail(
                 USAGE_ERROR,
-                format!("--from-key takes a value here, as in --from-key={}; unexpected argument {}", text(word), quote(word)),
+                format!("--from-key takes a value here, as in --from-key={}; unexpected argument {}", text(arg), quote(arg)),
             ),
             (true, ..) => Ok(Self::prefixed(&prefix)),
             (_, true, _) if first.is_empty() => keys(UNBOUNDED_END, UNBOUNDED_END, "all keys".into()),
@@ -172,54 +172,54 @@ mod tests {
     use crate::line::CommandPath;
     use crate::own::PROGRAM;
 
-    fn read(words: &[&str]) -> Result<(String, String, String), String> {
+    fn read(args: &[&str]) -> Result<(String, String, String), String> {
         let mut flags = CommandPath(vec![&PROGRAM, &UNDO]).flags();
-        let words: Vec<Arg> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        let words = flags.parse(&words)?;
-        match KeyRange::read(&flags, &words) {
+        let args: Vec<Arg> = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
+        let args = flags.parse(&args)?;
+        match KeyRange::read(&flags, &args) {
             Ok(KeyRange { key, end, described }) => Ok((text(&key), text(&end), described)),
-            Err(Exit::Error(USAGE_ERROR, sentence)) => Err(sentence),
+            Err(Exit::Error(USAGE_ERROR, message)) => Err(message),
             Err(other) => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn keys_are_named_in_four_ways() {
-        for (words, key, end, described) in [
+        for (args, key, end, described) in [
             (&["a"][..], "a", "", "the key \"a\""),
             (&["a", "c"], "a", "c", "keys from \"a\" up to \"c\""),
             (&["--prefix", "/a/"], "/a/", "/a0", "keys with the prefix \"/a/\""),
             (&["--prefix="], "\0", "\0", "all keys"),
             (&["--from-key=x"], "x", "\0", "keys from \"x\" on"),
         ] {
-            assert_eq!(read(words), Ok((key.into(), end.into(), described.into())), "{words:?}");
+            assert_eq!(read(args), Ok((key.into(), end.into(), described.into())), "{args:?}");
         }
     }
 
     #[test]
     fn single_argument_is_a_key_or_a_prefix() {
-        let flags = |typed: &[&str]| {
+        let flags = |raw_args: &[&str]| {
             let mut flags = CommandPath(vec![&PROGRAM, &DIFF]).flags();
-            let words = flags.parse(&typed.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>()).expect("valid arguments");
-            (flags, words)
+            let args = flags.parse(&raw_args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>()).expect("valid arguments");
+            (flags, args)
         };
-        for typed in [&["/a/"][..], &["--prefix=/a/", "--from=3"]] {
-            let (flags, words) = flags(typed);
-            assert_eq!(KeyRange::from_prefix(&flags, &words).expect("valid arguments").end, b"/a0");
+        for raw_args in [&["/a/"][..], &["--prefix=/a/", "--from=3"]] {
+            let (flags, args) = flags(raw_args);
+            assert_eq!(KeyRange::from_prefix(&flags, &args).expect("valid arguments").end, b"/a0");
         }
-        for typed in [&[][..], &["/a/", "--prefix=/a/"], &["a", "b"]] {
-            let (flags, words) = flags(typed);
-            assert!(matches!(KeyRange::from_prefix(&flags, &words), Err(Exit::Error(USAGE_ERROR, _))), "{typed:?}");
+        for raw_args in [&[][..], &["/a/", "--prefix=/a/"], &["a", "b"]] {
+            let (flags, args) = flags(raw_args);
+            assert!(matches!(KeyRange::from_prefix(&flags, &args), Err(Exit::Error(USAGE_ERROR, _))), "{raw_args:?}");
         }
         assert_eq!(KeyRange::one(&[b"a".to_vec()]).expect("valid arguments").end, b"");
-        for words in [&[][..], &[Arg::new()], &[b"a".to_vec(), b"b".to_vec()]] {
-            assert!(matches!(KeyRange::one(words), Err(Exit::Error(USAGE_ERROR, _))), "{words:?}");
+        for args in [&[][..], &[Arg::new()], &[b"a".to_vec(), b"b".to_vec()]] {
+            assert!(matches!(KeyRange::one(args), Err(Exit::Error(USAGE_ERROR, _))), "{args:?}");
         }
     }
 
     #[test]
     fn etcdctl_style_arguments_get_a_hint() {
-        for (words, part) in [
+        for (args, part) in [
             (&[][..], "missing keys"),
             (&["/a/", "--prefix", "--to-revision=5"], "as in --prefix=/a/"),
             (&["--prefix=a", "--from-key=b"], "mutually exclusive"),
@@ -227,8 +227,8 @@ mod tests {
             (&["a", "b", "c"], "unexpected argument"),
             (&[""], "--prefix= means all keys"),
         ] {
-            let sentence = read(words).expect_err("it is refused");
-            assert!(sentence.contains(part), "{words:?}: {sentence}");
+            let message = read(args).expect_err("it is refused");
+            assert!(message.contains(part), "{args:?}: {message}");
         }
     }
 }

@@ -38,21 +38,21 @@ pub struct WriteSummary {
 
 /// Writes all changes. After any interruption the restore can be rerun: keys already written no
 /// longer differ.
-pub async fn all(cluster: &Cluster, plan: Plan, format: Format, again: &str) -> Outcome<WriteSummary> {
-    let Plan { changes, options: order, now: planned, .. } = plan;
+pub async fn all(cluster: &Cluster, plan: Plan, format: Format, resume_hint: &str) -> Outcome<WriteSummary> {
+    let Plan { changes, options, now: planned, .. } = plan;
     let total = changes.count;
-    let mut writer = Writer { cluster, planned, with_expired: order.with_expired, done: WriteSummary::default(), last_success_at: Instant::now(), format };
-    let (mut changes, mut load, mut group) = (changes.read()?, TxnSize::default(), Vec::new());
+    let mut writer = Writer { cluster, planned, with_expired: options.with_expired, done: WriteSummary::default(), last_success_at: Instant::now(), format };
+    let (mut changes, mut txn_size, mut group) = (changes.read()?, TxnSize::default(), Vec::new());
     let mut progress = Progress::new("written");
     loop {
         let change = changes.next()?;
-        let is_full = change.as_ref().is_none_or(|change| load.starts_new_txn(change, cluster.max_txn_ops.get()));
+        let is_full = change.as_ref().is_none_or(|change| txn_size.starts_new_txn(change, cluster.max_txn_ops.get()));
         if is_full && !group.is_empty() {
             let count = group.len() as u64;
             if let Err(failure) = writer.write(std::mem::take(&mut group)).await {
                 let advice = if failure.is(NO_SPACE) { " Free space first: `etcdctl alarm list` names the affected members." } else { "" };
                 let written = writer.done.written;
-                return fail(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {again}"));
+                return fail(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {resume_hint}"));
             }
             progress.step(count);
         }
@@ -84,11 +84,11 @@ impl Writer<'_> {
     async fn write(&mut self, group: Vec<Event>) -> Result<(), RpcError> {
         self.last_success_at = Instant::now();
         // Whether a transaction without a response may have been applied, or may still be.
-        let mut is_doubtful = false;
+        let mut is_indeterminate = false;
         let mut groups = vec![group];
         while let Some(mut group) = groups.pop() {
             let failure = match self.cluster.client.txn(request(&group), self.cluster.settings.deadline()).await {
-                Ok(answer) if answer.succeeded => {
+                Ok(response) if response.succeeded => {
                     self.last_success_at = Instant::now();
                     self.done.written += group.len() as u64;
                     continue;
@@ -118,14 +118,14 @@ impl Writer<'_> {
                 }
                 Some(failure) if !is_transient(&failure) => return Err(failure),
                 Some(failure) => {
-                    is_doubtful |= !failure.is(BUSY);
+                    is_indeterminate |= !failure.is(BUSY);
                     sleep(RETRY_DELAY).await;
                 }
                 None => {}
             }
             // A key was modified concurrently, or the transaction's outcome is unknown.
             self.recheck(&mut group).await?;
-            if is_doubtful {
+            if is_indeterminate {
                 self.recheck_history(&mut group).await?;
             }
             if !group.is_empty() {
@@ -174,15 +174,15 @@ impl Writer<'_> {
         let keys: Vec<&[u8]> = wanted.keys().copied().collect();
         // The keys that changed, and whether one of the changes was the planned one.
         let mut changed: HashMap<Arg, bool> = HashMap::new();
-        let is_all = loop {
-            let see = |event: &Event| {
+        let is_complete = loop {
+            let on_event = |event: &Event| {
                 let Some(was) = &event.kv else { return };
                 if let Some(value) = wanted.get(&was.key[..]) {
                     *changed.entry(was.key.clone()).or_default() |= event.r#type() == EventType::Put && was.value == *value;
                 }
             };
-            match history::since(self.cluster, &keys, self.planned, see).await {
-                Ok(is_all) => break is_all,
+            match history::since(self.cluster, &keys, self.planned, on_event).await {
+                Ok(is_complete) => break is_complete,
                 Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
                 Err(_) => sleep(RETRY_DELAY).await,
             }
@@ -190,7 +190,7 @@ impl Writer<'_> {
         for change in absent {
             match changed.get(&kv(&change).key) {
                 Some(true) => self.done.written += 1,
-                _ if !is_all => {
+                _ if !is_complete => {
                     let why = "may have been restored and deleted again: the response was lost, and the history is unavailable";
                     self.skip(&change, why);
                 }

@@ -23,7 +23,7 @@ pub trait DataFiles: 'static {
     ///
     /// # Errors
     /// The file or the flags are invalid.
-    fn restore(order: &Restore) -> Result<(), String>;
+    fn restore(options: &Restore) -> Result<(), String>;
 
     /// Scans a whole snapshot.
     ///
@@ -35,20 +35,20 @@ pub trait DataFiles: 'static {
     ///
     /// # Errors
     /// It is unreadable or lacks that revision.
-    fn hash(file: &Path, revision: i64, patience: LockTimeout) -> Result<Hash, String>;
+    fn hash(file: &Path, revision: i64, lock_timeout: LockTimeout) -> Result<Hash, String>;
 
     /// Defragments a store to release unused disk space.
     ///
     /// # Errors
     /// There is no store, or it is in use.
-    fn defragment(data_dir: &Path, patience: LockTimeout) -> Result<(), String>;
+    fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), String>;
 
     /// Migrates a store to the schema of another minor version of etcd. `forced` skips the
     /// compatibility checks.
     ///
     /// # Errors
     /// That version cannot read the data.
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, patience: LockTimeout) -> Result<(), String>;
+    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, lock_timeout: LockTimeout) -> Result<(), String>;
 }
 
 /// How long to wait for a file lock; `None` waits forever.
@@ -202,8 +202,8 @@ impl<F: DataFiles> Tree<F> {
     };
 }
 
-fn path(call: &Invocation, place: usize) -> PathBuf {
-    OsString::from_vec(call.args[place].clone()).into()
+fn path(call: &Invocation, index: usize) -> PathBuf {
+    OsString::from_vec(call.args[index].clone()).into()
 }
 
 fn path_of(call: &Invocation, flag: &str) -> PathBuf {
@@ -211,7 +211,7 @@ fn path_of(call: &Invocation, flag: &str) -> PathBuf {
 }
 
 fn failed<T>(outcome: Result<T, String>) -> Outcome<T> {
-    outcome.or_else(|sentence| fail(FAILED, sentence))
+    outcome.or_else(|message| fail(FAILED, message))
 }
 
 fn lock_timeout(call: &Invocation) -> LockTimeout {
@@ -293,15 +293,15 @@ async fn defragment<F: DataFiles>(call: Invocation) -> Outcome {
 
 async fn migrate<F: DataFiles>(call: Invocation) -> Outcome {
     require(&call, &["data-dir", "target-version"])?;
-    let typed = call.flags.bytes("target-version");
-    let version = text(&typed);
+    let raw_version = call.flags.bytes("target-version");
+    let version = text(&raw_version);
     let Some((major, minor)) = version.split_once('.').filter(|(_, minor)| !minor.contains('.')) else {
-        let quoted = rusd_gocompat::quote(&typed);
+        let quoted = rusd_gocompat::quote(&raw_version);
         return fail(BAD_ARGS, format!("wrong target version format, expected \"X.Y\", got {quoted}"));
     };
     let number = |digits| {
         let parsed = rusd_gocompat::parse_int(digits, 10).map_err(|error| error.to_string());
-        parsed.or_else(|sentence| fail(BAD_ARGS, format!("failed to parse target version: {sentence}")))
+        parsed.or_else(|message| fail(BAD_ARGS, format!("failed to parse target version: {message}")))
     };
     let target = (number(major)?, number(minor)?);
     if target < MIN_MIGRATE_VERSION {

@@ -21,12 +21,12 @@ pub fn hash(format: Format, found: &Hash) -> Outcome {
     print(format, found, &["hash", "hash revision", "compact revision"], row, &fields)
 }
 
-fn print(format: Format, found: &impl Serialize, head: &[&str], row: Vec<String>, fields: &str) -> Outcome {
+fn print(format: Format, found: &impl Serialize, header: &[&str], row: Vec<String>, fields: &str) -> Outcome {
     match format {
         Format::Simple => stdout(format!("{}\n", row.join(", ")).as_bytes()),
         Format::Fields => stdout(fields.as_bytes()),
         Format::Json => stdout(&[&json::text(found)[..], b"\n"].concat()),
-        Format::Table => table(head, &[row]),
+        Format::Table => table(header, &[row]),
         Format::Protobuf => return format.unsupported(),
     }
     Ok(())

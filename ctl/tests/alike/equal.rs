@@ -51,8 +51,8 @@ fn text(line: &str, side: &Side, bytes: &[u8]) -> String {
 /// examples.
 pub fn without_descriptions(text: &str) -> String {
     let (before, usage) = text.split_once("Usage:").unwrap_or(("", text));
-    let is_told = |line: &&str| line.starts_with("Error:") || line.starts_with("Unknown");
-    let mut kept: Vec<String> = before.lines().filter(is_told).map(str::to_owned).collect();
+    let is_error = |line: &&str| line.starts_with("Error:") || line.starts_with("Unknown");
+    let mut kept: Vec<String> = before.lines().filter(is_error).map(str::to_owned).collect();
     let mut is_example = false;
     for line in usage.lines() {
         is_example = line == "Examples:" || (is_example && !line.is_empty());

@@ -57,16 +57,16 @@ impl Side {
         std::fs::set_permissions(&short, std::fs::Permissions::from_mode(0o755)).expect("it is ours");
         // IDs derive from the advertised peer URL, so both sides use the same one. No peer ever
         // dials it.
-        let told = "http://127.0.0.1:9999";
+        let advertised = "http://127.0.0.1:9999";
         let mut command = Command::new(server);
         command.args([
             "--name=a",
             "--listen-peer-urls",
             &peers,
             "--initial-advertise-peer-urls",
-            told,
+            advertised,
             "--initial-cluster",
-            &format!("a={told}"),
+            &format!("a={advertised}"),
         ]);
         command.args([format!("--listen-client-urls=http://{endpoint}"), format!("--advertise-client-urls=http://{endpoint}")]);
         command.arg("--data-dir").arg(directory.path().join("data"));

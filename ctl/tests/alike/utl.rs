@@ -62,14 +62,14 @@ fn files(etcd: &Path, etcdctl: &Path) -> TempDir {
         command.args(["-ec", script]).current_dir(directory.path()).env("PATH", &path).env("ETCDCTL_ENDPOINTS", &clients);
         command.output().expect("there is a shell")
     };
-    let mut is_there = false;
-    while !is_there && Instant::now() < deadline {
-        is_there = shell("etcdctl endpoint health").status.success();
+    let mut is_up = false;
+    while !is_up && Instant::now() < deadline {
+        is_up = shell("etcdctl endpoint health").status.success();
     }
     let made = shell(FILES);
     let _ = Command::new("kill").arg(server.id().to_string()).status();
     let _ = server.wait();
-    assert!(is_there && made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    assert!(is_up && made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     directory
 }
 
@@ -97,10 +97,10 @@ impl Side {
         let stdout = String::from_utf8_lossy(&stdout);
         let stdout = if stdout.contains("Usage:") { without_descriptions(&stdout) } else { stdout.into_owned() };
         let stderr = String::from_utf8_lossy(&stderr);
-        let told: String = match stderr.split_once("Usage:") {
+        let errors: String = match stderr.split_once("Usage:") {
             Some(_) => without_descriptions(&stderr),
             None => stderr.lines().filter(|line| line.starts_with("Error:") || line.starts_with("Run ")).collect::<Vec<_>>().join("\n"),
         };
-        format!("{status}\n{stdout}\nstderr:\n{told}")
+        format!("{status}\n{stdout}\nstderr:\n{errors}")
     }
 }

@@ -31,10 +31,10 @@ pub fn rusd() -> Option<PathBuf> {
 }
 
 /// Runs `rusd status`. Returns its exit code and combined output.
-pub fn run(program: &Path, words: &[&str]) -> (i32, String) {
-    let output = Command::new(program).arg("status").args(words).stdin(Stdio::null()).output().expect("it runs");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code().expect("no signal"), String::from_utf8(said).expect("valid UTF-8"))
+pub fn run(program: &Path, args: &[&str]) -> (i32, String) {
+    let output = Command::new(program).arg("status").args(args).stdin(Stdio::null()).output().expect("it runs");
+    let combined = [output.stdout, output.stderr].concat();
+    (output.status.code().expect("no signal"), String::from_utf8(combined).expect("valid UTF-8"))
 }
 
 pub struct Cluster {
@@ -55,7 +55,7 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub fn start(server: &Path) -> Self {
-        let alone = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+        let serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir().expect("a directory");
         let urls = NAMES.map(|name| (name, [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()))));
         let all: Vec<String> = urls.iter().map(|(name, [peers, _])| format!("{name}={peers}")).collect();
@@ -69,7 +69,7 @@ impl Cluster {
             (*name, command.spawn().expect("it starts"))
         });
         let members = members.collect();
-        Self { members, endpoints: urls.map(|(_, [_, clients])| clients).join(","), directory, _serial: alone }
+        Self { members, endpoints: urls.map(|(_, [_, clients])| clients).join(","), directory, _serial: serial }
     }
 
     fn program() -> PathBuf {
@@ -77,46 +77,46 @@ impl Cluster {
     }
 
     /// Returns the exit code and combined output of `rusd status`.
-    pub fn text(&self, words: &[&str]) -> (i32, String) {
-        run(&Self::program(), &[&["--endpoints", &self.endpoints][..], words].concat())
+    pub fn text(&self, args: &[&str]) -> (i32, String) {
+        run(&Self::program(), &[&["--endpoints", &self.endpoints][..], args].concat())
     }
 
     /// Polls `rusd status` until `predicate` holds.
-    pub fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub fn until(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (code, text) = self.text(&["-w", "json"]);
-            let answer: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
-            assert_eq!(answer["is_well"] == true, code == 0, "{text}");
-            if is_so(&answer) {
-                return answer;
+            let report: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
+            assert_eq!(report["is_well"] == true, code == 0, "{text}");
+            if predicate(&report) {
+                return report;
             }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}, logs are in {:?}: {answer:#}", self.directory.path());
+            assert!(Instant::now() < deadline, "timed out waiting for {what}, logs are in {:?}: {report:#}", self.directory.path());
         }
     }
 
     /// Polls `rusd status` until it exits with `code` and prints `expected`, ignoring line breaks.
-    pub fn expect_output(&self, words: &[&str], code: i32, expected: &str) -> String {
+    pub fn expect_output(&self, args: &[&str], code: i32, expected: &str) -> String {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let (found, text) = self.text(words);
+            let (found, text) = self.text(args);
             if found == code && text.replace('\n', " ").contains(expected) {
                 return text;
             }
-            assert!(Instant::now() < deadline, "{words:?}: expected {expected:?} and exit code {code}, got {found}: {text}");
+            assert!(Instant::now() < deadline, "{args:?}: expected {expected:?} and exit code {code}, got {found}: {text}");
         }
     }
 
     /// Retries an etcdctl command until it succeeds: a new cluster rejects membership changes at
     /// first.
-    pub fn ctl(&self, words: &[&str]) {
+    pub fn ctl(&self, args: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let output = Command::new(Self::program()).args(["ctl", "--endpoints", &self.endpoints]).args(words).output().expect("it runs");
+            let output = Command::new(Self::program()).args(["ctl", "--endpoints", &self.endpoints]).args(args).output().expect("it runs");
             if output.status.success() {
                 return;
             }
-            assert!(Instant::now() < deadline, "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+            assert!(Instant::now() < deadline, "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         }
     }
 

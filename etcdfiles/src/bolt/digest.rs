@@ -21,15 +21,15 @@ pub fn check_digest(path: &Path) -> Result<bool, ReadError> {
     if length % 512 != DIGEST_BYTES as u64 {
         return Ok(false);
     }
-    let (mut sum, mut piece) = (Sha256::new(), vec![0; 1 << 20]);
+    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 1 << 20]);
     let mut content = (&mut file).take(length - DIGEST_BYTES as u64);
     loop {
-        match content.read(&mut piece)? {
+        match content.read(&mut buffer)? {
             0 => break,
-            read => sum.update(&piece[..read]),
+            read => hasher.update(&buffer[..read]),
         }
     }
-    let (mut expected, found) = ([0; DIGEST_BYTES], sum.finalize().into());
+    let (mut expected, found) = ([0; DIGEST_BYTES], hasher.finalize().into());
     file.read_exact(&mut expected)?;
     if expected == found { Ok(true) } else { Err(ReadError::Digest { expected, found }) }
 }

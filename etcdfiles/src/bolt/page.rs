@@ -67,9 +67,9 @@ impl Meta {
         let bytes = page.get(HEADER_BYTES..HEADER_BYTES + META_BYTES)?;
         let word = |at| array(bytes, at).map(u64::from_le_bytes);
         let half = |at| array(bytes, at).map(u32::from_le_bytes);
-        let is_whole = half(0)? == MAGIC && half(4)? == VERSION && word(56)? == fnv1a(&bytes[..56]);
+        let is_valid = half(0)? == MAGIC && half(4)? == VERSION && word(56)? == fnv1a(&bytes[..56]);
         let meta = Self { page_bytes: half(8)?, root: word(16)?, freelist: word(32)?, high_water: word(40)?, transaction: word(48)? };
-        is_whole.then_some(meta)
+        is_valid.then_some(meta)
     }
 
     /// Whether this page was written on a big-endian machine.

@@ -69,10 +69,10 @@ impl Database {
     /// Reads the file sequentially to warm the page cache. A tree's pages are scattered, so this
     /// pays off on a slow disk if the file fits in memory.
     pub fn warm(&self) -> Result<(), ReadError> {
-        let mut piece = vec![0; 1 << 20];
+        let mut buffer = vec![0; 1 << 20];
         let mut at = 0;
         loop {
-            match std::os::unix::fs::FileExt::read_at(&self.source.file, &mut piece, at)? {
+            match std::os::unix::fs::FileExt::read_at(&self.source.file, &mut buffer, at)? {
                 0 => return Ok(()),
                 read => at += read as u64,
             }

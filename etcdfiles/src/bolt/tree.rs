@@ -260,8 +260,8 @@ mod tests {
 
     #[test]
     fn pages_are_as_bbolt_needs_them_around_every_edge() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("db");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("db");
         let checked = |count, key, value: &dyn Fn(u32) -> usize| {
             let (source, root) = written(&path, count, key, value);
             assert_eq!(check(&source, root), count, "{count} elements, keys of {key} bytes");

@@ -63,8 +63,8 @@ impl Records {
                 return Err(ReadError::Page { page: page.id, what: "empty page" });
             }
             // `key` may be in the child before the first one that starts after it.
-            let is_there = found < page.len() && page.key(&self.source, found)? == key;
-            let index = if is_there { found } else { found.saturating_sub(1) };
+            let is_exact = found < page.len() && page.key(&self.source, found)? == key;
+            let index = if is_exact { found } else { found.saturating_sub(1) };
             let child = self.child(&page, index)?;
             self.stack.push((page, index + 1));
             page = child;

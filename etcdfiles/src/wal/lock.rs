@@ -11,8 +11,8 @@ pub fn is_held(file: &File) -> io::Result<bool> {
     // SAFETY: the descriptor is open as long as the file is, and the kernel only writes into the
     // struct that it gets.
     #[allow(unsafe_code)]
-    let answer = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
-    if answer == -1 { Err(io::Error::last_os_error()) } else { Ok(lock.l_type != libc::F_UNLCK as libc::c_short) }
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
+    if result == -1 { Err(io::Error::last_os_error()) } else { Ok(lock.l_type != libc::F_UNLCK as libc::c_short) }
 }
 
 #[cfg(test)]

@@ -73,16 +73,16 @@ pub enum WalError {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn exists(folder: &Path) -> io::Result<bool> {
-    match segments::newest(folder) {
+pub fn exists(directory: &Path) -> io::Result<bool> {
+    match segments::newest(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         newest => Ok(newest?.is_some()),
     }
 }
 
 /// Whether an etcd is using the WAL in `directory`. A running etcd locks the newest segment.
-pub fn is_in_use(folder: &Path) -> io::Result<bool> {
-    match segments::newest(folder) {
+pub fn is_in_use(directory: &Path) -> io::Result<bool> {
+    match segments::newest(directory) {
         Ok(Some(path)) => lock::is_held(&std::fs::File::open(path)?),
         Ok(None) => Ok(false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -105,8 +105,8 @@ pub struct Log {
 impl Log {
     /// Opens and verifies the WAL in `directory`. The caller must hold the lock of the member's
     /// database.
-    pub fn open(folder: &Path) -> Result<Self, WalError> {
-        let segments = Segments::open(folder)?;
+    pub fn open(directory: &Path) -> Result<Self, WalError> {
+        let segments = Segments::open(directory)?;
         let mut scan = Scan::default();
         let mut frames = segments.frames();
         while let Some(frame) = frames.next()? {

@@ -30,9 +30,9 @@ struct Segment {
 }
 
 /// Returns the newest segment in `directory`.
-pub fn newest(folder: &Path) -> io::Result<Option<PathBuf>> {
+pub fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         newest = newest.max(sequence(&entry.file_name().to_string_lossy()).map(|sequence| (sequence, entry.path())));
     }
@@ -43,16 +43,16 @@ pub fn newest(folder: &Path) -> io::Result<Option<PathBuf>> {
 pub struct Segments(Vec<Segment>);
 
 impl Segments {
-    pub fn open(folder: &Path) -> Result<Self, WalError> {
+    pub fn open(directory: &Path) -> Result<Self, WalError> {
         let mut found = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             // Other files are preallocated segments, or ones that etcd has set aside.
             found.extend(sequence(&name).map(|sequence| (sequence, name)));
         }
         found.sort_unstable();
         if found.is_empty() {
-            return Err(WalError::NoLog(folder.to_owned()));
+            return Err(WalError::NoLog(directory.to_owned()));
         }
         if let Some(gap) = found.windows(2).find(|pair| pair[0].0.checked_add(1) != Some(pair[1].0)) {
             return Err(WalError::SegmentMissing { after: gap[0].1.clone() });
@@ -60,7 +60,7 @@ impl Segments {
         let mut start = 0;
         let mut segments = Vec::with_capacity(found.len());
         for (_, name) in found {
-            let file = File::open(folder.join(&name))?;
+            let file = File::open(directory.join(&name))?;
             let end = start + file.metadata()?.len();
             segments.push(Segment { name, file, start, end });
             start = end;

@@ -136,13 +136,13 @@ impl Rejections {
     }
 
     /// Decides whether this member must be fenced.
-    pub fn fence(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
-        let Some(applied) = facts.applied else {
+    pub fn fence(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
+        let Some(applied) = local_view.applied else {
             // A member without state has nothing to lose, so one rejection is enough.
             let claims = |verdict| self.0.values().any(|rejection| rejection.verdict == verdict);
             return if claims(Verdict::Removed) { Some(FencingReason::Removed) } else { claims(Verdict::Wiped).then_some(FencingReason::Wiped) };
         };
-        self.removed(facts, applied).or_else(|| self.quorum_impossible(facts)).or_else(|| self.loses_split_brain(facts))
+        self.removed(local_view, applied).or_else(|| self.quorum_impossible(local_view)).or_else(|| self.loses_split_brain(local_view))
     }
 
     /// A removal is proven by a peer whose data dir id is on record here, and whose membership is
@@ -151,36 +151,36 @@ impl Rejections {
     /// After a start it takes effect at once: two members removed by `--force-new-cluster` would
     /// otherwise elect each other. But if this member's log reaches that membership's index, the
     /// peer may have been forced while the others were alive, so they get time to reconnect.
-    fn removed(&self, facts: &LocalView<'_>, applied: LogPosition) -> Option<FencingReason> {
+    fn removed(&self, local_view: &LocalView<'_>, applied: LogPosition) -> Option<FencingReason> {
         let proofs = self.0.iter().filter(|(peer, rejection)| {
-            let is_known = rejection.data_dir_id != 0 && rejection.data_dir_id == (facts.data_dir_of)(**peer);
+            let is_known = rejection.data_dir_id != 0 && rejection.data_dir_id == (local_view.data_dir_of)(**peer);
             rejection.verdict == Verdict::Removed && is_known && rejection.membership > applied
         });
-        let is_behind = proofs.map(|(_, rejection)| rejection.membership.index > applied.index.max(facts.last_index)).max()?;
+        let is_behind = proofs.map(|(_, rejection)| rejection.membership.index > applied.index.max(local_view.last_index)).max()?;
         let is_due = match is_behind {
-            true => !facts.had_a_leader || facts.leaderless >= Leaderless::Briefly,
-            false => !facts.had_a_leader && facts.leaderless == Leaderless::Long,
+            true => !local_view.had_a_leader || local_view.leaderless >= Leaderless::Briefly,
+            false => !local_view.had_a_leader && local_view.leaderless == Leaderless::Long,
         };
         is_due.then_some(FencingReason::Removed)
     }
 
     /// The voters that don't reject this member are too few for a quorum. A freshly restored member
     /// waits longer, since the others may be restored one at a time.
-    fn quorum_impossible(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
-        if facts.leaderless < if facts.is_new() { Leaderless::Long } else { Leaderless::Briefly } {
+    fn quorum_impossible(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
+        if local_view.leaderless < if local_view.is_new() { Leaderless::Long } else { Leaderless::Briefly } {
             return None;
         }
         // `Stranger` proves nothing: a new member learns of old voters first, and they may not know
         // it.
         let is_final = |verdict| matches!(verdict, Verdict::Removed | Verdict::Wiped | Verdict::OtherHistory);
-        let rejections = facts.voters.iter().filter_map(|id| Some((*id, self.0.get(id)?)));
+        let rejections = local_view.voters.iter().filter_map(|id| Some((*id, self.0.get(id)?)));
         // A restore reassigns the initial member ids to their addresses. `WrongTarget` alone may
         // just be a wrong URL.
         let against: Vec<_> = rejections.filter(|(_, it)| is_final(it.verdict) || it.verdict == Verdict::WrongTarget).collect();
-        if !against.iter().any(|(_, it)| is_final(it.verdict)) || facts.voters.len() - against.len() >= quorum(facts.voters.len()) {
+        if !against.iter().any(|(_, it)| is_final(it.verdict)) || local_view.voters.len() - against.len() >= quorum(local_view.voters.len()) {
             return None;
         }
-        let removes = |(id, it): &(u64, &Rejection)| it.verdict == Verdict::Removed && !differ(it.data_dir_id, (facts.data_dir_of)(*id));
+        let removes = |(id, it): &(u64, &Rejection)| it.verdict == Verdict::Removed && !differ(it.data_dir_id, (local_view.data_dir_of)(*id));
         Some(match against.iter().all(removes) {
             true => FencingReason::Removed,
             false => FencingReason::OtherIncarnation(against.iter().map(|(id, _)| *id).collect()),
@@ -189,9 +189,9 @@ impl Rejections {
 
     /// Split brain: two incarnations each have a quorum, and the other one takes precedence. A
     /// single-member cluster that hasn't served a client yet yields to any.
-    fn loses_split_brain(&self, facts: &LocalView<'_>) -> Option<FencingReason> {
-        let me = Rejection::by(&facts.me, Verdict::Welcome);
-        let yields = facts.is_new() && facts.voters == [facts.me.member_id];
+    fn loses_split_brain(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
+        let me = Rejection::by(&local_view.me, Verdict::Welcome);
+        let yields = local_view.is_new() && local_view.voters == [local_view.me.member_id];
         let mut rivals =
             self.0.iter().filter(|(_, it)| matches!(it.verdict, Verdict::OtherHistory | Verdict::Wiped) && it.serving_voters > 0);
         let (peer, _) = rivals.find(|(_, rival)| yields || (me.serving_voters > 0 && rank(rival) > rank(&me)))?;
@@ -255,8 +255,8 @@ mod tests {
         LocalView { me: Caller::new(1, 1, 10), voters, applied, last_index: 100, data_dir_of: &|id| id * 10, had_a_leader: false, leaderless }
     }
 
-    fn fence(facts: &LocalView<'_>, rejections: &[(u64, Rejection)]) -> Option<FencingReason> {
-        Rejections(rejections.iter().copied().collect()).fence(facts)
+    fn fence(local_view: &LocalView<'_>, rejections: &[(u64, Rejection)]) -> Option<FencingReason> {
+        Rejections(rejections.iter().copied().collect()).fence(local_view)
     }
 
     #[test]
@@ -286,24 +286,24 @@ mod tests {
 
     #[test]
     fn a_quorum_of_another_incarnation_fences_this_member() {
-        let judged = |voters: &[u64], rejections: &[(u64, Rejection)]| fence(&local_view(voters, Leaderless::Briefly), rejections);
+        let decide = |voters: &[u64], rejections: &[(u64, Rejection)]| fence(&local_view(voters, Leaderless::Briefly), rejections);
         let [other, removed, moved, stranger, elsewhere] =
             [Verdict::OtherHistory, Verdict::Removed, Verdict::WrongTarget, Verdict::Stranger, Verdict::OtherCluster]
                 .map(|it| rejection(it, 0, 2, 0));
-        assert_eq!(judged(&[1, 2, 3], &[(2, other)]), None);
-        assert_eq!(judged(&[1, 2, 3], &[(2, other), (9, other)]), None, "9 has no vote");
-        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
-        assert_eq!(judged(&[1, 2, 3], &[(2, removed), (3, removed)]), Some(FencingReason::Removed));
+        assert_eq!(decide(&[1, 2, 3], &[(2, other)]), None);
+        assert_eq!(decide(&[1, 2, 3], &[(2, other), (9, other)]), None, "9 has no vote");
+        assert_eq!(decide(&[1, 2, 3], &[(2, other), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
+        assert_eq!(decide(&[1, 2, 3], &[(2, removed), (3, removed)]), Some(FencingReason::Removed));
         let unknown = Rejection { data_dir_id: 21, ..removed };
-        assert_eq!(judged(&[1, 2, 3], &[(2, unknown), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])), "its data must stay");
-        assert_eq!(judged(&[1, 2], &[(2, other)]), Some(FencingReason::OtherIncarnation(vec![2])));
-        assert_eq!(judged(&[1, 2, 3, 4, 5], &[(2, other), (3, other)]), None);
-        assert_eq!(judged(&[1, 2, 3], &[(2, other), (3, moved)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
-        assert_eq!(judged(&[1, 2, 3], &[(2, moved), (3, moved)]), None, "perhaps only the addresses are wrong");
-        assert_eq!(judged(&[2, 3, 4], &[(2, stranger), (4, moved)]), None, "a new member at the address of 4");
-        assert_eq!(judged(&[1], &[(2, removed)]), None, "it is the whole cluster");
-        assert_eq!(judged(&[2], &[(2, removed)]), Some(FencingReason::Removed), "a learner");
-        assert_eq!(judged(&[1, 2, 3], &[(2, elsewhere), (3, elsewhere)]), None, "its flags name the wrong cluster");
+        assert_eq!(decide(&[1, 2, 3], &[(2, unknown), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])), "its data must stay");
+        assert_eq!(decide(&[1, 2], &[(2, other)]), Some(FencingReason::OtherIncarnation(vec![2])));
+        assert_eq!(decide(&[1, 2, 3, 4, 5], &[(2, other), (3, other)]), None);
+        assert_eq!(decide(&[1, 2, 3], &[(2, other), (3, moved)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
+        assert_eq!(decide(&[1, 2, 3], &[(2, moved), (3, moved)]), None, "perhaps only the addresses are wrong");
+        assert_eq!(decide(&[2, 3, 4], &[(2, stranger), (4, moved)]), None, "a new member at the address of 4");
+        assert_eq!(decide(&[1], &[(2, removed)]), None, "it is the whole cluster");
+        assert_eq!(decide(&[2], &[(2, removed)]), Some(FencingReason::Removed), "a learner");
+        assert_eq!(decide(&[1, 2, 3], &[(2, elsewhere), (3, elsewhere)]), None, "its flags name the wrong cluster");
     }
 
     #[test]

@@ -136,9 +136,9 @@ mod tests {
     }
 
     /// The view of member 1, which is connected to itself and `up`.
-    fn with_view<T>(members: &[MemberRecord], up: &[u64], ask: impl Fn(Voters<'_>) -> T) -> T {
+    fn with_view<T>(members: &[MemberRecord], up: &[u64], check: impl Fn(Voters<'_>) -> T) -> T {
         let connected = |id| id == 1 || up.contains(&id);
-        ask(Voters { members, connected: &connected, linked: &connected })
+        check(Voters { members, connected: &connected, linked: &connected })
     }
     fn add(members: &[MemberRecord], up: &[u64], learner: bool) -> String {
         with_view(members, up, |view| view.may_add(learner)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())

@@ -13,7 +13,7 @@ pub struct ReceiveProgress<'a> {
 impl<'a> ReceiveProgress<'a> {
     /// Starts reporting a transfer from a member. If it is resumed, `received_bytes` of its `bytes`
     /// are already here.
-    pub fn begin(headway: &'a ProgressTracker, from: u64, index: u64, have: u64, bytes: u64) -> Self {
+    pub fn begin(progress: &'a ProgressTracker, from: u64, index: u64, received_bytes: u64, bytes: u64) -> Self {
         let from = format!("{from:x}");
         tracing::info!(
             remote_snapshot_sender_id = from,
@@ -21,8 +21,8 @@ impl<'a> ReceiveProgress<'a> {
             incoming_snapshot_message_size_bytes = bytes,
             "receiving database snapshot"
         );
-        headway.begin("receiving a snapshot from another member", have, bytes);
-        Self { progress: headway, from, received_bytes: have, reminder: LogBackoff::default() }
+        progress.begin("receiving a snapshot from another member", received_bytes, bytes);
+        Self { progress, from, received_bytes, reminder: LogBackoff::default() }
     }
 
     /// Records that `bytes` more have arrived.
@@ -30,9 +30,9 @@ impl<'a> ReceiveProgress<'a> {
         self.received_bytes += bytes;
         self.progress.reached(self.received_bytes, bytes);
         if self.reminder.is_due()
-            && let Some(told) = self.progress.describe()
+            && let Some(description) = self.progress.describe()
         {
-            tracing::info!(remote_snapshot_sender_id = self.from, "{told}");
+            tracing::info!(remote_snapshot_sender_id = self.from, "{description}");
         }
     }
 

@@ -23,15 +23,15 @@ impl<T> Default for ExpiringSlot<T> {
 
 impl<T: Send + 'static> ExpiringSlot<T> {
     /// Stores `value` for `ttl`.
-    pub fn put(&self, value: T, lasts: Duration) {
+    pub fn put(&self, value: T, ttl: Duration) {
         let slot = Arc::downgrade(&self.kept);
         let mut kept = self.kept.lock();
         // The timer needs the same lock, so it can't fire before the value is stored.
         let timer = tokio::spawn(async move {
-            tokio::time::sleep(lasts).await;
+            tokio::time::sleep(ttl).await;
             // A value that was stored since then has its own timer.
-            let lapsed = slot.upgrade().and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
-            discard(lapsed);
+            let expired = slot.upgrade().and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
+            discard(expired);
         });
         let before = kept.replace(TimedValue { value, timer: timer.abort_handle() });
         drop(kept);
@@ -46,8 +46,8 @@ impl<T: Send + 'static> ExpiringSlot<T> {
     }
 
     /// Inspects the value, unless it has expired.
-    pub fn peek<R>(&self, look: impl FnOnce(&T) -> R) -> Option<R> {
-        self.kept.lock().as_ref().map(|kept| look(&kept.value))
+    pub fn peek<R>(&self, inspect: impl FnOnce(&T) -> R) -> Option<R> {
+        self.kept.lock().as_ref().map(|kept| inspect(&kept.value))
     }
 }
 
@@ -77,17 +77,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_value_is_dropped_when_its_ttl_expires() {
-        let lapsing = ExpiringSlot::default();
+        let slot = ExpiringSlot::default();
         let kept = Arc::new(());
-        lapsing.put(kept.clone(), Duration::from_secs(60));
+        slot.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(59)).await;
-        assert_eq!(lapsing.peek(|_| ()), Some(()));
-        lapsing.put(kept.clone(), Duration::from_secs(60));
+        assert_eq!(slot.peek(|_| ()), Some(()));
+        slot.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(59)).await;
-        assert!(lapsing.take().is_some(), "the second `put` resets the TTL");
-        lapsing.put(kept.clone(), Duration::from_secs(60));
+        assert!(slot.take().is_some(), "the second `put` resets the TTL");
+        slot.put(kept.clone(), Duration::from_secs(60));
         tokio::time::sleep(Duration::from_secs(61)).await;
-        assert!(lapsing.take().is_none());
+        assert!(slot.take().is_none());
         while Arc::strong_count(&kept) > 1 {
             tokio::task::yield_now().await;
         }

@@ -79,11 +79,11 @@ impl ActiveTransfer<'_> {
 
     /// Returns the next part, or `None` at the end of the stream. An error means that the transfer
     /// was interrupted.
-    pub async fn next(&mut self, parts: &mut Streaming<pb::SnapshotPart>, idle: Duration) -> Result<Option<pb::SnapshotPart>, Status> {
+    pub async fn next(&mut self, parts: &mut Streaming<pb::SnapshotPart>, idle_timeout: Duration) -> Result<Option<pb::SnapshotPart>, Status> {
         tokio::select! {
             biased;
             Ok(()) = self.interrupted.changed() => Err(Status::aborted("superseded by a new snapshot transfer")),
-            part = tokio::time::timeout(idle, parts.next()) => {
+            part = tokio::time::timeout(idle_timeout, parts.next()) => {
                 part.map_err(|_| Status::deadline_exceeded("the transfer makes no progress"))?.transpose()
             }
         }

@@ -36,28 +36,28 @@ pub struct ReceiveContext<'a> {
 /// interruption is kept, so this must not be cancelled when the sender disconnects.
 pub async fn receive(
     mut parts: Streaming<pb::SnapshotPart>,
-    taking: ReceiveContext<'_>,
+    context: ReceiveContext<'_>,
     accept: impl Fn(&Vote, Option<LogId>) -> bool,
 ) -> Result<Option<(Vote, Snapshot)>, Status> {
-    let mut under_way = taking.partial.start_transfer();
-    let first = under_way.next(&mut parts, taking.idle_timeout).await?.and_then(|part| part.part);
+    let mut active = context.partial.start_transfer();
+    let first = active.next(&mut parts, context.idle_timeout).await?.and_then(|part| part.part);
     let Some(Part::Head(head)) = first else {
         return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
-    let (weight, pruned, resumes) = (head.bytes, head.pruned, head.resumes);
+    let (size_bytes, pruned, resumes) = (head.bytes, head.pruned, head.resumes);
     let (vote, meta) = codec::head_from(head)?;
     if !accept(&vote, meta.last_log_id) {
         return Ok(None);
     }
-    under_way.set_sender(vote);
-    let receiver = taking.begin(weight, resumes).await?;
+    active.set_sender(vote);
+    let receiver = context.begin(size_bytes, resumes).await?;
     let index = meta.last_log_id.as_ref().map_or(0, |last| last.index + 1);
-    let mut intake = ReceiveProgress::begin(taking.progress, taking.from, index, receiver.bytes(), weight);
-    let filling = ChunkWriter::start(receiver);
-    let keep = async |filling: ChunkWriter| {
-        let receiver = filling.end().await?;
+    let mut progress_log = ReceiveProgress::begin(context.progress, context.from, index, receiver.bytes(), size_bytes);
+    let writer = ChunkWriter::start(receiver);
+    let keep = async |writer: ChunkWriter| {
+        let receiver = writer.end().await?;
         if pruned {
-            taking.partial.keep(receiver).await
+            context.partial.keep(receiver).await
         } else {
             discard(receiver)
         }
@@ -65,24 +65,24 @@ pub async fn receive(
     };
     let (mut chunks, mut bytes) = (0, 0);
     loop {
-        let part = match under_way.next(&mut parts, taking.idle_timeout).await {
+        let part = match active.next(&mut parts, context.idle_timeout).await {
             Ok(Some(part)) => part.part,
             broken => {
-                keep(filling).await?;
+                keep(writer).await?;
                 return Err(broken.err().unwrap_or_else(|| Status::aborted("the snapshot ended early")));
             }
         };
         match part {
             Some(Part::Chunk(chunk)) => {
                 (chunks, bytes) = (chunks + 1, bytes + chunk.data.len() as u64);
-                intake.advance(chunk.data.len() as u64);
-                if !filling.take(chunk).await {
+                progress_log.advance(chunk.data.len() as u64);
+                if !writer.take(chunk).await {
                     break;
                 }
             }
             Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => break,
             part => {
-                discard(filling.end().await?);
+                discard(writer.end().await?);
                 return Err(Status::invalid_argument(match part {
                     None => "an unknown snapshot part",
                     Some(_) => "snapshot parts are missing or out of order",
@@ -90,14 +90,14 @@ pub async fn receive(
             }
         }
     }
-    intake.arrived();
+    progress_log.arrived();
     // The sender may have been deposed meanwhile. openraft would then drop the snapshot, but the
     // new leader can resume it.
     if !accept(&vote, meta.last_log_id) {
-        keep(filling).await?;
+        keep(writer).await?;
         return Ok(None);
     }
-    let receiver = filling.end().await?;
+    let receiver = writer.end().await?;
     let contained = receiver.progress().position;
     let snapshot = blocking(move || receiver.finish()).await?;
     // The state machine would reject it too, but any error there is fatal to this member.
@@ -105,7 +105,7 @@ pub async fn receive(
         discard(snapshot);
         return Err(Status::invalid_argument("snapshot header and content have different log positions"));
     }
-    intake.saved();
+    progress_log.saved();
     Ok(Some((vote, Snapshot { meta, snapshot })))
 }
 
@@ -150,7 +150,7 @@ fn failed(error: StorageError) -> Status {
 impl ReceiveContext<'_> {
     /// Returns the part kept from an interrupted transfer, if the sender resumes it. Otherwise
     /// removes that part and starts a new transfer.
-    async fn begin(&self, weight: u64, resumes: Option<pb::SnapshotPosition>) -> Result<Receiver, Status> {
+    async fn begin(&self, size_bytes: u64, resumes: Option<pb::SnapshotPosition>) -> Result<Receiver, Status> {
         let engine = self.engine.clone();
         let receiver = match resumes {
             None => {
@@ -167,7 +167,7 @@ impl ReceiveContext<'_> {
                 .ok_or_else(|| Status::failed_precondition("cannot resume the snapshot transfer: the received part is missing"))?,
         };
         if let Some(free) = self.engine.free_bytes()
-            && let Err(status) = check_free_space(free, weight, receiver.bytes())
+            && let Err(status) = check_free_space(free, size_bytes, receiver.bytes())
         {
             discard(receiver);
             return Err(status);
@@ -182,19 +182,19 @@ impl ReceiveContext<'_> {
 
 /// Checks that the disk has space for the rest of the snapshot. The sender retries automatically,
 /// so space that is freed later is noticed.
-fn check_free_space(free: u64, weight: u64, have: u64) -> Result<(), Status> {
-    let needed = weight.saturating_add(weight / 4).saturating_sub(have).saturating_add(MARGIN_BYTES);
-    if weight == 0 || free >= needed {
+fn check_free_space(free: u64, size_bytes: u64, received_bytes: u64) -> Result<(), Status> {
+    let needed = size_bytes.saturating_add(size_bytes / 4).saturating_sub(received_bytes).saturating_add(MARGIN_BYTES);
+    if size_bytes == 0 || free >= needed {
         return Ok(());
     }
     let mib = |bytes: u64| bytes >> 20;
-    let sentence = format!(
+    let message = format!(
         "not enough disk space: receiving the snapshot needs {} MiB, {} MiB are free; free some space, the transfer is retried",
         mib(needed),
         mib(free)
     );
-    tracing::warn!(needed, free, "rejected a snapshot: {sentence}");
-    Err(Status::resource_exhausted(sentence))
+    tracing::warn!(needed, free, "rejected a snapshot: {message}");
+    Err(Status::resource_exhausted(message))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, StorageError> + Send + 'static) -> Result<T, Status> {
@@ -236,12 +236,12 @@ mod tests {
     async fn a_head_that_names_another_position_than_the_content_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
         let (engine, _) = Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("a new store");
-        let (partial, metrics, headway) = (PartialSnapshot::default(), PeerMetrics::default(), ProgressTracker::default());
+        let (partial, metrics, progress) = (PartialSnapshot::default(), PeerMetrics::default(), ProgressTracker::default());
         let refused = Err("snapshot header and content have different log positions".to_owned());
         for (term, index, expected) in [(2, 9, Ok(true)), (2, 8, refused.clone()), (1, 9, refused)] {
-            let idle = Duration::from_secs(60);
-            let taking = ReceiveContext { from: 7, progress: &headway, engine: &engine, partial: &partial, metrics: &metrics, idle_timeout: idle };
-            let received = receive(empty(LogPosition { term, index }), taking, |_, _| true).await;
+            let idle_timeout = Duration::from_secs(60);
+            let context = ReceiveContext { from: 7, progress: &progress, engine: &engine, partial: &partial, metrics: &metrics, idle_timeout };
+            let received = receive(empty(LogPosition { term, index }), context, |_, _| true).await;
             assert_eq!(received.map(|snapshot| snapshot.is_some()).map_err(|status| status.message().to_owned()), expected);
         }
     }

@@ -92,13 +92,13 @@ struct ReceiverState {
 async fn query_progress(links: &PeerLinks, target: u64, mut client: Client, vote: &Vote) -> Result<ReceiverState, Status> {
     let request = links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
     // The receiver may first have to clean up a transfer whose connection is gone.
-    let limit = links.timeouts.stall.saturating_mul(2);
-    let answer = tokio::time::timeout(limit, client.snapshot_progress(request)).await;
-    match answer.map_err(|_| Status::deadline_exceeded(format!("no response within {limit:?}")))? {
-        Ok(answer) => {
-            let answer = answer.into_inner();
-            let applied = answer.applied.map(|at| LogPosition { term: at.term, index: at.index });
-            Ok(ReceiverState { progress: answer.held.map(codec::progress_from), applied })
+    let timeout = links.timeouts.stall.saturating_mul(2);
+    let response = tokio::time::timeout(timeout, client.snapshot_progress(request)).await;
+    match response.map_err(|_| Status::deadline_exceeded(format!("no response within {timeout:?}")))? {
+        Ok(response) => {
+            let response = response.into_inner();
+            let applied = response.applied.map(|at| LogPosition { term: at.term, index: at.index });
+            Ok(ReceiverState { progress: response.held.map(codec::progress_from), applied })
         }
         Err(status) if status.code() == Code::Unimplemented => Ok(ReceiverState::default()),
         Err(status) => Err(status),
@@ -169,19 +169,19 @@ impl SendAttempt {
         if self.from.is_some() && self.from != self.reached {
             self.until = now + RESUME_WINDOW;
         }
-        let lasts = self.until.saturating_duration_since(now);
-        if !lasts.is_zero() {
-            links.interrupted.0.lock().entry(target).or_default().put(self, lasts);
+        let ttl = self.until.saturating_duration_since(now);
+        if !ttl.is_zero() {
+            links.interrupted.0.lock().entry(target).or_default().put(self, ttl);
         }
     }
 }
 
 /// Resolves once the connection has accepted nothing for `idle_timeout`, as when the receiver's
 /// disk hangs.
-async fn stalled(progress: Arc<AtomicU64>, idle: Duration) {
+async fn stalled(progress: Arc<AtomicU64>, idle_timeout: Duration) {
     let mut seen = 0;
     loop {
-        tokio::time::sleep(idle).await;
+        tokio::time::sleep(idle_timeout).await;
         let now = progress.load(Relaxed);
         if now == seen {
             return;

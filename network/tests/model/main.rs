@@ -84,16 +84,16 @@ fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
 }
 
 /// Empty hosts, of which the first `initial_members` list each other in `--initial-cluster`.
-fn empty(hosts: usize, founders: usize, kinds: &'static [EventKind], events: u8, crashes: u8) -> Scenario {
+fn empty(hosts: usize, initial_members: usize, kinds: &'static [EventKind], events: u8, crashes: u8) -> Scenario {
     let more: u8 = std::env::var("MODEL_EVENTS").map_or(0, |more| more.parse().expect("a number"));
-    Scenario { hosts, initial_members: founders, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
+    Scenario { hosts, initial_members, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
 }
 
 /// The initial members have bootstrapped the cluster, and it has grown to `members`.
 fn running(members: usize, scenario: Scenario) -> Scenario {
-    let founding = (0..scenario.initial_members).map(Action::Start).chain([Action::Bootstrap(0)]);
+    let bootstrap = (0..scenario.initial_members).map(Action::Start).chain([Action::Bootstrap(0)]);
     let growth = (scenario.initial_members..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
-    Scenario { before: founding.chain(growth).collect(), ..scenario }
+    Scenario { before: bootstrap.chain(growth).collect(), ..scenario }
 }
 
 /// Checks that all properties hold, and that disabling each of these rules violates its property.

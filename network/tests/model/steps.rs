@@ -191,12 +191,12 @@ impl Scenario {
 
     fn bootstrap(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let member = Some(network.member(at)).filter(|_| !network.disk(at).joins)?;
-        let founder = |id: &u64| match network.call(at, *id) {
+        let initial_peer = |id: &u64| match network.call(at, *id) {
             Some(Verdict::Welcome) => (*id, InitialPeer::Accepts(network.member(host_of(*id)).me.origin)),
             Some(_) => (*id, InitialPeer::Rejects),
             None => (*id, InitialPeer::Absent),
         };
-        let others: Vec<_> = member.peers.iter().map(founder).collect();
+        let others: Vec<_> = member.peers.iter().map(initial_peer).collect();
         let waited = if self.is_orchestrated && self.without != Some(DisabledRule::UnanimousBootstrap) { GracePeriod::Unlimited } else { GracePeriod::Elapsed };
         (decide_bootstrap(member.me.member_id, &others, waited) == BootstrapAction::Bootstrap { first: true }).then_some(())?;
         if self.is_orchestrated && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty()) {
@@ -260,11 +260,11 @@ impl Scenario {
     fn fence(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let (why, disk) = (network.fence(at)?, network.disk(at));
         let others = || network.hosts.iter().enumerate().filter(|(host, _)| *host != at).filter_map(|(_, host)| host.disk.as_ref());
-        let is_told_to_delete = matches!(why, FencingReason::Removed | FencingReason::Wiped);
-        if is_told_to_delete && !disk.log.is_empty() && !others().any(|other| other.log.starts_with(&disk.log)) {
+        let must_delete = matches!(why, FencingReason::Removed | FencingReason::Wiped);
+        if must_delete && !disk.log.is_empty() && !others().any(|other| other.log.starts_with(&disk.log)) {
             next.violation = Some(Violation::LastCopyDiscarded);
         }
-        let is_kin = |other: &&Disk| same_incarnation(&other.log, &disk.log);
+        let is_same_incarnation = |other: &&Disk| same_incarnation(&other.log, &disk.log);
         let is_out = |other: &Disk| {
             other.log.iter().any(|entry| match entry {
                 Entry::Remove(id) => *id == disk.id,
@@ -281,7 +281,7 @@ impl Scenario {
         };
         let is_unserved = network.leaders[at].is_none() || disk.log.len() == 1;
         let has_rival = (0..self.hosts).any(|host| is_rival(host) && (is_unserved || network.leaders[host].is_some()));
-        if !has_rival && !others().filter(is_kin).any(is_out) {
+        if !has_rival && !others().filter(is_same_incarnation).any(is_out) {
             next.violation = Some(Violation::HealthyExit);
         }
         (next.hosts[at].is_up, next.hosts[at].is_fenced) = (false, true);

@@ -89,7 +89,7 @@ pub struct Member {
 
 impl Member {
     /// Applies a disk's log to the real membership state.
-    pub fn of(disk: &Disk, founders: usize, without: Option<DisabledRule>) -> Self {
+    pub fn of(disk: &Disk, initial_members: usize, without: Option<DisabledRule>) -> Self {
         let (mut cluster, mut origin, mut applied, mut membership) = (Cluster::default(), Origin::NONE, None, None);
         let mut before_last = None;
         let urls = |id| vec![host_of(id).to_string()];
@@ -98,9 +98,9 @@ impl Member {
                 before_last = Some((cluster.clone(), applied, membership));
             }
             let change = match *entry {
-                Entry::Begin { initial_members: founders, is_restored } => {
+                Entry::Begin { initial_members, is_restored } => {
                     origin = if is_restored { Origin::of_snapshot(77) } else { Origin::BOOTSTRAPPED };
-                    (0..founders).map(initial_id).for_each(|id| drop(cluster.add_bootstrap_member(id, &urls(id), false)));
+                    (0..initial_members).map(initial_id).for_each(|id| drop(cluster.add_bootstrap_member(id, &urls(id), false)));
                     None
                 }
                 Entry::Publish { id, data_dir } => {
@@ -128,7 +128,7 @@ impl Member {
         let (cluster, applied, membership) = before_last.unwrap_or((cluster, applied, membership));
         let bindings = if without == Some(DisabledRule::IncarnationIds) { DataDirBindings::default() } else { DataDirBindings::of(&records) };
         let peers = match disk.log.is_empty() && !disk.joins {
-            true => (0..founders).map(initial_id).collect(),
+            true => (0..initial_members).map(initial_id).collect(),
             false => records.iter().map(|record| record.id).collect::<Vec<_>>(),
         };
         let peers = peers.into_iter().filter(|id| *id != disk.id).collect();
@@ -174,8 +174,8 @@ pub struct Network<'a> {
 }
 
 impl<'a> Network<'a> {
-    pub fn of(hosts: &'a [Host], founders: usize, without: Option<DisabledRule>) -> Self {
-        let member = |host: &Host| host.disk.as_ref().filter(|_| host.is_up).map(|disk| Member::of(disk, founders, without));
+    pub fn of(hosts: &'a [Host], initial_members: usize, without: Option<DisabledRule>) -> Self {
+        let member = |host: &Host| host.disk.as_ref().filter(|_| host.is_up).map(|disk| Member::of(disk, initial_members, without));
         let mut network = Self { hosts, members: hosts.iter().map(member).collect(), leaders: vec![None; hosts.len()], without };
         for leader in (0..hosts.len()).filter(|host| network.can_lead(*host)).collect::<Vec<_>>() {
             for host in network.followers(leader) {
@@ -233,9 +233,9 @@ impl<'a> Network<'a> {
     }
 
     /// Evaluates the reconfiguration rules as this leader would.
-    pub fn with_voters<T>(&self, leader: usize, ask: impl FnOnce(Voters<'_>) -> T) -> T {
+    pub fn with_voters<T>(&self, leader: usize, check: impl FnOnce(Voters<'_>) -> T) -> T {
         let linked = |id| self.is_linked(leader, id);
-        ask(Voters { members: &self.member(leader).records, connected: &linked, linked: &linked })
+        check(Voters { members: &self.member(leader).records, connected: &linked, linked: &linked })
     }
 
     /// Why this host would be fenced, once it has exchanged pings with all reachable hosts and has

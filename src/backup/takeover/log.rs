@@ -67,9 +67,9 @@ pub fn is_restored(log: &Log, applied: LogPosition, members: usize) -> bool {
 /// Returns the last position known to be committed. The commit index on disk lags behind what the
 /// member has acknowledged. If this member is the only voter (`is_only_voter`), it is the quorum,
 /// so all that it has written is committed.
-pub fn committed(log: &Log, applied: LogPosition, alone: bool) -> Result<LogPosition, LogError> {
+pub fn committed(log: &Log, applied: LogPosition, is_only_voter: bool) -> Result<LogPosition, LogError> {
     let last = log.indexes().end.saturating_sub(1);
-    let index = if alone { last } else { log.state().commit.min(last) };
+    let index = if is_only_voter { last } else { log.state().commit.min(last) };
     match term_of(log, index)? {
         Some(term) if index > applied.index => Ok(LogPosition { term, index }),
         _ => Ok(applied),
@@ -129,13 +129,13 @@ fn command(entry: rusd_etcdfiles::wal::Entry, rules: ApplyRules) -> Result<Optio
 /// could leave removed members in the database, or list promoted members as learners, and later
 /// releases keep that. A removed member would count as a voter here.
 pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
-    let begun = log.snapshot().members.clone();
+    let initial = log.snapshot().members.clone();
     // Snapshots of 3.4 have no membership.
-    if (begun.is_none() && log.snapshot().index > 0) || log.indexes().start > log.snapshot().index + 1 {
+    if (initial.is_none() && log.snapshot().index > 0) || log.indexes().start > log.snapshot().index + 1 {
         return Ok(());
     }
-    let begun = begun.unwrap_or_default();
-    let mut known = LogMembership { voters: begun.voters.into_iter().collect(), learners: begun.learners.into_iter().collect() };
+    let initial = initial.unwrap_or_default();
+    let mut membership = LogMembership { voters: initial.voters.into_iter().collect(), learners: initial.learners.into_iter().collect() };
     for entry in log.entries(log.snapshot().index + 1) {
         let entry = entry?;
         if entry.index > contents.consistent_index {
@@ -143,12 +143,12 @@ pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
         }
         if entry.kind == EntryKind::ConfChange as i32 {
             let undecodable = |_| LogError::Request { index: entry.index, error: RequestError::Undecodable };
-            known.change(&ConfChange::decode(entry.data).map_err(undecodable)?, &contents.image.members);
+            membership.change(&ConfChange::decode(entry.data).map_err(undecodable)?, &contents.image.members);
         }
     }
     let ids = |learners: bool| contents.image.members.iter().filter(move |member| member.is_learner == learners).map(|member| member.id);
-    match known.voters.into_iter().eq(ids(false).collect::<BTreeSet<_>>())
-        && known.learners.into_iter().eq(ids(true).collect::<BTreeSet<_>>())
+    match membership.voters.into_iter().eq(ids(false).collect::<BTreeSet<_>>())
+        && membership.learners.into_iter().eq(ids(true).collect::<BTreeSet<_>>())
     {
         true => Ok(()),
         false => Err(LogError::MembersDiffer),

@@ -305,12 +305,12 @@ impl TakeOver {
         let committed = log::committed(&log, applied, voters.eq([stored.member_id]))?;
         let rules = ApplyRules { ttl_min_secs: self.ttl_min_secs, same_apply_rules: contents.storage_version.starts_with("3.7.") };
         let (floor, kept) = log::kept(&log, applied, rules)?;
-        let (at, promised) = (import::position(applied), log.state());
+        let (at, hard_state) = (import::position(applied), log.state());
         let end = ImportEnd {
             image: Image { origin: origin.number(), ..import::with_membership(contents.image, at) },
             applied: at,
             floor: import::position(floor),
-            vote: (promised.term.max(applied.term), promised.vote),
+            vote: (hard_state.term.max(applied.term), hard_state.vote),
             committed: import::position(committed),
         };
         let import = base.import.expect("it has just caught up");
@@ -325,17 +325,17 @@ impl PreparedTakeover {
     /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
     /// if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self { stored, revision, import, end, kept, log, applied, rules, takeover: place, _lock } = self;
+        let Self { stored, revision, import, end, kept, log, applied, rules, takeover, _lock } = self;
         let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
         let entries = entries.map(|entry| match entry {
             Ok((at, command)) => Ok((import::position(at), command)),
             Err(error) => Err(TakeOverError::from(error)),
         });
         let opened = import.finish(end, entries, sink)?;
-        identity::save(&place.staging_dir(), &stored)?;
-        let (member, aside) = (place.member(), free_name(&place.data_dir));
+        identity::save(&takeover.staging_dir(), &stored)?;
+        let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
         rename(&member, &aside)?;
-        place.rename_open_store(&opened)?;
+        takeover.rename_open_store(&opened)?;
         let member_id = format!("{:x}", stored.member_id);
         tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; the original is moved aside unchanged");
         Ok(opened)
@@ -395,8 +395,8 @@ fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
 
 /// Removes staged data, unless it is the only complete member.
 fn discard(path: &Path) -> Result<(), TakeOverError> {
-    let whole = identity::exists(path);
-    if whole && !path.with_file_name("member").is_dir() {
+    let complete = identity::exists(path);
+    if complete && !path.with_file_name("member").is_dir() {
         return Ok(());
     }
     match std::fs::remove_dir_all(path) {
@@ -413,8 +413,8 @@ mod tests {
     #[test]
     fn staged_data_becomes_the_member_only_if_there_is_none() {
         let directory = tempfile::tempdir().expect("a directory");
-        let place = TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
-        let (member, new) = (place.member(), place.staging_dir());
+        let takeover = TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
+        let (member, new) = (takeover.member(), takeover.staging_dir());
         let make = |path: &Path| {
             let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];
             let stored = StoredIdentity::of_new_cluster("a", &cluster, "t").expect("a is in it");
@@ -426,7 +426,7 @@ mod tests {
         let before = make(&member);
         for _ in 0..2 {
             make(&new);
-            place.finish_renames().expect("a healthy disk");
+            takeover.finish_renames().expect("a healthy disk");
             assert!(!new.exists());
             assert_eq!(found(), before);
             fs::create_dir_all(directory.path().join("member.etcd")).expect("it makes");
@@ -435,15 +435,15 @@ mod tests {
         fs::remove_dir_all(&member).expect("it was there");
         fs::create_dir_all(member.join("snap")).expect("it makes");
         let finished = make(&new);
-        assert!(matches!(place.finish_renames(), Err(TakeOverError::Two { .. })));
+        assert!(matches!(takeover.finish_renames(), Err(TakeOverError::Two { .. })));
         assert!(identity::exists(&new));
         // The name is free, or held by a placeholder file.
         fs::remove_dir_all(&member).expect("it was there");
         identity::block_etcd(&member).expect("it writes");
-        place.finish_renames().expect("a healthy disk");
+        takeover.finish_renames().expect("a healthy disk");
         assert_eq!(found(), finished);
         fs::rename(&member, &new).expect("it was there");
-        place.finish_renames().expect("a healthy disk");
+        takeover.finish_renames().expect("a healthy disk");
         assert_eq!(found(), finished);
     }
 }

@@ -341,8 +341,8 @@ mod tests {
         let named = MemberAttributes { member: 9, attributes: Some(Attributes { name: "n".into(), client_urls: vec!["http://c".into()] }) };
         assert_eq!(command_of(entry(1301, &named)), Ok(Some(publish(9, "n".into(), vec!["http://c".into()]))));
         for (enabled, target) in [(true, "3.6.0"), (false, "")] {
-            let asked = entry(1302, &Downgrade { enabled, target: "3.6.0".into() });
-            assert_eq!(command_of(asked), Ok(Some(Command::SetDowngrade(SetDowngrade { target: target.into() }))));
+            let request_entry = entry(1302, &Downgrade { enabled, target: "3.6.0".into() });
+            assert_eq!(command_of(request_entry), Ok(Some(Command::SetDowngrade(SetDowngrade { target: target.into() }))));
         }
     }
 
@@ -367,10 +367,10 @@ mod tests {
         let put = |prev_kv| etcd::PutRequest { key: "k".into(), prev_kv, ..Default::default() };
         let op = |request| etcd::RequestOp { request: Some(request) };
         let plain = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(false)))], ..Default::default() };
-        let looks = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(true)))], ..Default::default() };
+        let with_prev_kv = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(true)))], ..Default::default() };
         let nested = pb::NestedTxn::from(rusd_storage::command::Nested(plain.clone()));
         let nested = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestTxn(nested))], ..Default::default() };
-        for (txn, fits) in [(plain, true), (looks, false), (nested, false)] {
+        for (txn, fits) in [(plain, true), (with_prev_kv, false), (nested, false)] {
             assert!(command(entry(6, &txn), RULES).is_ok());
             assert_eq!(command(entry(6, &txn), older).is_ok(), fits);
         }

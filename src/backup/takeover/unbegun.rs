@@ -70,30 +70,30 @@ mod tests {
 
     #[test]
     fn only_empty_leftovers_are_removed() {
-        let place = tempfile::tempdir().expect("a directory");
-        let (member, snap, wal) = (place.path().join("member"), place.path().join("member/snap"), place.path().join("member/wal"));
+        let directory = tempfile::tempdir().expect("a directory");
+        let (member, snap, wal) = (directory.path().join("member"), directory.path().join("member/snap"), directory.path().join("member/wal"));
         let is_removed = || {
             clear(&member, &wal).expect("a healthy disk");
             !snap.exists()
         };
         assert!(is_removed(), "there is nothing at all");
-        let leave = |buckets: Option<&[Bucket<'_>]>| {
+        let create_leftover = |buckets: Option<&[Bucket<'_>]>| {
             let _ = fs::remove_dir_all(&member);
             fs::create_dir_all(&snap).expect("made");
             buckets.into_iter().for_each(|buckets| database(&snap.join("db"), buckets));
         };
-        leave(None);
+        create_leftover(None);
         assert!(is_removed(), "only the directory");
-        leave(Some(&[(schema::META, None)]));
+        create_leftover(Some(&[(schema::META, None)]));
         assert!(is_removed(), "a database without anything");
-        leave(Some(&[(schema::META, Some(schema::CONSISTENT_INDEX))]));
+        create_leftover(Some(&[(schema::META, Some(schema::CONSISTENT_INDEX))]));
         assert!(!is_removed(), "it has applied entries");
-        leave(Some(&[(schema::KEY, Some(&[0; 17])), (schema::META, None)]));
+        create_leftover(Some(&[(schema::KEY, Some(&[0; 17])), (schema::META, None)]));
         assert!(!is_removed(), "it has keys");
-        leave(Some(&[(schema::META, None)]));
+        create_leftover(Some(&[(schema::META, None)]));
         fs::write(snap.join("0000000000000001-0000000000000001.snap"), "").expect("written");
         assert!(!is_removed(), "it has taken a snapshot");
-        leave(Some(&[(schema::META, None)]));
+        create_leftover(Some(&[(schema::META, None)]));
         fs::create_dir(&wal).expect("made");
         fs::write(wal.join("0000000000000000-0000000000000000.wal"), "").expect("written");
         assert!(!is_removed(), "it has a log");

@@ -9,13 +9,13 @@ use serde_json::Value;
 /// Suggests the intended key for an unknown one. Keys in a block omit their flag's prefix.
 pub fn suggest_key(name: &str, in_block: bool) -> Option<String> {
     const BLOCKS: [&str; 4] = ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
-    let begin = name.split_once('-').filter(|_| in_block).map_or("", |(begin, _)| begin);
+    let prefix = name.split_once('-').filter(|_| in_block).map_or("", |(prefix, _)| prefix);
     let flags = flags::all().map(|flag| flag.name).filter(|name| match in_block {
-        true => name.starts_with(begin),
+        true => name.starts_with(prefix),
         false => !NOT_IN_FILES.contains(name) && block_of(name).is_none(),
     });
     let known = meant::nearest(name, flags.chain(BLOCKS.into_iter().filter(|_| !in_block)))?;
-    Some(format!("did you mean {}?", known.strip_prefix(begin).unwrap_or(&known).trim_start_matches('-')))
+    Some(format!("did you mean {}?", known.strip_prefix(prefix).unwrap_or(&known).trim_start_matches('-')))
 }
 
 /// Suggests how to write a value that has the wrong type.
@@ -26,9 +26,9 @@ pub fn suggest_value(flag: &Flag, value: &Value) -> Option<String> {
     };
     match (flag.kind, value) {
         (FlagKind::Duration, Value::String(text)) => {
-            let meant = advice(text);
-            let nanos = meant.strip_prefix("write ").and_then(|text| rusd_gocompat::parse_duration(text).ok());
-            Some(nanos.map_or(meant, |nanos| format!("durations in a file are in nanoseconds: write {nanos}")))
+            let suggestion = advice(text);
+            let nanos = suggestion.strip_prefix("write ").and_then(|text| rusd_gocompat::parse_duration(text).ok());
+            Some(nanos.map_or(suggestion, |nanos| format!("durations in a file are in nanoseconds: write {nanos}")))
         }
         (FlagKind::Duration, Value::Number(_)) => Some("durations in a file are whole nanoseconds".into()),
         (FlagKind::Bool | FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int, Value::String(text)) => {

@@ -70,9 +70,9 @@ pub fn found(value: &Value) -> &'static str {
 
 /// Returns the Go field path of a top-level key.
 pub fn go_field(flag: &Flag) -> String {
-    let texts_of_others = matches!(flag.kind, FlagKind::Urls | FlagKind::Origins | FlagKind::Gates) || flag.name == "host-whitelist";
-    let texts_of_others = texts_of_others && flag.name != "listen-metrics-urls";
-    format!("configYAML.{}.{}", if texts_of_others { "configJSON" } else { "Config" }, flag.name)
+    let is_in_config_json = matches!(flag.kind, FlagKind::Urls | FlagKind::Origins | FlagKind::Gates) || flag.name == "host-whitelist";
+    let is_in_config_json = is_in_config_json && flag.name != "listen-metrics-urls";
+    format!("configYAML.{}.{}", if is_in_config_json { "configJSON" } else { "Config" }, flag.name)
 }
 
 /// Returns the Go type of that field.

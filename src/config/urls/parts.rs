@@ -62,14 +62,14 @@ impl Component {
                 continue;
             }
             let escape = &bytes[at..bytes.len().min(at + 3)];
-            let meant = std::str::from_utf8(escape).ok().filter(|escape| escape.len() == 3 && !escape.contains('+'));
-            let meant = meant.and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok()).filter(|meant| match self {
+            let decoded = std::str::from_utf8(escape).ok().filter(|escape| escape.len() == 3 && !escape.contains('+'));
+            let decoded = decoded.and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok()).filter(|decoded| match self {
                 // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
-                Self::Host => !meant.is_ascii() || escape == b"%25",
-                Self::Zone => escape == b"%25" || *meant == b' ' || Self::Host.allows_unescaped(*meant),
+                Self::Host => !decoded.is_ascii() || escape == b"%25",
+                Self::Zone => escape == b"%25" || *decoded == b' ' || Self::Host.allows_unescaped(*decoded),
                 _ => true,
             });
-            found.push(meant.ok_or_else(|| format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape))))?);
+            found.push(decoded.ok_or_else(|| format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape))))?);
             at += 3;
         }
         Ok(found)
@@ -145,10 +145,10 @@ fn read(url: &str) -> Result<(UrlParts, String), String> {
     let (scheme, rest) = scheme(url)?;
     let scheme = scheme.to_ascii_lowercase();
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
-    let begin = if scheme.is_empty() { String::new() } else { format!("{scheme}:") };
+    let prefix = if scheme.is_empty() { String::new() } else { format!("{scheme}:") };
     if !rest.starts_with('/') {
         if !scheme.is_empty() {
-            let text = format!("{begin}{rest}{query}");
+            let text = format!("{prefix}{rest}{query}");
             return Ok((UrlParts { scheme, ..UrlParts::default() }, text));
         }
         if rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
@@ -168,7 +168,7 @@ fn read(url: &str) -> Result<(UrlParts, String), String> {
     let path = Component::Path.unescape(written_path)?;
     let has_slashes = authority.is_some() && (user.is_some() || !host.is_empty() || !path.is_empty());
     let text = [
-        begin.as_str(),
+        prefix.as_str(),
         if has_slashes { "//" } else { "" },
         &user.unwrap_or_default(),
         &Component::Host.escape(&host),

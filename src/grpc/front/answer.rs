@@ -54,13 +54,13 @@ impl ResponseFuture {
     pub fn from_service(
         call: CallFuture,
         method: Option<Arc<Method>>,
-        ending: Option<CancellationToken>,
+        leader_lost: Option<CancellationToken>,
         timed: Option<RequestTimer>,
         metrics: Arc<Metrics>,
         deadline: Option<Instant>,
     ) -> Self {
-        let ending = ending.map(|token| Box::pin(token.cancelled_owned()));
-        Self::Grpc { call, method: method.map(|method| InFlightRpc::new(method, deadline)), leader_lost: ending, timed, metrics, caller: None }
+        let leader_lost = leader_lost.map(|token| Box::pin(token.cancelled_owned()));
+        Self::Grpc { call, method: method.map(|method| InFlightRpc::new(method, deadline)), leader_lost, timed, metrics, caller: None }
     }
 
     /// Attributes the sent bytes to this client.
@@ -82,11 +82,11 @@ impl Future for ResponseFuture {
                 let response = response.take().expect("future polled after completion");
                 Poll::Ready(Ok(response.map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
-            Self::Grpc { call, method, leader_lost: ending, timed, metrics, caller } => {
+            Self::Grpc { call, method, leader_lost, timed, metrics, caller } => {
                 let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
                     // Leader loss also ends a stream that has sent no response, and so no headers,
                     // yet.
-                    ready!(ending.as_mut().map_or(Poll::Pending, |ending| ending.as_mut().poll(cx)));
+                    ready!(leader_lost.as_mut().map_or(Poll::Pending, |leader_lost| leader_lost.as_mut().poll(cx)));
                     return Poll::Ready(Ok(no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)));
                 };
                 if let Some(status) = response.extensions().get().and_then(|status| transport::decode_error(status, MessageKind::Request)) {
@@ -107,14 +107,14 @@ impl Future for ResponseFuture {
                 if let Some(method) = &mut method {
                     method.pause_timer();
                 }
-                let ending = ending.take();
+                let leader_lost = leader_lost.take();
                 let (metrics, caller) = (metrics.clone(), caller.take());
                 let large = response.extensions_mut().remove::<Arc<Reservation>>();
                 // An error response is complete with its headers, so its permits are released here.
-                let places = response.extensions_mut().remove::<Arc<InFlightPermits>>().filter(|_| code.is_none());
+                let permits = response.extensions_mut().remove::<Arc<InFlightPermits>>().filter(|_| code.is_none());
                 Poll::Ready(Ok(response.map(|body| {
-                    let mut body = MeteredResponse::new(body, method, ending, Some(metrics));
-                    (body.large, body.caller, body.permits) = (large, caller, places);
+                    let mut body = MeteredResponse::new(body, method, leader_lost, Some(metrics));
+                    (body.large, body.caller, body.permits) = (large, caller, permits);
                     ResponseBody::Grpc(body)
                 })))
             }

@@ -67,8 +67,8 @@ pub struct MeteredRequest<B> {
 
 impl<B> MeteredRequest<B> {
     /// Wraps a request body. `captured` keeps its start for the slow request log.
-    pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, asked: Option<Arc<Mutex<CapturedRequest>>>) -> Self {
-        Self { body, metrics, method, messages: MessageCounter::default(), captured: asked, writer: None }
+    pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, captured: Option<Arc<Mutex<CapturedRequest>>>) -> Self {
+        Self { body, metrics, method, messages: MessageCounter::default(), captured, writer: None }
     }
 
     /// Also counts the bytes as written by this client.
@@ -91,8 +91,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
             if let Some(writer) = &this.writer {
                 writer.client().add(ClientCounter::WrittenBytes, data.len() as u64);
             }
-            if let Some(asked) = &this.captured {
-                asked.lock().append(data);
+            if let Some(captured) = &this.captured {
+                captured.lock().append(data);
             }
             let begun = this.messages.begun(data);
             if let Some(method) = this.method.as_ref().filter(|_| begun > 0) {
@@ -166,18 +166,18 @@ impl MeteredResponse {
     pub fn new(
         body: tonic::body::Body,
         method: Option<InFlightRpc>,
-        ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+        leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
         metrics: Option<Arc<Metrics>>,
     ) -> Self {
         let (counted, messages) = (method.is_none(), MessageCounter::default());
-        Self { body, method, counted, messages, metrics, caller: None, leader_lost: ending, large: None, permits: None, trailers: None, ended: false }
+        Self { body, method, counted, messages, metrics, caller: None, leader_lost, large: None, permits: None, trailers: None, ended: false }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let lost = self.leader_lost.as_mut().is_some_and(|ending| ending.as_mut().poll(cx).is_ready());
+        let lost = self.leader_lost.as_mut().is_some_and(|leader_lost| leader_lost.as_mut().poll(cx).is_ready());
         if lost {
             return Poll::Ready(Some(self.end_without_leader()));
         }
@@ -217,9 +217,9 @@ impl MeteredResponse {
     /// Returns the service's next frame, or the next chunk of a large response.
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(large) = self.large.clone() else { return Pin::new(&mut self.body).poll_frame(cx) };
-        let piece = || large.next_chunk().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
-        if let Some(piece) = piece() {
-            return Poll::Ready(Some(piece.map(Frame::data)));
+        let chunk = || large.next_chunk().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
+        if let Some(chunk) = chunk() {
+            return Poll::Ready(Some(chunk.map(Frame::data)));
         }
         if let Some(trailers) = self.trailers.take() {
             return Poll::Ready(Some(Ok(trailers)));
@@ -232,7 +232,7 @@ impl MeteredResponse {
                 if let Poll::Ready(Some(Ok(trailers))) = Pin::new(&mut self.body).poll_frame(cx) {
                     (self.trailers, self.body) = (Some(trailers), tonic::body::Body::empty());
                 }
-                piece().map(|piece| piece.map(Frame::data))
+                chunk().map(|chunk| chunk.map(Frame::data))
             }
             Err(trailers) => Some(Ok(trailers)),
         })

@@ -24,9 +24,9 @@ impl Prechecks {
     /// which exits when this value is dropped.
     pub fn new(server: Arc<Server>, metrics: Arc<Metrics>) -> Arc<Self> {
         let election_timeout = server.config.election_timeout;
-        let gates = Arc::new(Self { server, metrics, leaderless: Mutex::default() });
-        tokio::spawn(watch_leader(Arc::downgrade(&gates), election_timeout));
-        gates
+        let prechecks = Arc::new(Self { server, metrics, leaderless: Mutex::default() });
+        tokio::spawn(watch_leader(Arc::downgrade(&prechecks), election_timeout));
+        prechecks
     }
 
     /// Admits or rejects an RPC. `version` is the client's API version. For a stream that requires
@@ -40,8 +40,8 @@ impl Prechecks {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         };
         self.metrics.clients.count(version, method.kind == CallKind::Unary);
-        let wants_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-        if !wants_leader {
+        let requires_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
+        if !requires_leader {
             return Ok(None);
         }
         if consensus.status().leader == 0 {
@@ -59,20 +59,20 @@ fn serves_as_learner(path: &str) -> bool {
 }
 
 /// Cancels the streams that require a leader after three election timeouts without one.
-async fn watch_leader(gates: Weak<Prechecks>, election_timeout: Duration) {
+async fn watch_leader(prechecks: Weak<Prechecks>, election_timeout: Duration) {
     let mut missed = 0;
     let mut ticks = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(gates) = gates.upgrade() else { return };
-        if gates.server.consensus.status().leader != 0 {
+        let Some(prechecks) = prechecks.upgrade() else { return };
+        if prechecks.server.consensus.status().leader != 0 {
             missed = 0;
             continue;
         }
         missed += 1;
         if missed >= 3 {
-            std::mem::take(&mut *gates.leaderless.lock()).cancel();
+            std::mem::take(&mut *prechecks.leaderless.lock()).cancel();
             missed = 0;
         }
     }

@@ -45,9 +45,9 @@ pub fn call(services: Services, request: Request<MeteredRequest<RequestBody>>, c
         // Identifying the user has a cost, so do it only if there are user limits.
         let credentials = api.server.limits.has(Kind::User).then(|| Credentials::from_http(&request));
         match begin(api, credentials, caller.as_deref()).await {
-            Ok(places) => {
+            Ok(permits) => {
                 let mut response = services.call(request).await?;
-                response.extensions_mut().insert(Arc::new(places));
+                response.extensions_mut().insert(Arc::new(permits));
                 Ok(response)
             }
             Err(exceeded) => Ok(Status::from(Error::from(exceeded)).into_http()),
@@ -60,9 +60,9 @@ async fn begin(api: &Api, credentials: Option<Credentials>, caller: Option<&Clie
     let client = caller.map(|caller| limits.begin(Kind::Client, &caller.address)).transpose()?.flatten();
     let user = match credentials {
         // The service itself rejects an invalid token.
-        Some(credentials) => api.access.principal(&credentials).await.ok().filter(|who| !who.is_anonymous()),
+        Some(credentials) => api.access.principal(&credentials).await.ok().filter(|principal| !principal.is_anonymous()),
         None => None,
     };
-    let user = user.map(|who| limits.begin(Kind::User, who.name())).transpose()?.flatten();
+    let user = user.map(|principal| limits.begin(Kind::User, principal.name())).transpose()?.flatten();
     Ok([client, user])
 }

@@ -93,21 +93,21 @@ impl Middleware {
     /// runtime, because `Prechecks` spawns a task.
     pub fn new(api: Api) -> Self {
         let (server, metrics, spans) = (api.server.clone(), api.metrics.clone(), api.spans.clone());
-        let gates = Prechecks::new(server.clone(), metrics.clone());
-        let services_for_later = Services::new(Api { is_v3_8_client: true, ..api.clone() });
-        let (services, introduction) = (Services::new(api), Extensions::new());
+        let prechecks = Prechecks::new(server.clone(), metrics.clone());
+        let services_v3_8 = Services::new(Api { is_v3_8_client: true, ..api.clone() });
+        let (services, conn_extensions) = (Services::new(api), Extensions::new());
         Self {
             server,
             metrics,
-            prechecks: gates,
+            prechecks,
             services,
-            services_v3_8: services_for_later,
+            services_v3_8,
             web: Router::new(),
             caller: None,
             name: None,
             spans,
             local: None,
-            conn_extensions: introduction,
+            conn_extensions,
         }
     }
 
@@ -118,7 +118,7 @@ impl Middleware {
 
     /// Returns a clone for a connection from `remote` to `local`. Plain HTTP requests carry
     /// `conn_extensions`.
-    pub fn for_connection(&self, remote: &RemotePeer, local: Option<SocketAddr>, mut introduction: Extensions) -> Self {
+    pub fn for_connection(&self, remote: &RemotePeer, local: Option<SocketAddr>, mut conn_extensions: Extensions) -> Self {
         // A CA file alone also requests client certificates, but does not map them to users. A
         // certificate without a common name is authenticated but has no permissions: probes use
         // such certificates, and etcd serves them.
@@ -127,8 +127,8 @@ impl Middleware {
         let address: Arc<str> = remote.address.to_string().into();
         let user = name.as_ref().map_or("", |CertificateName(name)| &name[..]);
         let caller = self.metrics.callers.connected(remote.address, address, user);
-        introduction.insert(caller.clone());
-        Self { caller: Some(caller), name, local, conn_extensions: introduction, ..self.clone() }
+        conn_extensions.insert(caller.clone());
+        Self { caller: Some(caller), name, local, conn_extensions, ..self.clone() }
     }
 
     /// Returns a clone for RPCs that the gateway makes on a client's behalf. As in etcd, the
@@ -179,8 +179,8 @@ impl Middleware {
         let traced = self.spans.as_ref().and_then(|spans| RpcSpan::begin(spans, &mut request, self.local));
         let version = request.headers().get("client-api-version").map(HeaderValue::as_bytes).unwrap_or_default();
         let services = if is_v3_8_or_later(version) { &self.services_v3_8 } else { &self.services };
-        let ending = match self.prechecks.admit(&request, &method, version) {
-            Ok(ending) => ending,
+        let leader_lost = match self.prechecks.admit(&request, &method, version) {
+            Ok(leader_lost) => leader_lost,
             Err(status) => {
                 method.refused(status.code());
                 if let Some(traced) = traced {
@@ -204,14 +204,14 @@ impl Middleware {
         }
         let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
         let timed = RequestTimer::new(&method, self.server.config.warning_unary_request_duration, caller.as_ref());
-        let asked = timed.as_ref().map(RequestTimer::captured);
-        let request = request.map(|body| MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), asked).written_by(writer));
+        let captured = timed.as_ref().map(RequestTimer::captured);
+        let request = request.map(|body| MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), captured).written_by(writer));
         let call = match in_flight::is_limited(&self.server.limits, &method.path) {
             true => in_flight::call(services.clone(), request, caller.clone()),
             false => services.call(request),
         };
         let call = if let Some(traced) = traced { traced.instrument(call) } else { call };
-        ResponseFuture::from_service(call, Some(method), ending, timed, self.metrics.clone(), deadline).for_client(caller)
+        ResponseFuture::from_service(call, Some(method), leader_lost, timed, self.metrics.clone(), deadline).for_client(caller)
     }
 
     /// Returns the client to which an RPC is attributed.

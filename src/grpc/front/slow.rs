@@ -151,7 +151,7 @@ impl RequestTimer {
         if !is_slow && !tracing::enabled!(tracing::Level::DEBUG) {
             return;
         }
-        let asked = self.captured.lock();
+        let captured = self.captured.lock();
         let remote = self.caller.as_ref().map_or("", |caller| &*caller.remote);
         macro_rules! log_at {
             ($level:ident) => {
@@ -159,8 +159,8 @@ impl RequestTimer {
                     time_spent = ?took,
                     remote,
                     response_type = method.path,
-                    request_size = asked.size(),
-                    request_content = %asked.content(&method.path),
+                    request_size = captured.size(),
+                    request_content = %captured.content(&method.path),
                     ?code,
                     expected = ?self.limit,
                     "request stats"
@@ -178,9 +178,9 @@ impl RequestTimer {
                 latency: took,
                 client: remote.to_owned(),
                 method: method.path.clone(),
-                content: asked.content(&method.path),
+                content: captured.content(&method.path),
                 code: format!("{code:?}"),
-                request_bytes: asked.size() as u64,
+                request_bytes: captured.size() as u64,
             });
         }
     }
@@ -197,10 +197,10 @@ mod tests {
         let mut bytes = vec![0];
         bytes.extend(u32::try_from(message.encoded_len()).expect("small").to_be_bytes());
         message.encode(&mut bytes).expect("the buffer grows");
-        let mut asked = CapturedRequest::default();
-        bytes.chunks(7).for_each(|piece| asked.append(piece));
-        assert_eq!(asked.size(), message.encoded_len());
-        asked
+        let mut captured = CapturedRequest::default();
+        bytes.chunks(7).for_each(|chunk| captured.append(chunk));
+        assert_eq!(captured.size(), message.encoded_len());
+        captured
     }
 
     #[test]

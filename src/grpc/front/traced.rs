@@ -69,11 +69,11 @@ impl Drop for RpcSpan {
 /// Formats a code as OpenTelemetry does: `INVALID_ARGUMENT`.
 fn name_of(code: Code) -> String {
     let mut name = String::new();
-    for letter in format!("{code:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
+    for character in format!("{code:?}").chars() {
+        if character.is_ascii_uppercase() && !name.is_empty() {
             name.push('_');
         }
-        name.push(letter.to_ascii_uppercase());
+        name.push(character.to_ascii_uppercase());
     }
     name
 }

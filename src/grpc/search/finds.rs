@@ -24,8 +24,8 @@ pub struct Pattern {
 
 impl Pattern {
     /// An empty pattern matches everything.
-    pub fn new(part: &[u8]) -> Self {
-        Self { finder: Finder::new(&part.to_ascii_lowercase()).into_owned(), lowered: Vec::new() }
+    pub fn new(pattern: &[u8]) -> Self {
+        Self { finder: Finder::new(&pattern.to_ascii_lowercase()).into_owned(), lowered: Vec::new() }
     }
 
     /// Whether it matches everything.
@@ -58,8 +58,8 @@ pub struct Matches {
 
 impl Matches {
     /// Collects up to `limit` matches.
-    pub fn new(most: usize) -> Self {
-        Self { found: BTreeMap::new(), bytes: 0, limit: most, end: usize::MAX, read_bytes: 0 }
+    pub fn new(limit: usize) -> Self {
+        Self { found: BTreeMap::new(), bytes: 0, limit, end: usize::MAX, read_bytes: 0 }
     }
 
     /// Number of matches.
@@ -73,28 +73,28 @@ impl Matches {
     }
 
     /// Adds a key if its value contains the pattern.
-    pub fn check(&mut self, sight: &SearchHit<'_>, part: &mut Pattern) {
-        self.read_bytes += sight.value.len() as u64;
-        if sight.place >= self.end {
+    pub fn check(&mut self, candidate: &SearchHit<'_>, pattern: &mut Pattern) {
+        self.read_bytes += candidate.value.len() as u64;
+        if candidate.place >= self.end {
             return;
         }
-        let Some(at) = part.find(sight.value) else { return };
+        let Some(at) = pattern.find(candidate.value) else { return };
         let found = Found {
-            key: Bytes::copy_from_slice(sight.key),
-            create_revision: sight.create_revision,
-            mod_revision: sight.mod_revision,
-            version: sight.version,
-            lease: sight.lease,
-            value_bytes: sight.value.len() as u64,
-            value_begin: Bytes::copy_from_slice(excerpt(sight.value, at, part.finder.needle().len())),
+            key: Bytes::copy_from_slice(candidate.key),
+            create_revision: candidate.create_revision,
+            mod_revision: candidate.mod_revision,
+            version: candidate.version,
+            lease: candidate.lease,
+            value_bytes: candidate.value.len() as u64,
+            value_begin: Bytes::copy_from_slice(excerpt(candidate.value, at, pattern.finder.needle().len())),
         };
         self.bytes += size(&found);
-        self.found.insert(sight.place, found);
+        self.found.insert(candidate.place, found);
         while (self.found.len() > self.limit || self.bytes > MESSAGE_BYTES && self.found.len() > 1)
-            && let Some((place, found)) = self.found.pop_last()
+            && let Some((position, found)) = self.found.pop_last()
         {
             self.bytes -= size(&found);
-            self.end = place;
+            self.end = position;
         }
     }
 
@@ -124,31 +124,31 @@ fn excerpt(value: &[u8], at: usize, length: usize) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn candidate(place: usize, value: &str) -> SearchHit<'_> {
-        SearchHit { place, key: b"k", value: value.as_bytes(), create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
+    fn candidate(position: usize, value: &str) -> SearchHit<'_> {
+        SearchHit { place: position, key: b"k", value: value.as_bytes(), create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
     }
 
     #[test]
     fn the_first_keys_win_regardless_of_read_order() {
-        let (mut finds, mut part) = (Matches::new(2), Pattern::new(b"X"));
-        for (place, value) in [(9, "x"), (3, "aX"), (5, "y"), (7, "x"), (8, "x"), (1, "x")] {
-            finds.check(&candidate(place, value), &mut part);
+        let (mut matches, mut pattern) = (Matches::new(2), Pattern::new(b"X"));
+        for (position, value) in [(9, "x"), (3, "aX"), (5, "y"), (7, "x"), (8, "x"), (1, "x")] {
+            matches.check(&candidate(position, value), &mut pattern);
         }
-        assert_eq!(finds.found.keys().copied().collect::<Vec<_>>(), [1, 3]);
-        assert!(finds.is_full() && finds.into_found().1, "others were left out");
+        assert_eq!(matches.found.keys().copied().collect::<Vec<_>>(), [1, 3]);
+        assert!(matches.is_full() && matches.into_found().1, "others were left out");
     }
 
     #[test]
     fn a_message_has_no_hole_where_a_long_key_was() {
-        let (mut finds, mut part) = (Matches::new(100), Pattern::new(b""));
+        let (mut matches, mut pattern) = (Matches::new(100), Pattern::new(b""));
         let long = vec![b'k'; MESSAGE_BYTES];
-        finds.check(&candidate(1, ""), &mut part);
-        finds.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut part);
-        finds.check(&candidate(3, ""), &mut part);
-        assert_eq!(finds.found.keys().copied().collect::<Vec<_>>(), [1]);
-        let mut finds = Matches::new(100);
-        finds.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut part);
-        assert_eq!((finds.len(), finds.into_found().1), (1, false), "one always fits");
+        matches.check(&candidate(1, ""), &mut pattern);
+        matches.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut pattern);
+        matches.check(&candidate(3, ""), &mut pattern);
+        assert_eq!(matches.found.keys().copied().collect::<Vec<_>>(), [1]);
+        let mut matches = Matches::new(100);
+        matches.check(&SearchHit { key: &long, ..candidate(2, "") }, &mut pattern);
+        assert_eq!((matches.len(), matches.into_found().1), (1, false), "one always fits");
     }
 
     #[test]

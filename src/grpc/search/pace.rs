@@ -22,8 +22,8 @@ pub struct SearchThrottle<'a> {
 
 impl<'a> SearchThrottle<'a> {
     /// Waits for the first time slice. `cancelled` stops the search.
-    pub fn new(gone: &'a CancellationToken) -> Self {
-        Self { cancelled: gone, guard: SEARCH_LOCK.lock(), since: Instant::now() }
+    pub fn new(cancelled: &'a CancellationToken) -> Self {
+        Self { cancelled, guard: SEARCH_LOCK.lock(), since: Instant::now() }
     }
 
     /// Must be called often, and with no lock held.

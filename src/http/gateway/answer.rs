@@ -42,8 +42,8 @@ impl JsonResponse {
         response: http::Response<ResponseBody>,
         method: &Method,
         deadline: Option<Instant>,
-        left: CancellationToken,
-        turn: OwnedSemaphorePermit,
+        disconnected: CancellationToken,
+        permit: OwnedSemaphorePermit,
     ) -> Self {
         let end = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
         Self {
@@ -51,11 +51,11 @@ impl JsonResponse {
             writer: JsonWriter::new(method.response, method.is_server_streaming),
             end,
             deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
-            disconnected: Box::pin(left.cancelled_owned()),
+            disconnected: Box::pin(disconnected.cancelled_owned()),
             is_stream: method.is_server_streaming,
             first: Bytes::new(),
             ended: false,
-            _permit: turn,
+            _permit: permit,
         }
     }
 
@@ -64,8 +64,8 @@ impl JsonResponse {
         let mut first = Vec::new();
         while first.is_empty() || (!self.is_stream && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message())) {
             match poll_fn(|cx| self.poll_chunk(cx)).await {
-                Some(Ok(piece)) if first.is_empty() => first = piece,
-                Some(Ok(piece)) => first.extend_from_slice(&piece),
+                Some(Ok(chunk)) if first.is_empty() => first = chunk,
+                Some(Ok(chunk)) => first.extend_from_slice(&chunk),
                 Some(Err(status)) if self.is_stream => return refusal::stream_error(&status),
                 Some(Err(status)) => return refusal::unary_error(&status),
                 // An empty body has no content type.
@@ -97,10 +97,10 @@ impl JsonResponse {
                 },
                 Err(status) => return Poll::Ready(Some(Err(status))),
             };
-            let mut piece = Vec::with_capacity(data.len() + data.len() / 2);
-            self.writer.write(&data, &mut piece);
-            if !piece.is_empty() {
-                return Poll::Ready(Some(Ok(piece)));
+            let mut chunk = Vec::with_capacity(data.len() + data.len() / 2);
+            self.writer.write(&data, &mut chunk);
+            if !chunk.is_empty() {
+                return Poll::Ready(Some(Ok(chunk)));
             }
         }
     }
@@ -127,7 +127,7 @@ impl http_body::Body for JsonResponse {
             return Poll::Ready(None);
         }
         Poll::Ready(match ready!(self.poll_chunk(cx)) {
-            Some(Ok(piece)) => Some(Ok(Frame::data(piece.into()))),
+            Some(Ok(chunk)) => Some(Ok(Frame::data(chunk.into()))),
             Some(Err(status)) => {
                 self.ended = true;
                 let is_line = self.is_stream && !self.writer.is_mid_message();

@@ -50,25 +50,25 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway that dispatches to this middleware.
-    pub fn new(front: Middleware) -> Self {
-        let turns = usize::try_from(front.max_concurrent_streams()).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        Self { middleware: front, permits: Arc::new(Semaphore::new(turns)), body_budget: request::BodyBudget::default() }
+    pub fn new(middleware: Middleware) -> Self {
+        let permits = usize::try_from(middleware.max_concurrent_streams()).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        Self { middleware, permits: Arc::new(Semaphore::new(permits)), body_budget: request::BodyBudget::default() }
     }
 
     /// Handles a request whose path starts with `/v3/`.
-    pub async fn answer(&self, visit: &ConnInfo, request: Request) -> Response {
+    pub async fn answer(&self, conn: &ConnInfo, request: Request) -> Response {
         match socket::is_upgrade(request.headers()) {
-            true => socket::upgrade_response(self, visit, request),
-            false => self.call(&visit.remote, &visit.disconnected, request).await,
+            true => socket::upgrade_response(self, conn, request),
+            false => self.call(&conn.remote, &conn.disconnected, request).await,
         }
     }
 
     /// Makes one RPC. As in etcd, it is cancelled when the client has `disconnected`, which must
     /// not then acquire a lock that it was waiting for.
-    async fn call(&self, remote: &RemotePeer, left: &CancellationToken, request: Request) -> Response {
+    async fn call(&self, remote: &RemotePeer, disconnected: &CancellationToken, request: Request) -> Response {
         let status = match routes::find(request.uri().path()) {
             Some(method) if request.method() == Method::POST && !headers::has_method_override(request.headers()) => {
-                let outcome = left.run_until_cancelled(self.dispatch(remote, left, method, request)).await;
+                let outcome = disconnected.run_until_cancelled(self.dispatch(remote, disconnected, method, request)).await;
                 return outcome.unwrap_or_else(|| Err(cancelled())).unwrap_or_else(|status| refusal::unary_error(&status));
             }
             Some(_) => Status::unimplemented("Method Not Allowed"),
@@ -81,7 +81,7 @@ impl Gateway {
     async fn dispatch(
         &self,
         remote: &RemotePeer,
-        left: &CancellationToken,
+        disconnected: &CancellationToken,
         method: &'static schema::Method,
         request: Request,
     ) -> Result<Response, Status> {
@@ -93,14 +93,14 @@ impl Gateway {
             true => Body::new(request::RequestStream::new(body, method.request, bytes_max)),
             false => Body::from(request::read_unary(body, method.request, bytes_max, &self.body_budget).await?),
         };
-        let asked = async {
-            let turn = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
+        let rpc = async {
+            let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
             let Ok::<_, Infallible>(response) =
                 self.middleware.for_gateway(remote, caller).answer(grpc_request(method, &parts.headers, deadline, body)).await;
-            (response, turn)
+            (response, permit)
         };
-        Ok(match with_deadline(deadline, asked).await {
-            Ok((response, turn)) => JsonResponse::new(response, method, deadline, left.clone(), turn).send().await,
+        Ok(match with_deadline(deadline, rpc).await {
+            Ok((response, permit)) => JsonResponse::new(response, method, deadline, disconnected.clone(), permit).send().await,
             Err(status) if method.is_server_streaming => refusal::stream_error(&status),
             Err(status) => return Err(status),
         })

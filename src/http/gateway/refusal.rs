@@ -28,11 +28,11 @@ pub fn last_line(status: &Status) -> Vec<u8> {
 }
 
 /// Encodes an error as JSON, without details, because etcd's errors have none.
-fn text(status: &Status, in_lines: bool) -> Vec<u8> {
+fn text(status: &Status, is_stream: bool) -> Vec<u8> {
     let mut text = format!("{{\"code\":{}", i32::from(status.code())).into_bytes();
     if !status.message().is_empty() {
         text.extend_from_slice(b",\"message\":\"");
-        escape(status.message(), in_lines, &mut text);
+        escape(status.message(), is_stream, &mut text);
         text.push(b'"');
     }
     text.push(b'}');

@@ -45,9 +45,9 @@ impl Default for BodyBudget {
 impl BodyBudget {
     /// Waits for budget for a body of this length.
     async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
-        let places = bytes.div_ceil(SMALL_BYTES).min(BODY_BUDGET_BYTES / SMALL_BYTES);
-        let place = tokio::time::timeout(BUDGET_TIMEOUT, self.0.acquire_many(u32::try_from(places).unwrap_or(u32::MAX))).await;
-        place.map_err(|_| Error::TooManyRequests.into()).map(|place| place.expect("never closed"))
+        let permits = bytes.div_ceil(SMALL_BYTES).min(BODY_BUDGET_BYTES / SMALL_BYTES);
+        let permit = tokio::time::timeout(BUDGET_TIMEOUT, self.0.acquire_many(u32::try_from(permits).unwrap_or(u32::MAX))).await;
+        permit.map_err(|_| Error::TooManyRequests.into()).map(|permit| permit.expect("never closed"))
     }
 }
 
@@ -62,8 +62,8 @@ pub fn text_bytes_max(bytes_max: usize) -> usize {
 ///
 /// # Errors
 /// The body is not a valid request.
-pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, arriving: &BodyBudget) -> Result<Bytes, Status> {
-    let (most, mut place, mut since, mut deadline) = (text_bytes_max(bytes_max), None, None, None);
+pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, budget: &BodyBudget) -> Result<Bytes, Status> {
+    let (max_len, mut permit, mut since, mut deadline) = (text_bytes_max(bytes_max), None, None, None);
     let (mut text, mut scan, mut end, mut bytes) = (BytesMut::new(), JsonScanner::default(), None, 0_usize);
     // Always drain the body: a client may not read the response until it has sent everything.
     while let Some(frame) = with_deadline(deadline, body.frame()).await? {
@@ -72,20 +72,20 @@ pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, arriving:
         if end.is_some() {
             continue;
         }
-        if bytes > most {
+        if bytes > max_len {
             // An oversized body is rejected regardless of its content.
-            (text, place, since, deadline) = (BytesMut::new(), None, None, None);
+            (text, permit, since, deadline) = (BytesMut::new(), None, None, None);
             continue;
         }
-        if bytes > SMALL_BYTES && place.is_none() {
+        if bytes > SMALL_BYTES && permit.is_none() {
             let announced =
-                body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok()).map_or(most, |rest| bytes.saturating_add(rest));
-            let expected = announced.min(most);
-            place = match arriving.reserve(expected).await {
-                Ok(place) => Some(place),
-                Err(refused) => {
+                body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok()).map_or(max_len, |rest| bytes.saturating_add(rest));
+            let expected = announced.min(max_len);
+            permit = match budget.reserve(expected).await {
+                Ok(permit) => Some(permit),
+                Err(status) => {
                     drain_body(body).await;
-                    return Err(refused);
+                    return Err(status);
                 }
             };
             since = Some(Instant::now());
@@ -96,7 +96,7 @@ pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, arriving:
     }
     let length = match (end, scan.ending()) {
         (Some(end), _) => end.map_err(|error| Status::invalid_argument(error.to_string()))?,
-        (None, _) if bytes > most => return Ok(too_large(bytes)),
+        (None, _) if bytes > max_len => return Ok(too_large(bytes)),
         (None, EofState::Truncated) => return Err(Status::invalid_argument("unexpected EOF")),
         (None, EofState::Empty) => return Ok(length_prefix(0)),
         (None, EofState::Value) => text.len(),
@@ -124,10 +124,10 @@ fn read(text: &[u8], kind: usize) -> Result<Bytes, Status> {
 
 /// Builds the gRPC prefix for a message of this size.
 fn length_prefix(length: u32) -> Bytes {
-    let mut head = BytesMut::with_capacity(5);
-    head.put_u8(0);
-    head.put_u32(length);
-    head.freeze()
+    let mut length_prefix = BytesMut::with_capacity(5);
+    length_prefix.put_u8(0);
+    length_prefix.put_u32(length);
+    length_prefix.freeze()
 }
 
 /// Builds a prefix with the estimated size of an oversized request, which makes the service reject

@@ -41,13 +41,13 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Whether a comma-separated header contains this token.
-fn has_token(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
+fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(word))
+    values.flat_map(|value| value.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(wanted))
 }
 
 /// Accepts the upgrade. The connection switches protocols after this response.
-pub fn upgrade_response(gateway: &Gateway, visit: &ConnInfo, mut request: Request) -> Response {
+pub fn upgrade_response(gateway: &Gateway, conn: &ConnInfo, mut request: Request) -> Response {
     let accepted = match accept(&request) {
         Ok(accepted) => accepted,
         Err(status) => {
@@ -55,10 +55,10 @@ pub fn upgrade_response(gateway: &Gateway, visit: &ConnInfo, mut request: Reques
             return ([(header::SEC_WEBSOCKET_VERSION, "13")], plain_text(status, reason)).into_response();
         }
     };
-    let bears = text(request.headers(), &header::SEC_WEBSOCKET_PROTOCOL).is_some_and(|protocol| protocol.starts_with("Bearer"));
+    let has_bearer = text(request.headers(), &header::SEC_WEBSOCKET_PROTOCOL).is_some_and(|protocol| protocol.starts_with("Bearer"));
     let (upgrade, asked) = (hyper::upgrade::on(&mut request), inner_request(&request));
-    let (gateway, remote) = (gateway.clone(), visit.remote.clone());
-    visit.continue_with(async move {
+    let (gateway, remote) = (gateway.clone(), conn.remote.clone());
+    conn.continue_with(async move {
         match upgrade.await {
             Ok(connection) => relay(&gateway, &remote, connection, asked).await,
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
@@ -66,7 +66,7 @@ pub fn upgrade_response(gateway: &Gateway, visit: &ConnInfo, mut request: Reques
     });
     let upgraded = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "websocket"), (header::SEC_WEBSOCKET_ACCEPT, accepted.as_str())];
     let mut response = (StatusCode::SWITCHING_PROTOCOLS, upgraded).into_response();
-    if bears {
+    if has_bearer {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response
@@ -92,12 +92,12 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
 /// Builds the equivalent plain HTTP request, without a body yet. Only the token is copied from the
 /// headers.
 fn inner_request(request: &Request) -> Request {
-    let mut asked = Request::new(Body::empty());
-    (*asked.method_mut(), *asked.uri_mut()) = (Method::POST, request.uri().clone());
+    let mut inner_request = Request::new(Body::empty());
+    (*inner_request.method_mut(), *inner_request.uri_mut()) = (Method::POST, request.uri().clone());
     if let Some(token) = token(request.headers()).and_then(|token| HeaderValue::try_from(token).ok()) {
-        asked.headers_mut().insert(header::AUTHORIZATION, token);
+        inner_request.headers_mut().insert(header::AUTHORIZATION, token);
     }
-    asked
+    inner_request
 }
 
 fn token(headers: &HeaderMap) -> Option<String> {
@@ -111,19 +111,19 @@ fn token(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Relays messages between the socket and the RPC until either side ends.
-async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut asked: Request) {
+async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut inner_request: Request) {
     let bytes_max = Some(super::request::text_bytes_max(gateway.middleware.request_bytes_max()));
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(bytes_max).max_frame_size(bytes_max);
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
-    let (mut sink, mut texts) = socket.split();
+    let (mut sink, mut incoming) = socket.split();
     let (sender, receiver) = mpsc::channel::<Bytes>(1);
     // A method with a single request must not wait for more.
-    let takes_one = routes::find(asked.uri().path()).is_some_and(|method| !method.is_client_streaming);
-    *asked.body_mut() = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
-    let listen = async {
+    let takes_one = routes::find(inner_request.uri().path()).is_some_and(|method| !method.is_client_streaming);
+    *inner_request.body_mut() = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
+    let receive = async {
         let mut sender = Some(sender);
         // Keep reading even if the RPC wants no more, because only a read detects a disconnect.
-        while let Some(Ok(message)) = texts.next().await {
+        while let Some(Ok(message)) = incoming.next().await {
             if !message.is_text() && !message.is_binary() {
                 continue;
             }
@@ -133,41 +133,41 @@ async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut
             }
         }
     };
-    let speak = async {
+    let respond = async {
         // If the client disconnects, `receive` ends and this future is dropped.
-        let answer = gateway.call(remote, &CancellationToken::new(), asked).await.into_body();
-        if let Err(error) = send(answer, &mut sink).await {
+        let response_body = gateway.call(remote, &CancellationToken::new(), inner_request).await.into_body();
+        if let Err(error) = send(response_body, &mut sink).await {
             tracing::debug!(%error, "WebSocket connection failed");
         }
     };
     tokio::select! {
-        () = listen => {}
-        () = speak => {}
+        () = receive => {}
+        () = respond => {}
     }
 }
 
 /// Sends each line as a text message, one frame per chunk, and then closes the socket. A truncated
 /// response gets no close frame.
-async fn send(mut answer: Body, sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
-    let mut is_within = false;
-    while let Some(frame) = answer.frame().await {
+async fn send(mut response_body: Body, sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
+    let mut is_mid_line = false;
+    while let Some(frame) = response_body.frame().await {
         let mut data = frame.map_err(|error| Error::Io(std::io::Error::other(error)))?.into_data().unwrap_or_default();
         while !data.is_empty() {
             let end = data.iter().position(|byte| *byte == b'\n');
-            let piece = data.split_to(end.unwrap_or(data.len()));
+            let chunk = data.split_to(end.unwrap_or(data.len()));
             data.advance(usize::from(end.is_some()));
-            sink.send(text_frame(piece, !is_within, end.is_some())).await?;
-            is_within = end.is_none();
+            sink.send(text_frame(chunk, !is_mid_line, end.is_some())).await?;
+            is_mid_line = end.is_none();
         }
     }
-    if is_within {
+    if is_mid_line {
         // Only streaming responses end with a newline.
         sink.send(text_frame(Bytes::new(), false, true)).await?;
     }
     sink.close().await
 }
 
-fn text_frame(piece: Bytes, is_first: bool, is_last: bool) -> Message {
+fn text_frame(chunk: Bytes, is_first: bool, is_last: bool) -> Message {
     let kind = if is_first { Data::Text } else { Data::Continue };
-    Message::Frame(Frame::message(piece, OpCode::Data(kind), is_last))
+    Message::Frame(Frame::message(chunk, OpCode::Data(kind), is_last))
 }

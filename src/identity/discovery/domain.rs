@@ -102,8 +102,8 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Srv
         return Err(SrvDiscoveryError::LocalMemberMissing(config.name.clone()));
     }
     let is_secure = members.iter().any(|member| member.contains("https://"));
-    let names_no_ca = config.security.peers.settings.trusted_ca.is_none();
-    Ok(Discovered { cluster, server_name: (is_secure && names_no_ca).then(|| domain.name.clone()) })
+    let has_no_ca = config.security.peers.settings.trusted_ca.is_none();
+    Ok(Discovered { cluster, server_name: (is_secure && has_no_ca).then(|| domain.name.clone()) })
 }
 
 /// Returns `NAME=URL` for each record of a service. Unusable records are skipped; it fails if all

@@ -40,9 +40,9 @@ pub enum RegistryError {
 /// The registry doesn't know the token, is full without this member, or can't be used.
 pub async fn join(settings: &Registry, id: u64, ours: &str) -> Result<urls::Cluster, RegistryError> {
     let root = root(&settings.token);
-    let mut entrance = Registration { service: DiscoveryClient::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
+    let mut registration = Registration { service: DiscoveryClient::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
     let (discovery_token, discovery_endpoints) = (&settings.token, settings.endpoints.join(","));
-    match entrance.join(ours).await {
+    match registration.join(ours).await {
         Ok(text) => {
             tracing::info!(discovery_token, discovery_endpoints, cluster = text, "discovery joined cluster successfully");
             urls::parse_cluster(&text).map_err(|_| RegistryError::BadUrl)
@@ -109,8 +109,8 @@ impl Registration<'_> {
 
     /// Reads the size and the members. Fails if the cluster is full without this member.
     async fn size_and_members(&mut self) -> Result<RegistryState, RegistryError> {
-        let answer = self.service.read(&format!("{}/_config/size", self.root), "").await;
-        let size = size(&answer.kvs.first().ok_or(RegistryError::NoSize)?.value).ok_or(RegistryError::BadSize)?;
+        let response = self.service.read(&format!("{}/_config/size", self.root), "").await;
+        let size = size(&response.kvs.first().ok_or(RegistryError::NoSize)?.value).ok_or(RegistryError::BadSize)?;
         let (members, revision) = self.members().await;
         let others = members.iter().take_while(|member| member.key != self.own).count();
         if others >= size { Err(RegistryError::Full) } else { Ok(RegistryState { size, members, revision }) }
@@ -118,10 +118,10 @@ impl Registration<'_> {
 
     async fn members(&mut self) -> (Vec<RegisteredMember>, i64) {
         let (first, end) = self.range();
-        let answer = self.service.read(&first, &end).await;
+        let response = self.service.read(&first, &end).await;
         let mut members = Vec::new();
-        answer.kvs.iter().for_each(|kv| add(&mut members, kv));
-        (members, answer.header.map_or(0, |header| header.revision))
+        response.kvs.iter().for_each(|kv| add(&mut members, kv));
+        (members, response.header.map_or(0, |header| header.revision))
     }
 
     /// All keys that begin with `members`.
@@ -132,14 +132,14 @@ impl Registration<'_> {
     /// Adds the members that register after `revision`, until there are enough.
     async fn wait(&self, size: usize, members: &mut Vec<RegisteredMember>, revision: i64) -> Result<(), Status> {
         let (first, end) = self.range();
-        let mut answers = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
+        let mut responses = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
         tracing::info!(clusterSize = size, found_peers = members.len(), "waiting for peers from discovery service");
         while members.len() < size {
-            let answer = answers.message().await?.ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
-            if answer.canceled {
-                return Err(Status::unavailable(answer.cancel_reason));
+            let response = responses.message().await?.ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
+            if response.canceled {
+                return Err(Status::unavailable(response.cancel_reason));
             }
-            answer.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|kv| add(members, kv));
+            response.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|kv| add(members, kv));
         }
         tracing::info!(clusterSize = size, found_peers = members.len(), "found all needed peers from discovery service");
         Ok(())
@@ -150,7 +150,7 @@ impl Registration<'_> {
 fn add(members: &mut Vec<RegisteredMember>, kv: &KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     let member = RegisteredMember { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
-    let wrong = if !member.urls.contains('=') {
+    let problem = if !member.urls.contains('=') {
         "invalid peer info returned from discovery service"
     } else if members.iter().any(|known| known.key == member.key) {
         "found duplicate peer from discovery service"
@@ -160,7 +160,7 @@ fn add(members: &mut Vec<RegisteredMember>, kv: &KeyValue) {
         members.sort_by_key(|member| member.since);
         return;
     };
-    tracing::warn!(memberKey = member.key, memberInfo = member.urls, "{wrong}");
+    tracing::warn!(memberKey = member.key, memberInfo = member.urls, "{problem}");
 }
 
 fn size(text: &[u8]) -> Option<usize> {

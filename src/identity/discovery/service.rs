@@ -92,11 +92,11 @@ impl<'a> DiscoveryClient<'a> {
     async fn log_in(&mut self) -> Result<(), ServiceError> {
         let Some(login) = &self.settings.login else { return Ok(()) };
         let request = pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
-        let asked = self.call_with_failover(limit(self.settings.dial_timeout), async |client| {
+        let pending = self.call_with_failover(limit(self.settings.dial_timeout), async |client| {
             AuthClient::new(client.channel.clone()).authenticate(request.clone()).await
         });
-        self.client.token = match asked.await {
-            Ok(answer) => Some(token_header(&answer.token)?),
+        self.client.token = match pending.await {
+            Ok(response) => Some(token_header(&response.token)?),
             Err(status) if status.message() == AUTH_NOT_ENABLED => None,
             Err(status) => return Err(ServiceError::Login(status.message().into())),
         };
@@ -105,7 +105,7 @@ impl<'a> DiscoveryClient<'a> {
 
     /// Sends a request, failing over to the next endpoint when one is unavailable.
     async fn call_with_failover<T>(&mut self, limit: Duration, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> Result<T, Status> {
-        let answered = async {
+        let attempts = async {
             loop {
                 match call(&self.client).await {
                     Err(status) if status.code() == Code::Unavailable => {
@@ -113,11 +113,11 @@ impl<'a> DiscoveryClient<'a> {
                         tokio::time::sleep(NEXT_ENDPOINT_DELAY).await;
                         self.next_endpoint();
                     }
-                    answer => return answer.map(Response::into_inner),
+                    response => return response.map(Response::into_inner),
                 }
             }
         };
-        tokio::time::timeout(limit, answered).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
+        tokio::time::timeout(limit, attempts).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
     }
 
     /// Switches to the next endpoint.
@@ -130,9 +130,9 @@ impl<'a> DiscoveryClient<'a> {
     async fn retry<T>(&mut self, what: &str, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> T {
         loop {
             match self.call_with_failover(self.settings.request_timeout, &call).await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.failures = 0;
-                    return answer;
+                    return response;
                 }
                 Err(status) => self.back_off(what, &status).await,
             }

@@ -32,8 +32,8 @@ pub fn partition(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
         // Largest first. Partitions that are not split keep their position.
         parts[settled..].sort_by_key(|part| std::cmp::Reverse(weight(&part.sum)));
         let Some(heaviest) = parts.get(settled).filter(|part| is_large(&part.sum, &whole)) else { break };
-        let most = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { MAX_PARTITIONS.saturating_sub(parts.len()) };
-        let inner = split_at_segments(store, &heaviest.name, most);
+        let max_parts = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { MAX_PARTITIONS.saturating_sub(parts.len()) };
+        let inner = split_at_segments(store, &heaviest.name, max_parts);
         match inner.filter(|inner| inner.iter().any(|part| !part.is_key && weight(&part.sum) > weight(&heaviest.sum) / 2)) {
             Some(inner) => drop(parts.splice(settled..=settled, inner)),
             None => settled += 1,
@@ -53,25 +53,25 @@ fn is_large(part: &KeyTotals, whole: &KeyTotals) -> bool {
 }
 
 /// Splits at path segments, if that gives at most `max_parts` partitions.
-fn split_at_segments(store: &Store, prefix: &[u8], most: usize) -> Option<Vec<KeyPartition>> {
-    store.parts(prefix, &|key| part_end(truncated(key, prefix), prefix.len()), most)
+fn split_at_segments(store: &Store, prefix: &[u8], max_parts: usize) -> Option<Vec<KeyPartition>> {
+    store.parts(prefix, &|key| part_end(truncated(key, prefix), prefix.len()), max_parts)
 }
 
 /// Splits arbitrary keys. Keys without separators are split at the first differing byte, which
 /// gives at most 256 partitions plus the key that ends there.
 fn split_any(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
-    let by_joints = || {
+    let by_separators = || {
         let end = |key: &[u8]| {
             let key = truncated(key, prefix);
             separator_end(key, prefix.len()).unwrap_or(key.len())
         };
         store.parts(prefix, &end, MAX_PARTITIONS)
     };
-    let by_letters = || {
+    let by_next_byte = || {
         let common = store.common_prefix_len(prefix).unwrap_or(prefix.len());
         store.parts(prefix, &|_| (common + 1).min(prefix.len() + MAX_SUFFIX_BYTES), MAX_PARTITIONS)
     };
-    split_at_segments(store, prefix, MAX_PARTITIONS).or_else(by_joints).or_else(by_letters).unwrap_or_default()
+    split_at_segments(store, prefix, MAX_PARTITIONS).or_else(by_separators).or_else(by_next_byte).unwrap_or_default()
 }
 
 /// Truncates a key to the bytes in which its partition name must end. The search blocks puts, and a

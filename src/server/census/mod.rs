@@ -53,13 +53,13 @@ pub fn sizes(server: &Server) -> Vec<KeyPartition> {
 pub fn collect(server: &Server, hub: &Hub, prefix: &[u8]) -> PrefixStats {
     let store = server.state.store();
     let (whole, parts) = (store.prefix_total(prefix), divide::partition(&store, prefix));
-    let (lately, changes, all) = write_rate::count(server, &store, prefix, &parts);
+    let (window, changes, all) = write_rate::count(server, &store, prefix, &parts);
     let watched = WatcherCounts::new(hub.watched());
-    let figures = |part: KeyPartition, changes| PartitionStats { changes, watchers: watched.overlapping(&part), part };
+    let stats = |part: KeyPartition, changes| PartitionStats { changes, watchers: watched.overlapping(&part), part };
     PrefixStats {
         revision: store.revision(),
-        whole: figures(whole, all),
-        parts: parts.into_iter().zip(changes).map(|(part, changes)| figures(part, changes)).collect(),
-        window: lately,
+        whole: stats(whole, all),
+        parts: parts.into_iter().zip(changes).map(|(part, changes)| stats(part, changes)).collect(),
+        window,
     }
 }

@@ -15,14 +15,14 @@ pub struct WatcherCounts {
 }
 
 /// Sorts the bounds and turns the counts into prefix sums.
-fn cumulative<T: Ord>(mut places: Vec<(T, u64)>) -> Vec<(T, u64)> {
-    places.sort_unstable();
+fn cumulative<T: Ord>(mut bounds: Vec<(T, u64)>) -> Vec<(T, u64)> {
+    bounds.sort_unstable();
     let mut sum = 0;
-    for (_, count) in &mut places {
+    for (_, count) in &mut bounds {
         sum += *count;
         *count = sum;
     }
-    places
+    bounds
 }
 
 impl WatcherCounts {

@@ -22,7 +22,7 @@ const MAX_LOOKBEHIND: usize = 4;
 /// `prefix`. `parts` must be sorted by name.
 pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[KeyPartition]) -> (Duration, Vec<u64>, u64) {
     let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
-    let Some((since, lately)) = server.revision_times.since(WINDOW) else { return unknown() };
+    let Some((since, window)) = server.revision_times.since(WINDOW) else { return unknown() };
     let to = store.revision();
     let from = (since + 1).max(store.oldest());
     let mut tally = ChangeCounts::new(prefix, parts);
@@ -39,7 +39,7 @@ pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[KeyPartitio
     let mut changes: Vec<u64> = tally.sums.iter().map(|sum| (sum * factor).round() as u64).collect();
     let all = changes.iter().sum();
     changes.truncate(parts.len());
-    (lately, changes, all)
+    (window, changes, all)
 }
 
 /// Changes per partition. An extra last element counts keys that have no partition yet.
@@ -57,27 +57,27 @@ impl<'a> ChangeCounts<'a> {
     /// Adds the changes of the revisions [first, last].
     fn slice(&mut self, store: &Store, first: i64, last: i64) -> Result<(), ReadError> {
         // Partition indexes of the changes to extrapolate, and where those of `revision` start.
-        let (mut usual, mut begin) = (Vec::new(), 0);
+        let (mut typical, mut begin) = (Vec::new(), 0);
         let (mut revision, mut changes, mut bytes, mut bytes_before) = (0, 0, 0, 0);
         let next = store.visit_history(first, last, &mut |main, key, record_bytes| {
             if main != revision {
                 if bytes >= SLICE_BYTES {
                     return false;
                 }
-                (revision, changes, begin, bytes_before) = (main, 0, usual.len(), bytes);
+                (revision, changes, begin, bytes_before) = (main, 0, typical.len(), bytes);
             }
             (changes, bytes) = (changes + 1, bytes + record_bytes);
             if key.starts_with(self.prefix) {
-                usual.push(partition_index(self.parts, key).unwrap_or(self.parts.len()));
+                typical.push(partition_index(self.parts, key).unwrap_or(self.parts.len()));
             }
             if changes > MAX_TYPICAL_CHANGES {
-                usual.drain(begin..).for_each(|index| self.sums[index] += 1.0);
+                typical.drain(begin..).for_each(|index| self.sums[index] += 1.0);
                 bytes = bytes_before;
             }
             true
         })?;
         let weight = (last - first + 1) as f64 / (next - first).max(1) as f64;
-        usual.into_iter().for_each(|index| self.sums[index] += weight);
+        typical.into_iter().for_each(|index| self.sums[index] += weight);
         Ok(())
     }
 }

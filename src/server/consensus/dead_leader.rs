@@ -34,13 +34,13 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
     let work = async {
         let mut unclear_until: Option<Instant> = None;
         loop {
-            let told = tokio::select! {
-                told = ended.changed() => told,
-                told = seen.changed() => told,
+            let woken = tokio::select! {
+                woken = ended.changed() => woken,
+                woken = seen.changed() => woken,
                 // On a busy machine the signs may appear after both of these events.
                 () = tokio::time::sleep(CAMPAIGN_TURN), if unclear_until.is_some() => Ok(()),
             };
-            if told.is_err() {
+            if woken.is_err() {
                 return;
             }
             fail_over(&consensus, &presence).await;
@@ -94,8 +94,8 @@ async fn fail_over(consensus: &Consensus, presence: &Liveness) {
 
 /// Makes a few pre-vote attempts. Returns false once the leader is not certainly dead.
 async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: u64) -> bool {
-    for pause in PRE_VOTE_DELAYS {
-        tokio::time::sleep(pause).await;
+    for delay in PRE_VOTE_DELAYS {
+        tokio::time::sleep(delay).await;
         if probe(consensus, presence, dead).await != ProbeResult::Dead {
             return false;
         }
@@ -108,8 +108,8 @@ async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: 
 }
 
 async fn confirm_dead(consensus: &Consensus, presence: &Liveness, id: u64) -> bool {
-    for pause in PROBE_DELAYS {
-        tokio::time::sleep(pause).await;
+    for delay in PROBE_DELAYS {
+        tokio::time::sleep(delay).await;
         if consensus.believed_leader() != id {
             return false;
         }

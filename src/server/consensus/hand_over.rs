@@ -43,7 +43,7 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// `target` is not a voter, this member is not the leader, or the transfer timed out.
-    pub async fn to(&self, target: u64, patience: Duration, election: Duration) -> Result<(), Error> {
+    pub async fn to(&self, target: u64, timeout: Duration, election: Duration) -> Result<(), Error> {
         if !self.consensus.voters().contains(&target) {
             return Err(Error::BadLeaderTransferee);
         }
@@ -54,7 +54,7 @@ impl LeaderTransfer {
         if leader != self.consensus.member_id() {
             return Err(Error::NotLeader);
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         while !self.is_ready(target) || !self.presence.responds(target).await {
             if Instant::now() >= deadline || self.consensus.believed_leader() != self.consensus.member_id() {
                 return Err(Error::TimeoutLeaderTransfer);
@@ -73,16 +73,16 @@ impl LeaderTransfer {
     /// # Errors
     /// No quorum is reachable, so no election could succeed (fails immediately), or the transfer
     /// timed out.
-    pub async fn to_best(&self, patience: Duration) -> Result<u64, Error> {
-        let deadline = Instant::now() + patience;
+    pub async fn to_best(&self, timeout: Duration) -> Result<u64, Error> {
+        let deadline = Instant::now() + timeout;
         let mut last = Error::Unhealthy;
         loop {
-            let (there, unsure) = self.ping_voters().await;
+            let (reachable, slow) = self.ping_voters().await;
             // This member also votes.
-            if there.len() + unsure + 1 < self.consensus.voters().len() / 2 + 1 {
+            if reachable.len() + slow + 1 < self.consensus.voters().len() / 2 + 1 {
                 return Err(last);
             }
-            for target in self.successors().into_iter().filter(|id| there.contains(id)) {
+            for target in self.successors().into_iter().filter(|id| reachable.contains(id)) {
                 if Instant::now() >= deadline {
                     break;
                 }
@@ -104,11 +104,11 @@ impl LeaderTransfer {
     async fn ping_voters(&self) -> (Vec<u64>, usize) {
         let me = self.consensus.member_id();
         let seen = self.consensus.voters().into_iter().filter(|id| *id != me).filter_map(|id| Some((id, self.presence.seen(id)?)));
-        let asked =
+        let pings =
             seen.map(|(id, seen)| async move { (id, tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.presence.responds(id)).await) });
-        let looks = futures::future::join_all(asked).await;
-        let unsure = looks.iter().filter(|(_, answers)| answers.is_err()).count();
-        (looks.into_iter().filter(|(_, answers)| matches!(answers, Ok(true))).map(|(id, _)| id).collect(), unsure)
+        let results = futures::future::join_all(pings).await;
+        let slow = results.iter().filter(|(_, result)| result.is_err()).count();
+        (results.into_iter().filter(|(_, result)| matches!(result, Ok(true))).map(|(id, _)| id).collect(), slow)
     }
 
     fn other_leader(&self) -> Result<u64, Error> {
@@ -160,9 +160,9 @@ impl Consensus {
     ///
     /// # Errors
     /// The `timeout` expired. This member rejects writes until a leader is elected.
-    async fn transfer_leader(&self, target: u64, patience: Duration, is_alive: impl Fn() -> bool) -> Result<(), Error> {
+    async fn transfer_leader(&self, target: u64, timeout: Duration, is_alive: impl Fn() -> bool) -> Result<(), Error> {
         let mut leader = self.watch_leader();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let (first, term) = self.believed_leadership();
         let _release = (first == self.member_id).then(|| ReleaseTermGuard(self, term));
         loop {
@@ -182,9 +182,9 @@ impl Consensus {
                 // An election is in progress.
                 _ => {}
             }
-            let turn = deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL.min(self.timeouts().election / 4));
+            let retry_at = deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL.min(self.timeouts().election / 4));
             let other = leader.wait_for(|leader| *leader != self.member_id && *leader != 0);
-            match tokio::time::timeout_at(turn, other).await {
+            match tokio::time::timeout_at(retry_at, other).await {
                 Ok(Ok(now)) if *now == target => return Ok(()),
                 Ok(Ok(_)) => return Err(Error::NotLeader),
                 Ok(Err(_)) => return Err(Error::Stopped),
@@ -198,7 +198,7 @@ impl Consensus {
 /// A successor's replication lag; `None` if it is too large. A member with no known match index
 /// never qualifies, even if the whole log is shorter than [`MAX_LAG_ENTRIES`].
 fn lag(progress: &Progress, id: u64) -> Option<u64> {
-    progress.lag(id).filter(|lack| *lack <= MAX_LAG_ENTRIES)
+    progress.lag(id).filter(|lag| *lag <= MAX_LAG_ENTRIES)
 }
 
 #[cfg(test)]

@@ -63,10 +63,10 @@ async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
 }
 
 /// Logs etcd's warning if more than two intervals `elapsed` between two heartbeat rounds.
-fn warn_if_late(consensus: &Consensus, pause: Duration) {
+fn warn_if_late(consensus: &Consensus, elapsed: Duration) {
     let links = consensus.links();
     let (interval, expected) = (links.timeouts.heartbeat, links.timeouts.heartbeat * 2);
-    let Some(exceeded) = pause.checked_sub(expected) else { return };
+    let Some(exceeded) = elapsed.checked_sub(expected) else { return };
     for id in links.table.ids().into_iter().filter(|id| *id != consensus.member_id()) {
         links.late_heartbeats.inc();
         tracing::warn!(

@@ -22,12 +22,12 @@ impl LeaderLogger {
     /// Logs any change. `leader` is the current leader, or 0; `me` is the local member.
     pub fn log_changes(&mut self, me: u64, leader: u64, term: u64) {
         for event in self.events(leader).into_iter().flatten() {
-            let (words, whom) = match event {
-                LeaderEvent::Lost(whom) => ("lost leader", whom),
-                LeaderEvent::Elected(whom) => ("elected leader", whom),
+            let (verb, id) = match event {
+                LeaderEvent::Lost(id) => ("lost leader", id),
+                LeaderEvent::Elected(id) => ("elected leader", id),
             };
-            let leader = format!("{whom:x}");
-            tracing::info!(leader, term, "raft.node: {me:x} {words} {leader} at term {term}");
+            let leader = format!("{id:x}");
+            tracing::info!(leader, term, "raft.node: {me:x} {verb} {leader} at term {term}");
         }
     }
 
@@ -52,9 +52,9 @@ mod tests {
 
     #[test]
     fn a_loss_is_logged_at_the_second_poll_and_an_election_at_once() {
-        let mut leadership = LeaderLogger::default();
+        let mut logger = LeaderLogger::default();
         let events: Vec<Vec<LeaderEvent>> =
-            [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4].map(|leader| leadership.events(leader).into_iter().flatten().collect()).into();
+            [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4].map(|leader| logger.events(leader).into_iter().flatten().collect()).into();
         let (lost, elected) = (LeaderEvent::Lost, LeaderEvent::Elected);
         assert_eq!(
             events,

@@ -26,8 +26,8 @@ struct VoterReachability {
 }
 
 impl VoterReachability {
-    fn of(voters: &[u64], me: u64, answers: impl Fn(u64) -> bool) -> Self {
-        let missing = voters.iter().copied().filter(|id| *id != me && !answers(*id)).collect();
+    fn of(voters: &[u64], me: u64, is_reachable: impl Fn(u64) -> bool) -> Self {
+        let missing = voters.iter().copied().filter(|id| *id != me && !is_reachable(*id)).collect();
         Self { voters: voters.len(), missing }
     }
 
@@ -89,9 +89,9 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let reach = reachability(server);
         if reach.has_quorum() && server.consensus.status().leader != 0 {
-            let (there, voters) = (reach.reachable(), reach.voters);
+            let (reachable, voters) = (reach.reachable(), reach.voters);
             let lasted = began.elapsed();
-            tracing::info!(?lasted, "quorum restored after {}: {there} of {voters} voters reachable", format_duration(lasted));
+            tracing::info!(?lasted, "quorum restored after {}: {reachable} of {voters} voters reachable", format_duration(lasted));
             return;
         }
         if reminder.is_due() {
@@ -101,9 +101,9 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
 }
 
 fn log_loss(server: &Server, reach: &VoterReachability) {
-    let (there, voters, needed) = (reach.reachable(), reach.voters, reach.needed());
+    let (reachable, voters, needed) = (reach.reachable(), reach.voters, reach.needed());
     if reach.has_quorum() {
-        return tracing::warn!("{there} of {voters} voters reachable again; waiting for a leader election");
+        return tracing::warn!("{reachable} of {voters} voters reachable again; waiting for a leader election");
     }
     let (presence, table) = (server.members.presence(), &server.consensus.links().table);
     let missing = reach.missing.iter().map(|id| {
@@ -114,7 +114,7 @@ fn log_loss(server: &Server, reach: &VoterReachability) {
         }
     });
     let missing = missing.collect::<Vec<_>>().join("; ");
-    tracing::warn!(missing, "quorum lost, no majority: {there} of {voters} voters reachable, {needed} needed to write or elect a leader");
+    tracing::warn!(missing, "quorum lost, no majority: {reachable} of {voters} voters reachable, {needed} needed to write or elect a leader");
 }
 
 #[cfg(test)]

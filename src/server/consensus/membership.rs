@@ -112,7 +112,7 @@ impl Consensus {
             Precondition::CommittedLeaderId { committed_leader_id: CommittedLeaderId::new(term) },
         ];
         let payload = Payload { command: Some(Command::from(command)), membership: None };
-        let answer = match next {
+        let result = match next {
             MembershipChange::Members(next) => {
                 let nodes: BTreeMap<u64, Node> = next.peer_urls.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
                 let membership = Membership::new(vec![next.voters], nodes).expect("every voter is an existing node");
@@ -126,7 +126,7 @@ impl Consensus {
                 self.raft().change_membership_with_payload(request).await.map(|outcome| outcome.uniform)
             }
         };
-        answer.map(|ClientWriteResponse { log_id, .. }| position(&log_id)).map_err(failure)
+        result.map(|ClientWriteResponse { log_id, .. }| position(&log_id)).map_err(failure)
     }
 
     /// Returns the replication progress; `None` unless this member is the leader.

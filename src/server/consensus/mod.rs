@@ -98,9 +98,9 @@ impl Consensus {
     /// Runs `at` on the state in openraft's core; `None` once that has stopped. openraft's own
     /// `with_raft_state` logs an error whenever the caller was cancelled.
     pub(crate) async fn read_state<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
-        let (tell, told) = oneshot::channel();
-        self.raft.external_request(|state| drop(tell.send(at(state)))).await.ok()?;
-        told.await.ok()
+        let (sender, receiver) = oneshot::channel();
+        self.raft.external_request(|state| drop(sender.send(at(state)))).await.ok()?;
+        receiver.await.ok()
     }
 
     /// This member's id.
@@ -143,8 +143,8 @@ impl Consensus {
     /// # Errors
     /// Consensus has stopped.
     pub async fn pinned_state(&self) -> Result<PinnedState, Error> {
-        let taken = self.raft.with_state_machine(|state: &mut StateMachine| Box::pin(async { run_blocking(|| state.pinned_state()) }));
-        taken.await.map_err(|_| Error::Stopped)
+        let pinned = self.raft.with_state_machine(|state: &mut StateMachine| Box::pin(async { run_blocking(|| state.pinned_state()) }));
+        pinned.await.map_err(|_| Error::Stopped)
     }
 
     /// Sets whether the member record marks this member as a learner; `None` if there is no record.

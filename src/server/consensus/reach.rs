@@ -41,17 +41,17 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let links = server.consensus.links();
     let rejections = links.rejections.borrow().clone();
     let each = ids.iter().map(|id| {
-        let (name, urls, refusal) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(describe_rejection));
+        let (name, urls, rejection) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(describe_rejection));
         async move {
-            match refusal {
-                Some(refusal) => format!("{name} at {}: {refusal}", urls.join(" and ")),
+            match rejection {
+                Some(rejection) => format!("{name} at {}: {rejection}", urls.join(" and ")),
                 None => format!("{name} {}", diagnose_urls(&links.dialer, &urls, server.identity.cluster_id).await),
             }
         }
     });
-    let mut told = join_all(each).await;
-    told.sort_unstable();
-    told.join("; ")
+    let mut descriptions = join_all(each).await;
+    descriptions.sort_unstable();
+    descriptions.join("; ")
 }
 
 /// Probes each URL and describes the result.
@@ -135,14 +135,14 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Responds to every connection with these bytes, then closes it.
-    async fn serve(answer: &'static [u8]) -> String {
+    async fn serve(response: &'static [u8]) -> String {
         let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", port.local_addr().expect("it is bound"));
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = port.accept().await {
                 let mut request = [0; 1024];
                 let _ = stream.read(&mut request).await;
-                let _ = stream.write_all(answer).await;
+                let _ = stream.write_all(response).await;
             }
         });
         url
@@ -155,7 +155,7 @@ mod tests {
         let other = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
         let alert = b"\x15\x03\x03\x00\x02\x02\x28";
         let dialer = Dialer::default();
-        for (answer, cluster, expected) in [
+        for (response, cluster, expected) in [
             (&etcd[..], 10, "the peer is etcd"),
             (&rusd[..], 10, "it responds, but the peer connection is not established"),
             (&rusd[..], 11, "it belongs to another cluster"),
@@ -163,7 +163,7 @@ mod tests {
             (&other[..], 10, "the service at this URL is not a cluster member (status 404 Not Found)"),
             (&alert[..], 10, "it uses TLS, but its URL is http"),
         ] {
-            let text = diagnose(&dialer, &serve(answer).await, cluster).await;
+            let text = diagnose(&dialer, &serve(response).await, cluster).await;
             assert!(text.starts_with(expected), "{text} instead of {expected}");
         }
         let plain = serve(other).await.replace("http:", "https:");

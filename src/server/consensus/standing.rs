@@ -29,12 +29,12 @@ struct LearnerSources {
 impl LearnerStatus {
     /// Sets whether openraft considers this member a learner.
     pub fn by_raft(&self, learner: bool) {
-        self.update(|signs| signs.by_raft = learner);
+        self.update(|sources| sources.by_raft = learner);
     }
 
     /// Sets whether the member record marks it as a learner; `None` if there is no record.
     pub fn by_record(&self, learner: Option<bool>) {
-        self.update(|signs| signs.by_record = learner);
+        self.update(|sources| sources.by_record = learner);
     }
 
     /// Whether this member serves as a learner.
@@ -45,9 +45,9 @@ impl LearnerStatus {
     /// The result is stored under the lock, so that of two concurrent callers the later one sees
     /// both changes.
     fn update(&self, change: impl FnOnce(&mut LearnerSources)) {
-        let mut signs = self.sources.lock();
-        change(&mut signs);
-        self.learner.store(signs.by_record.unwrap_or(signs.by_raft), Ordering::Release);
+        let mut sources = self.sources.lock();
+        change(&mut sources);
+        self.learner.store(sources.by_record.unwrap_or(sources.by_raft), Ordering::Release);
     }
 }
 
@@ -57,17 +57,17 @@ mod tests {
 
     #[test]
     fn the_member_record_takes_precedence() {
-        let standing = LearnerStatus::default();
-        standing.by_raft(true);
-        assert!(standing.is_learner(), "nothing else is known yet");
-        standing.by_record(Some(false));
-        assert!(!standing.is_learner(), "a pending voter");
-        standing.by_raft(true);
-        assert!(!standing.is_learner(), "still a learner in openraft");
-        standing.by_raft(false);
-        standing.by_record(Some(true));
-        assert!(standing.is_learner());
-        standing.by_record(None);
-        assert!(!standing.is_learner());
+        let status = LearnerStatus::default();
+        status.by_raft(true);
+        assert!(status.is_learner(), "nothing else is known yet");
+        status.by_record(Some(false));
+        assert!(!status.is_learner(), "a pending voter");
+        status.by_raft(true);
+        assert!(!status.is_learner(), "still a learner in openraft");
+        status.by_raft(false);
+        status.by_record(Some(true));
+        assert!(status.is_learner());
+        status.by_record(None);
+        assert!(!status.is_learner());
     }
 }

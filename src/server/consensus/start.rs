@@ -117,7 +117,7 @@ impl Consensus {
     ///
     /// # Errors
     /// This member is not an initial member, or openraft has stopped.
-    pub async fn initialize(&self, founders: BTreeMap<u64, Vec<String>>, first: bool) -> Result<(), StartError> {
+    pub async fn initialize(&self, initial_members: BTreeMap<u64, Vec<String>>, first: bool) -> Result<(), StartError> {
         if !first {
             let mut leader = self.watch_leader();
             let _ = tokio::time::timeout(self.timeouts().stall, leader.wait_for(|leader| *leader != 0)).await;
@@ -125,8 +125,8 @@ impl Consensus {
         if self.raft.is_initialized().await.map_err(|_| StartError::Stopped)? {
             return Ok(());
         }
-        let founders: BTreeMap<u64, Node> = founders.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
-        match self.raft.initialize(founders).await {
+        let initial_members: BTreeMap<u64, Node> = initial_members.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
+        match self.raft.initialize(initial_members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(error)) => Err(StartError::Founders(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(StartError::Stopped),

@@ -81,18 +81,18 @@ impl Consensus {
     pub fn leader(&self) -> u64 {
         match self.leader_cache.live_leader.load(Ordering::Acquire) {
             0 => self.status().leader,
-            present => present,
+            live_leader => live_leader,
         }
     }
 
     /// Keeps [`Self::leader`] fresh, so that responses need no liveness check, and logs leader
     /// changes. Runs until consensus stops.
     pub async fn refresh_leader_cache(self: Arc<Self>) {
-        let (mut leadership, mut changed) = (LeaderLogger::default(), self.watch_leader());
-        let look = async {
+        let (mut logger, mut changed) = (LeaderLogger::default(), self.watch_leader());
+        let refresh = async {
             loop {
                 let RaftStatus { leader, term, .. } = self.status();
-                leadership.log_changes(self.member_id, leader, term);
+                logger.log_changes(self.member_id, leader, term);
                 // After a restart a member briefly reports its former leader without having heard
                 // from it. That must not count, because peers use this number for fencing.
                 let serves = leader == self.member_id || (leader != 0 && self.links.contact.leader.is_within(self.timeouts().election));
@@ -106,7 +106,7 @@ impl Consensus {
                 let _ = tokio::time::timeout(self.timeouts().heartbeat, changed.changed()).await;
             }
         };
-        self.stop.run_until_cancelled(look).await;
+        self.stop.run_until_cancelled(refresh).await;
     }
 
     /// Returns the current view. This takes a few locks.
@@ -152,9 +152,9 @@ impl Consensus {
         }
         let election = self.timeouts().election;
         if view.leader == self.member_id {
-            let leads = view.single_voter || self.has_quorum_within(election);
-            self.has_led.fetch_or(leads, Ordering::Relaxed);
-            return leads;
+            let is_leader = view.single_voter || self.has_quorum_within(election);
+            self.has_led.fetch_or(is_leader, Ordering::Relaxed);
+            return is_leader;
         }
         self.links.contact.leader.is_within(election) || view.since.elapsed() < election
     }
@@ -204,12 +204,12 @@ impl Consensus {
         if self.stop.is_cancelled() {
             return;
         }
-        let why = match &self.raft.metrics().borrow_watched().running_state {
+        let reason = match &self.raft.metrics().borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
             Ok(()) => "raft stopped".to_owned(),
         };
-        tracing::error!("consensus has stopped: {why}");
-        self.failed.send_replace(Some(why));
+        tracing::error!("consensus has stopped: {reason}");
+        self.failed.send_replace(Some(reason));
     }
 
     fn publish(&self, old: RaftView, new: RaftView) {

@@ -136,9 +136,9 @@ impl Waiters {
     /// is, once an entry of a later term is applied: no more entries of `term` follow, and every
     /// applied one has notified its waiter. Never resolves if a snapshot was installed since
     /// `epoch`, because the snapshot may contain the proposal.
-    pub async fn lost(&self, era: ApplyEpoch, term: u64) {
+    pub async fn lost(&self, epoch: ApplyEpoch, term: u64) {
         let mut now = self.epoch.subscribe();
-        let later = now.wait_for(|now| now.term > term || now.installs != era.installs).await.map(|now| now.installs == era.installs);
+        let later = now.wait_for(|now| now.term > term || now.installs != epoch.installs).await.map(|now| now.installs == epoch.installs);
         if !matches!(later, Ok(true)) {
             std::future::pending::<()>().await;
         }
@@ -146,9 +146,9 @@ impl Waiters {
 
     /// Resolves once a snapshot is installed after `epoch`. Local waiters are never notified of the
     /// entries in it.
-    pub async fn installed_since(&self, era: ApplyEpoch) {
+    pub async fn installed_since(&self, epoch: ApplyEpoch) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.epoch.subscribe().wait_for(|now| now.installs != era.installs).await;
+        let _ = self.epoch.subscribe().wait_for(|now| now.installs != epoch.installs).await;
     }
 
     /// Registers a request. Dropping the waiter deregisters it.
@@ -195,14 +195,14 @@ impl ResultSink for Waiters {
         // Without subscribers this costs one lock and no wake-up.
         self.applied.send_modify(|index| *index = (*index).max(applied.index + 1));
         if self.epoch.borrow().term < applied.term {
-            self.epoch.send_modify(|era| era.term = applied.term);
+            self.epoch.send_modify(|epoch| epoch.term = applied.term);
             self.applied_term.send_replace(applied.term);
         }
     }
 
     fn installed(&self, applied: LogPosition) {
         // Must come first, so that no waiter mistakes the new term for proof of a loss.
-        self.epoch.send_modify(|era| era.installs += 1);
+        self.epoch.send_modify(|epoch| epoch.installs += 1);
         self.advanced(applied);
     }
 }
@@ -294,8 +294,8 @@ mod tests {
     async fn a_later_term_proves_a_loss_unless_a_snapshot_hid_it() {
         let waiters = Waiters::new(7);
         let term = |term| LogPosition { term, index: 9 };
-        let era = waiters.epoch();
-        let lost = waiters.lost(era, 3);
+        let epoch = waiters.epoch();
+        let lost = waiters.lost(epoch, 3);
         tokio::pin!(lost);
         waiters.advanced(term(3));
         assert!(futures::poll!(&mut lost).is_pending(), "still the same term");

@@ -29,7 +29,7 @@ pub struct BackupMetrics {
 impl BackupMetrics {
     /// Start time and size of the newest backup.
     pub fn newest(&self) -> Option<(DateTime<Utc>, u64)> {
-        self.newest.lock().as_ref().map(|kept| (kept.time, kept.bytes))
+        self.newest.lock().as_ref().map(|backup| (backup.time, backup.bytes))
     }
 }
 
@@ -47,7 +47,7 @@ enum BackupError {
 pub async fn run(server: &Arc<Server>) {
     let config = &server.config.backups;
     let Some(directory) = config.directory.clone() else { return };
-    let shelf = Arc::new(BackupDir {
+    let backup_dir = Arc::new(BackupDir {
         directory,
         data_dir: server.config.data_dir.clone(),
         cluster_id: server.identity.cluster_id,
@@ -59,19 +59,19 @@ pub async fn run(server: &Arc<Server>) {
         if config.only_leader {
             server.consensus.wait_until_leader().await;
         }
-        let newest = newest(&shelf).await;
-        let due = newest.as_ref().map_or(Duration::ZERO, |kept| time_until_due(kept.time, config.interval));
+        let newest = newest(&backup_dir).await;
+        let due = newest.as_ref().map_or(Duration::ZERO, |backup| time_until_due(backup.time, config.interval));
         *server.backups.newest.lock() = newest;
         if !due.is_zero() {
             // The leader may have changed by then.
             tokio::time::sleep(due).await;
             continue;
         }
-        match back_up(server, &shelf).await {
-            Ok(kept) => {
+        match back_up(server, &backup_dir).await {
+            Ok(backup) => {
                 server.backups.made.inc();
-                tracing::info!(path = %kept.path.display(), bytes = kept.bytes, "wrote a backup and verified it");
-                *server.backups.newest.lock() = Some(kept);
+                tracing::info!(path = %backup.path.display(), bytes = backup.bytes, "wrote a backup and verified it");
+                *server.backups.newest.lock() = Some(backup);
             }
             Err(error) => {
                 server.backups.failed.inc();
@@ -83,9 +83,9 @@ pub async fn run(server: &Arc<Server>) {
 }
 
 /// The newest backup, if the directory is readable.
-async fn newest(shelf: &Arc<BackupDir>) -> Option<BackupFile> {
-    let shelf = shelf.clone();
-    tokio::task::spawn_blocking(move || shelf.all().ok()?.pop()).await.ok()?
+async fn newest(backup_dir: &Arc<BackupDir>) -> Option<BackupFile> {
+    let backup_dir = backup_dir.clone();
+    tokio::task::spawn_blocking(move || backup_dir.all().ok()?.pop()).await.ok()?
 }
 
 /// Time until a backup is older than `interval`. A backup dated in the future counts as overdue.
@@ -93,8 +93,8 @@ fn time_until_due(time: DateTime<Utc>, interval: Duration) -> Duration {
     (Utc::now() - time).to_std().map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }
 
-async fn back_up(server: &Arc<Server>, shelf: &Arc<BackupDir>) -> Result<BackupFile, BackupError> {
+async fn back_up(server: &Arc<Server>, backup_dir: &Arc<BackupDir>) -> Result<BackupFile, BackupError> {
     let moment = server.consensus.pinned_state().await?;
-    let (shelf, runtime) = (shelf.clone(), tokio::runtime::Handle::current());
-    tokio::task::spawn_blocking(move || Ok(shelf.add(moment, Utc::now(), &runtime)?)).await.map_err(|_| BackupError::Gone)?
+    let (backup_dir, runtime) = (backup_dir.clone(), tokio::runtime::Handle::current());
+    tokio::task::spawn_blocking(move || Ok(backup_dir.add(moment, Utc::now(), &runtime)?)).await.map_err(|_| BackupError::Gone)?
 }

@@ -53,11 +53,11 @@ impl Certificates {
 
     /// Returns each certificate once, with the sides that use it.
     fn in_use(&self) -> BTreeMap<CertificateInUse, &'static str> {
-        let called =
+        let served =
             self.serving.iter().flat_map(|(side, acceptor)| acceptor.in_use().into_iter().map(move |certificate| (certificate, *side)));
-        let calling = self.dialing.iter().flat_map(|connector| connector.in_use()).map(|certificate| (certificate, "peer"));
+        let dialing = self.dialing.iter().flat_map(|connector| connector.in_use()).map(|certificate| (certificate, "peer"));
         let mut certificates = BTreeMap::new();
-        for (certificate, side) in called.chain(calling) {
+        for (certificate, side) in served.chain(dialing) {
             let sides = certificates.entry(certificate).or_insert(side);
             *sides = if *sides == side { side } else { "client and peer" };
         }
@@ -169,8 +169,8 @@ mod tests {
     /// each notice.
     fn notices(certificates: &BTreeMap<CertificateInUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
         let (mut warned, end) = (NoticeCounts::default(), certificates.keys().map(|one| one.expiry.0).min().expect("there is one"));
-        let looks = (end - before..=end + after).step_by(10);
-        looks.flat_map(|now| warned.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
+        let checks = (end - before..=end + after).step_by(10);
+        checks.flat_map(|now| warned.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
     }
 
     #[test]
@@ -194,12 +194,12 @@ mod tests {
     fn renewal_and_clock_jumps_are_logged() {
         let (mut warned, now) = (NoticeCounts::default(), 2_000_000_000);
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
-        let mut look = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
-        assert_eq!(look(now + 100 * DAY, now), NOTHING);
-        assert_eq!(look(now + 2 * DAY, now), [2 * DAY], "replaced by one that expires sooner");
-        assert_eq!(look(now + 90 * DAY, now), [90 * DAY], "it was renewed");
-        assert_eq!(look(now + 90 * DAY, now), NOTHING);
-        assert_eq!(look(now + 90 * DAY, now + 91 * DAY), [-DAY], "the clock has jumped");
-        assert_eq!(look(now + 90 * DAY, now), [90 * DAY], "and back");
+        let mut check = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
+        assert_eq!(check(now + 100 * DAY, now), NOTHING);
+        assert_eq!(check(now + 2 * DAY, now), [2 * DAY], "replaced by one that expires sooner");
+        assert_eq!(check(now + 90 * DAY, now), [90 * DAY], "it was renewed");
+        assert_eq!(check(now + 90 * DAY, now), NOTHING);
+        assert_eq!(check(now + 90 * DAY, now + 91 * DAY), [-DAY], "the clock has jumped");
+        assert_eq!(check(now + 90 * DAY, now), [90 * DAY], "and back");
     }
 }

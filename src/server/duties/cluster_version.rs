@@ -43,9 +43,9 @@ pub async fn decide(server: &Server, presence: &Liveness) {
 /// Checks every `--downgrade-check-time` whether a downgrade is complete, and ends it. Returns only
 /// if that interval is zero.
 pub async fn finish_downgrades(server: &Server, presence: &Liveness) {
-    let pause = server.config.downgrade_check_time;
-    while !pause.is_zero() {
-        tokio::time::sleep(pause).await;
+    let interval = server.config.downgrade_check_time;
+    while !interval.is_zero() {
+        tokio::time::sleep(interval).await;
         server.consensus.wait_until_leader().await;
         let target = current_target(&server.state);
         let Some((major, minor)) = target else { continue };

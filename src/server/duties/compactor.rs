@@ -112,12 +112,12 @@ impl Compactor {
 
 /// Garbage-collects compacted records, in batches small enough not to delay puts.
 pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
-    let (batch, pause) = (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
+    let (batch, delay) = (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
     while stop.run_until_cancelled(tokio::time::sleep(GC_POLL_INTERVAL)).await.is_some() {
         loop {
             let store = server.state.store();
             match tokio::task::spawn_blocking(move || store.compact_some(batch)).await {
-                Ok(Ok(true)) if !stop.is_cancelled() => tokio::time::sleep(pause).await,
+                Ok(Ok(true)) if !stop.is_cancelled() => tokio::time::sleep(delay).await,
                 Ok(Err(error)) => {
                     tracing::error!(%error, "compaction failed");
                     break;

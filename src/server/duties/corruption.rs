@@ -67,12 +67,12 @@ type KvHash = (u32, i64);
 
 /// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
 /// compacted.
-pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Option<KvHash> {
-    let (revision, paced) = (question.revision, question.paced);
+pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> Option<KvHash> {
+    let (revision, paced) = (hash_request.revision, hash_request.paced);
     if revision <= 0 {
         return None;
     }
-    if question.of_compaction {
+    if hash_request.of_compaction {
         return state.store().compaction_hash(revision);
     }
     let mut published = state.revision();
@@ -97,11 +97,11 @@ pub async fn local_hash(state: &Arc<State>, question: pb::HashQuestion) -> Optio
 }
 
 /// Serves a peer's hash request.
-pub async fn serve_hash(state: &Arc<State>, question: pb::HashQuestion) -> pb::HashAnswer {
-    if question.form != HASH_FORMAT {
+pub async fn serve_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> pb::HashAnswer {
+    if hash_request.form != HASH_FORMAT {
         return pb::HashAnswer::default();
     }
-    match local_hash(state, question).await {
+    match local_hash(state, hash_request).await {
         Some((hash, compact_revision)) => pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT },
         None => pb::HashAnswer::default(),
     }
@@ -134,7 +134,7 @@ impl Comparison {
 /// Compares `own` with the responses that have the same compact revision. As in etcd, a majority is
 /// counted over all members asked.
 fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison {
-    let comparable = others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
+    let comparable = others.iter().filter_map(|(id, response)| Some((*id, response.filter(|response| response.1 == own.1)?.0)));
     let all: Vec<(u64, u32)> = comparable.chain([(me, own.0)]).collect();
     let same = |hash: u32| all.iter().filter(|(_, other)| *other == hash).count();
     let members = others.len() + 1;
@@ -148,24 +148,24 @@ fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison
     }
 }
 
-async fn request_hash(server: &Server, id: u64, question: pb::HashQuestion, patience: Duration) -> Option<KvHash> {
-    let question = pb::HashQuestion { form: HASH_FORMAT, ..question };
+async fn request_hash(server: &Server, id: u64, hash_request: pb::HashQuestion, timeout: Duration) -> Option<KvHash> {
+    let hash_request = pb::HashQuestion { form: HASH_FORMAT, ..hash_request };
     let send = |mut client: Client, request| async move { client.hash(request).await };
-    let answer = server.consensus.links().call(id, TrafficClass::Forward, Some(patience), question, send).await.ok()?;
-    (answer.known && answer.form == HASH_FORMAT).then_some((answer.hash, answer.compact_revision))
+    let response = server.consensus.links().call(id, TrafficClass::Forward, Some(timeout), hash_request, send).await.ok()?;
+    (response.known && response.form == HASH_FORMAT).then_some((response.hash, response.compact_revision))
 }
 
-async fn peer_hashes(server: &Server, question: pb::HashQuestion, patience: Duration) -> Vec<(u64, Option<KvHash>)> {
+async fn peer_hashes(server: &Server, hash_request: pb::HashQuestion, timeout: Duration) -> Vec<(u64, Option<KvHash>)> {
     let me = server.identity.member_id;
     // A member that has never started has no history.
-    let came = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
-    let others = came.map(|member| member.id).filter(|id| *id != me);
-    join_all(others.map(|id| async move { (id, request_hash(server, id, question, patience).await) })).await
+    let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
+    let others = started.map(|member| member.id).filter(|id| *id != me);
+    join_all(others.map(|id| async move { (id, request_hash(server, id, hash_request, timeout).await) })).await
 }
 
 /// Requests and compares all members' hashes; `None` if there is no local hash.
-async fn compare_members(server: &Server, question: pb::HashQuestion) -> Option<Comparison> {
-    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, RPC_TIMEOUT));
+async fn compare_members(server: &Server, hash_request: pb::HashQuestion) -> Option<Comparison> {
+    let (own, others) = tokio::join!(local_hash(&server.state, hash_request), peer_hashes(server, hash_request, RPC_TIMEOUT));
     Some(compare(server.identity.member_id, own?, &others))
 }
 
@@ -238,12 +238,12 @@ impl CheckKind {
 /// [`CATCH_UP_TIMEOUT`]. After a mismatch, the hashes count as equal only if all members agree.
 async fn check(server: &Server, kind: CheckKind) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    let Some(mut question) = kind.hash_request(&server.state) else { return };
+    let Some(mut hash_request) = kind.hash_request(&server.state) else { return };
     let (mut before, mut differed) = (None, false);
     loop {
-        let Some(found) = compare_members(server, question).await else { return };
-        let revision = question.revision;
-        let waits = match found {
+        let Some(comparison) = compare_members(server, hash_request).await else { return };
+        let revision = hash_request.revision;
+        let waits = match comparison {
             Comparison::Equal { members, waiting } if !differed || !waiting => {
                 tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
                 return;
@@ -252,20 +252,20 @@ async fn check(server: &Server, kind: CheckKind) {
             Comparison::Different(_) => false,
         };
         if !differed {
-            tracing::warn!(?kind, whose = found.names(), revision, waits, "hash mismatch between members");
+            tracing::warn!(?kind, whose = comparison.names(), revision, waits, "hash mismatch between members");
             differed = true;
         }
         if waits {
             before = None;
             tokio::time::sleep(POLL_INTERVAL).await;
-        } else if before.replace(found).is_some() {
+        } else if before.replace(comparison).is_some() {
             break;
         }
         // A compaction's hash stays available until ten newer ones exist, so only a full check
         // needs a newer revision.
         if let CheckKind::Full { .. } = kind {
             let Some(newer) = kind.hash_request(&server.state) else { return };
-            question = newer;
+            hash_request = newer;
         }
     }
     match before {
@@ -297,15 +297,15 @@ async fn raise(server: &Server, id: u64) {
 /// Verifies any CORRUPT alarm that names this member. Never returns.
 pub async fn verify_alarm(server: &Server) {
     let me = server.identity.member_id;
-    let is_accused = || server.state.is_alarmed(me, AlarmType::Corrupt);
+    let is_alarmed = || server.state.is_alarmed(me, AlarmType::Corrupt);
     loop {
-        if is_accused() {
-            let is_wrong = differs(server, &is_accused).await;
-            server.local_corruption.is_corrupt.store(is_wrong, Ordering::Relaxed);
-            if is_wrong {
+        if is_alarmed() {
+            let is_corrupt = differs(server, &is_alarmed).await;
+            server.local_corruption.is_corrupt.store(is_corrupt, Ordering::Relaxed);
+            if is_corrupt {
                 tracing::error!("data corruption: this member's hash differs from the majority's; rejecting reads until the CORRUPT alarm is disarmed");
             }
-            while is_accused() {
+            while is_alarmed() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             server.local_corruption.is_corrupt.store(false, Ordering::Relaxed);
@@ -320,14 +320,14 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
     let mut before = None;
     while is_wanted() {
         let began = Instant::now();
-        let Some(question) = (CheckKind::Full { paced: false }).hash_request(&server.state) else { return false };
-        let found = compare_members(server, question).await;
-        match &found {
+        let Some(hash_request) = (CheckKind::Full { paced: false }).hash_request(&server.state) else { return false };
+        let comparison = compare_members(server, hash_request).await;
+        match &comparison {
             Some(Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false }) => return false,
-            Some(Comparison::Different(whose)) if before == found => return whose.contains(&server.identity.member_id),
+            Some(Comparison::Different(whose)) if before == comparison => return whose.contains(&server.identity.member_id),
             _ => {}
         }
-        before = found;
+        before = comparison;
         // Back off: peers may be down for a while, and a full hash is expensive.
         tokio::time::sleep(POLL_INTERVAL.max(began.elapsed() * STEP_SLEEP_FACTOR)).await;
     }
@@ -337,10 +337,10 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
 /// The startup check. Fails if more peers have a different hash than have the same one.
 pub async fn initial_check_passes(server: &Server) -> bool {
     let revision = server.state.store().revision();
-    let question = pb::HashQuestion { revision, ..Default::default() };
-    let (own, others) = tokio::join!(local_hash(&server.state, question), peer_hashes(server, question, INITIAL_RPC_TIMEOUT));
+    let hash_request = pb::HashQuestion { revision, ..Default::default() };
+    let (own, others) = tokio::join!(local_hash(&server.state, hash_request), peer_hashes(server, hash_request, INITIAL_RPC_TIMEOUT));
     let Some(own) = own else { return true };
-    let comparable = || others.iter().filter_map(|(id, answer)| Some((*id, answer.filter(|answer| answer.1 == own.1)?.0)));
+    let comparable = || others.iter().filter_map(|(id, response)| Some((*id, response.filter(|response| response.1 == own.1)?.0)));
     let different: Vec<String> = comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
     let same = comparable().count() - different.len();
     if different.is_empty() {
@@ -386,8 +386,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink)).expect("a store");
         for (form, known) in [(0, false), (HASH_FORMAT, true), (HASH_FORMAT + 1, false)] {
-            let question = pb::HashQuestion { revision: 1, form, ..Default::default() };
-            assert_eq!(serve_hash(&opened.state, question).await.known, known, "form {form}");
+            let hash_request = pb::HashQuestion { revision: 1, form, ..Default::default() };
+            assert_eq!(serve_hash(&opened.state, hash_request).await.known, known, "form {form}");
         }
     }
 }

@@ -39,8 +39,8 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
         protocol_version: rusd_network::protocol().1,
     };
     loop {
-        let who = Principal::member();
-        let proposal = server.propose.submit_idempotent(proposal::Command::PublishMember(record.clone()), &who);
+        let principal = Principal::member();
+        let proposal = server.propose.submit_idempotent(proposal::Command::PublishMember(record.clone()), &principal);
         match cancel.run_until_cancelled(proposal).await {
             Some(Ok(_)) => return Ok(()),
             Some(Err(Error::Rejected(Rejection::OtherDataDir))) => return Err(PublishError::Wiped),
@@ -58,7 +58,7 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
 /// every name in `--initial-cluster`, even of members that never started. The first log entry,
 /// identical on all initial members, cannot carry names: it holds only the inputs of the cluster
 /// id.
-pub async fn publish_initial_names(server: &Server, founders: &[InitialMember]) {
+pub async fn publish_initial_names(server: &Server, initial_members: &[InitialMember]) {
     tokio::time::sleep(NAME_GRACE_PERIOD).await;
     loop {
         server.consensus.wait_until_leader().await;
@@ -68,10 +68,10 @@ pub async fn publish_initial_names(server: &Server, founders: &[InitialMember]) 
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        let nameless = |founder: &&InitialMember| members.iter().any(|member| member.id == founder.id && member.name.is_empty());
-        let Some(founder) = founders.iter().find(nameless) else { return };
+        let nameless = |initial: &&InitialMember| members.iter().any(|member| member.id == initial.id && member.name.is_empty());
+        let Some(initial) = initial_members.iter().find(nameless) else { return };
         // This record has no data directory id, so it is rejected if the member publishes first.
-        let record = command::PublishMember { id: founder.id, name: founder.name.clone(), ..command::PublishMember::default() };
+        let record = command::PublishMember { id: initial.id, name: initial.name.clone(), ..command::PublishMember::default() };
         if let Err(error) = server.propose.submit(proposal::Command::PublishMember(record), &Principal::member()).await {
             tracing::debug!(%error, "failed to publish an initial member's name");
             tokio::time::sleep(NAME_GRACE_PERIOD).await;

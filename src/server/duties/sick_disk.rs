@@ -24,14 +24,14 @@ pub fn is_slow(engine: &Engine, election_timeout: Duration) -> bool {
 /// Transfers leadership whenever the disk is slow.
 pub async fn watch(server: &Server) {
     let election_timeout = server.config.election_timeout;
-    let mut rest_until = Instant::now();
+    let mut cooldown_until = Instant::now();
     loop {
         server.consensus.wait_until_leader().await;
-        if Instant::now() >= rest_until
+        if Instant::now() >= cooldown_until
             && is_slow(&server.engine, election_timeout)
             && let Some(to) = server.members.leader_transfer().healthy_successor()
         {
-            rest_until = Instant::now() + TRANSFER_COOLDOWN;
+            cooldown_until = Instant::now() + TRANSFER_COOLDOWN;
             tracing::warn!(to = format!("{to:x}"), "slow fsync: this leader's disk is sick; transferring leadership");
             if let Err(error) = server.members.leader_transfer().to(to, election_timeout, server.consensus.timeouts().stall).await {
                 tracing::warn!(%error, "leader transfer failed");

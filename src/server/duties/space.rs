@@ -44,7 +44,7 @@ const SPARE_BYTES: u64 = 32 << 20;
 /// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
 /// because other processes can also fill the disk.
 pub async fn watch(server: &Server) {
-    let (mut free_at_warning, mut fullness, mut need) = (u64::MAX, 0, QuorumDependency::default());
+    let (mut free_at_warning, mut fullness, mut dependency) = (u64::MAX, 0, QuorumDependency::default());
     loop {
         let engine = server.engine.clone();
         // The disk may hang.
@@ -59,7 +59,7 @@ pub async fn watch(server: &Server) {
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
-        server.quota.set_quorum_needs_disk(need.must_stop_writes(server));
+        server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
         if server.quota.is_disk_full(server) || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace)) {
             quota::raise(server).await;
         }
@@ -155,12 +155,12 @@ pub async fn reclaim(server: &Server) {
         // Under heavy writes, the longer it takes the less it gains.
         let factor = if is_busy { 0 } else { STEP_SLEEP_FACTOR };
         // Do not throttle while a Defragment RPC waits for this run.
-        let rest = move |took: Duration| {
+        let delay = move |took: Duration| {
             if requests.defragmenting.get() == 0 {
                 std::thread::sleep(took * factor);
             }
         };
-        let outcome = shrink(&server.engine, rest).await;
+        let outcome = shrink(&server.engine, delay).await;
         let fails = outcome.is_err();
         let after = server.engine.usage();
         let gained = before.file_bytes.saturating_sub(after.file_bytes);
@@ -173,10 +173,10 @@ pub async fn reclaim(server: &Server) {
             Err(error) if last.is_some_and(|last| last.failed) => tracing::debug!(%error, "background defragmentation failed again"),
             Err(error) => tracing::warn!(%error, "background defragmentation failed"),
         }
-        let in_vain = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
+        let ineffective = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
         // Only concurrent changes can leave a new file severely fragmented.
         let was_busy = is_busy || (!fails && is_severely_fragmented(after) && !server.engine.is_low());
-        last = Some(ReclaimOutcome { at: Instant::now(), took: begun.elapsed(), failed: fails, ineffective: in_vain, was_busy });
+        last = Some(ReclaimOutcome { at: Instant::now(), took: begun.elapsed(), failed: fails, ineffective, was_busy });
     }
 }
 
@@ -198,8 +198,8 @@ impl ReclaimOutcome {
         if self.was_busy && !is_busy {
             return Duration::ZERO;
         }
-        let rest = if is_severely_fragmented(usage) && !self.failed { self.took } else { self.took * COOLDOWN_FACTOR };
-        if self.ineffective { rest.max(INEFFECTIVE_COOLDOWN) } else { rest }
+        let delay = if is_severely_fragmented(usage) && !self.failed { self.took } else { self.took * COOLDOWN_FACTOR };
+        if self.ineffective { delay.max(INEFFECTIVE_COOLDOWN) } else { delay }
     }
 }
 
@@ -213,9 +213,9 @@ fn is_fragmented(usage: Usage, disk_is_low: bool) -> bool {
 
 /// Copies the live data into a smaller file. `delay` is called after each step with the step's
 /// duration.
-async fn shrink(engine: &Engine, rest: impl Fn(Duration) + Send + 'static) -> Result<(), StorageError> {
+async fn shrink(engine: &Engine, delay: impl Fn(Duration) + Send + 'static) -> Result<(), StorageError> {
     let engine = engine.clone();
-    let moved = blocking(move || engine.relocate(&rest)).await;
+    let moved = blocking(move || engine.relocate(&delay)).await;
     moved.unwrap_or(Err(StorageError::Ended("the defragmentation thread exited")))
 }
 

@@ -20,16 +20,16 @@ pub struct RevisionTimes(Mutex<Vec<(Instant, i64)>>);
 impl RevisionTimes {
     /// Records `revision` as current at `at`.
     fn add(&self, at: Instant, revision: i64) {
-        let mut notes = self.0.lock();
-        if notes.len() == MAX_SAMPLES {
-            let mut place = 0;
+        let mut samples = self.0.lock();
+        if samples.len() == MAX_SAMPLES {
+            let mut position = 0;
             // Keep the first sample: it marks when sampling started.
-            notes.retain(|_| {
-                place += 1;
-                place > MAX_SAMPLES / 2 || place % 2 == 1
+            samples.retain(|_| {
+                position += 1;
+                position > MAX_SAMPLES / 2 || position % 2 == 1
             });
         }
-        notes.push((at, revision));
+        samples.push((at, revision));
     }
 
     fn newest(&self) -> Option<i64> {
@@ -40,13 +40,13 @@ impl RevisionTimes {
     /// upper bound on the time in which all later revisions were written. `None` before the first
     /// sample.
     pub fn since(&self, ago: Duration) -> Option<(i64, Duration)> {
-        let (now, notes) = (Instant::now(), self.0.lock());
+        let (now, samples) = (Instant::now(), self.0.lock());
         let age = |(at, _): &(Instant, i64)| now.saturating_duration_since(*at);
-        let place = notes.iter().rposition(|note| age(note) >= ago).unwrap_or(0);
-        let (note, next) = (notes.get(place)?, notes.get(place + 1));
+        let position = samples.iter().rposition(|sample| age(sample) >= ago).unwrap_or(0);
+        let (sample, next) = (samples.get(position)?, samples.get(position + 1));
         // Only new revisions are sampled, so nothing was written until one interval before the next
         // sample.
-        Some((note.1, age(note).min(next.map_or(Duration::ZERO, age) + SAMPLE_INTERVAL)))
+        Some((sample.1, age(sample).min(next.map_or(Duration::ZERO, age) + SAMPLE_INTERVAL)))
     }
 
     /// Age and revision of each sample, oldest first.
@@ -89,9 +89,9 @@ fn samples_are_bounded_and_keep_the_first() {
     let (times, start) = (RevisionTimes::default(), Instant::now());
     let count = 100_000;
     (0..count).for_each(|number| times.add(start + SAMPLE_INTERVAL * number, i64::from(number)));
-    let notes = times.0.lock();
-    assert!(notes.len() <= MAX_SAMPLES && notes.is_sorted());
-    assert_eq!((notes[0].1, notes[notes.len() - 1].1), (0, i64::from(count) - 1));
-    let newest = &notes[notes.len() - MAX_SAMPLES / 4..];
+    let samples = times.0.lock();
+    assert!(samples.len() <= MAX_SAMPLES && samples.is_sorted());
+    assert_eq!((samples[0].1, samples[samples.len() - 1].1), (0, i64::from(count) - 1));
+    let newest = &samples[samples.len() - MAX_SAMPLES / 4..];
     assert!(newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1), "the newest samples are not thinned");
 }

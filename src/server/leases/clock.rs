@@ -136,10 +136,10 @@ impl LeaseDeadline {
     /// own `extension`. Never 0, which means no checkpoint.
     fn remaining_ttl_secs(&self, now: Instant, extension: Duration) -> Option<i64> {
         let left = self.at.saturating_duration_since(now);
-        let told = left.saturating_sub(extension.min(EXTENSION_MIN));
-        let secs = (told.as_secs() + u64::from(told.subsec_nanos() > 0)).max(1) as i64;
-        let tells_something = self.expiry == ExpiryState::Open && self.checkpoint != CheckpointState::Proposing && !left.is_zero() && secs < self.ttl_secs;
-        tells_something.then_some(secs)
+        let remaining = left.saturating_sub(extension.min(EXTENSION_MIN));
+        let secs = (remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0)).max(1) as i64;
+        let is_useful = self.expiry == ExpiryState::Open && self.checkpoint != CheckpointState::Proposing && !left.is_zero() && secs < self.ttl_secs;
+        is_useful.then_some(secs)
     }
 
     /// When the next expiry step of this lease is due.
@@ -198,11 +198,11 @@ impl LeaseClock {
     /// Advances the clock. `has_quorum` is whether there was a quorum at or after `now`. No time
     /// passes between a call without a quorum and the next call with one, because clients could not
     /// renew meanwhile.
-    pub fn advance(&mut self, now: Instant, heard: bool) {
+    pub fn advance(&mut self, now: Instant, has_quorum: bool) {
         if self.has_quorum {
             self.now += now.saturating_duration_since(self.real_now);
         }
-        (self.real_now, self.has_quorum) = (now, heard);
+        (self.real_now, self.has_quorum) = (now, has_quorum);
     }
 
     /// This clock's time at its last advance.
@@ -222,16 +222,16 @@ impl LeaseClock {
         self.start_with(lease, ttl, first_checkpoint_delay(ttl));
     }
 
-    fn start_with(&mut self, lease: &state::Lease, left: Duration, pause: Duration) {
+    fn start_with(&mut self, lease: &state::Lease, left: Duration, delay: Duration) {
         let at = self.now + left;
         let checkpoint = if lease.remaining_ttl_secs > 0 { CheckpointState::Set } else { CheckpointState::None };
-        let (ttl_secs, granted, end) = (lease.ttl_secs, lease.granted, ExpiryState::Open);
-        let deadline = LeaseDeadline { ttl_secs, granted, at, expiry: end, checkpoint, checkpoint_at: at, queued: None, settled: None };
+        let (ttl_secs, granted, expiry) = (lease.ttl_secs, lease.granted, ExpiryState::Open);
+        let deadline = LeaseDeadline { ttl_secs, granted, at, expiry, checkpoint, checkpoint_at: at, queued: None, settled: None };
         if let Some(mut earlier) = self.leases.insert(lease.id, deadline) {
             earlier.settle();
         }
         self.expiries.push(Reverse((at, lease.id)));
-        self.schedule_checkpoint(lease.id, pause);
+        self.schedule_checkpoint(lease.id, delay);
     }
 
     /// Returns the deadline of an existing lease. If its grant was not observed, the deadline
@@ -244,9 +244,9 @@ impl LeaseClock {
     }
 
     /// Schedules a checkpoint after `delay`, unless the lease is renewed first.
-    fn schedule_checkpoint(&mut self, id: i64, pause: Duration) {
+    fn schedule_checkpoint(&mut self, id: i64, delay: Duration) {
         let Some(deadline) = self.leases.get_mut(&id) else { return };
-        deadline.checkpoint_at = self.now + pause;
+        deadline.checkpoint_at = self.now + delay;
         if deadline.queued.is_none() && deadline.checkpoint_at < deadline.at {
             deadline.queued = Some(deadline.checkpoint_at);
             self.checkpoints.push(Reverse((deadline.checkpoint_at, id)));
@@ -262,12 +262,12 @@ impl LeaseClock {
             ..=0 => secs(lease.ttl_secs) + extension,
             remaining => secs(remaining) + extension.max(EXTENSION_MIN),
         };
-        let mut ends: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
-        ends.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
-        let spread = ends.len() >= MIN_LEASES_TO_SPREAD;
+        let mut expiries: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
+        expiries.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
+        let spread = expiries.len() >= MIN_LEASES_TO_SPREAD;
         // Earliest time for the next expiry, keeping expiries 1/750 s apart.
         let mut free = Duration::ZERO;
-        for (left, lease) in ends {
+        for (left, lease) in expiries {
             let left = if spread { left.max(free) } else { left };
             free = left + Duration::from_secs(1) / SPREAD_EXPIRIES_PER_SECOND;
             self.start_with(lease, left, checkpoint_interval(secs(lease.ttl_secs)));
@@ -296,12 +296,12 @@ impl LeaseClock {
     }
 
     /// Records the outcome of a revoke requested by `take_expired`.
-    pub fn revoke_ended(&mut self, id: i64, attempt: RevokeOutcome) {
+    pub fn revoke_ended(&mut self, id: i64, outcome: RevokeOutcome) {
         self.revokes -= 1;
         let Some(deadline) = self.leases.get_mut(&id) else { return };
         let ExpiryState::Revoking(since) = deadline.expiry else { return };
         deadline.settle();
-        let again = match attempt {
+        let again = match outcome {
             RevokeOutcome::Gone => {
                 self.leases.remove(&id);
                 return;
@@ -321,15 +321,15 @@ impl LeaseClock {
             self.checkpoints.pop();
             let Some(deadline) = self.leases.get_mut(&id).filter(|deadline| deadline.queued == Some(due)) else { continue };
             deadline.queued = None;
-            let mut pause = deadline.checkpoint_at.saturating_duration_since(self.now);
-            if pause.is_zero() {
-                pause = checkpoint_interval(secs(deadline.ttl_secs));
+            let mut delay = deadline.checkpoint_at.saturating_duration_since(self.now);
+            if delay.is_zero() {
+                delay = checkpoint_interval(secs(deadline.ttl_secs));
                 if let Some(remaining_ttl_secs) = deadline.remaining_ttl_secs(self.now, self.extension) {
                     deadline.checkpoint = CheckpointState::Proposing;
                     items.push(lease_checkpoint::Item { id, remaining_ttl_secs, granted: deadline.granted });
                 }
             }
-            self.schedule_checkpoint(id, pause);
+            self.schedule_checkpoint(id, delay);
         }
         items
     }
@@ -338,11 +338,11 @@ impl LeaseClock {
     /// are too many, leases with the smallest fraction of their TTL left take priority.
     pub fn take_remaining(&mut self) -> Vec<Vec<lease_checkpoint::Item>> {
         let left = |deadline: &LeaseDeadline| deadline.remaining_ttl_secs(self.now, self.extension);
-        let told = self.leases.iter().filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
-        let mut told: Vec<(i64, i64, i64)> = told.collect();
-        told.sort_unstable_by_key(|(left, ttl, id)| (left.saturating_mul(1000) / ttl, *id));
-        told.truncate(MAX_FINAL_CHECKPOINT_BATCHES * CHECKPOINT_BATCH);
-        for (_, _, id) in &told {
+        let remaining = self.leases.iter().filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
+        let mut remaining: Vec<(i64, i64, i64)> = remaining.collect();
+        remaining.sort_unstable_by_key(|(left, ttl, id)| (left.saturating_mul(1000) / ttl, *id));
+        remaining.truncate(MAX_FINAL_CHECKPOINT_BATCHES * CHECKPOINT_BATCH);
+        for (_, _, id) in &remaining {
             self.leases.entry(*id).and_modify(|deadline| deadline.checkpoint = CheckpointState::Proposing);
         }
         let item = |&(remaining_ttl_secs, _, id): &(i64, i64, i64)| lease_checkpoint::Item {
@@ -350,7 +350,7 @@ impl LeaseClock {
             remaining_ttl_secs,
             granted: self.leases[&id].granted,
         };
-        told.chunks(CHECKPOINT_BATCH).map(|part| part.iter().map(item).collect()).collect()
+        remaining.chunks(CHECKPOINT_BATCH).map(|part| part.iter().map(item).collect()).collect()
     }
 
     /// Returns the leases whose checkpoints must be cleared, unless a clearing entry is in flight.

@@ -116,14 +116,14 @@ impl Leases {
     /// Checkpoints all leases for the next leader. Called last before shutdown or a leader
     /// transfer. A no-op on followers; takes at most `FINAL_CHECKPOINT_TIMEOUT`.
     pub async fn checkpoint_all(self: &Arc<Self>) {
-        let (parts, term) = {
+        let (batches, term) = {
             let Ok(mut clock) = self.leading_clock() else { return };
             (clock.take_remaining(), clock.term())
         };
         let Some(term) = term else { return };
         // Spawn tasks, because an in-flight entry must be tracked to completion even after the
         // timeout.
-        let written: Vec<_> = parts.into_iter().map(|items| tokio::spawn(self.clone().checkpoint(items, term))).collect();
+        let written: Vec<_> = batches.into_iter().map(|items| tokio::spawn(self.clone().checkpoint(items, term))).collect();
         let _ = tokio::time::timeout(FINAL_CHECKPOINT_TIMEOUT, futures::future::join_all(written)).await;
     }
 }

@@ -165,11 +165,11 @@ pub enum RenewWait {
 
 impl RenewWait {
     /// Whether these results suffice.
-    fn is_met(self, answers: &[Option<i64>]) -> bool {
+    fn is_met(self, ttls: &[Option<i64>]) -> bool {
         match self {
             Self::Soon => true,
-            Self::First => answers.first().is_none_or(Option::is_some),
-            Self::All => answers.iter().all(Option::is_some),
+            Self::First => ttls.first().is_none_or(Option::is_some),
+            Self::All => ttls.iter().all(Option::is_some),
         }
     }
 }
@@ -349,17 +349,17 @@ impl Leases {
 
     /// Renews what can be renewed from memory, and returns what the rest wait for. A lease is
     /// reported as gone only if the state has `caught_up` since the request arrived.
-    fn try_renew(&self, ids: &[i64], answers: &mut [Option<i64>], caught_up: bool) -> Result<PendingRenewals, Error> {
+    fn try_renew(&self, ids: &[i64], ttls: &mut [Option<i64>], caught_up: bool) -> Result<PendingRenewals, Error> {
         let mut clock = self.leading_clock()?;
         let mut waiting = PendingRenewals::default();
-        for (id, answer) in ids.iter().zip(answers.iter_mut()).filter(|(_, answer)| answer.is_none()) {
+        for (id, ttl) in ids.iter().zip(ttls.iter_mut()).filter(|(_, ttl)| ttl.is_none()) {
             let settled = match clock.renew(*id, self.state.as_ref()) {
                 Renewal::Renewed(ttl_secs) => {
-                    *answer = Some(ttl_secs);
+                    *ttl = Some(ttl_secs);
                     continue;
                 }
                 Renewal::Gone if caught_up => {
-                    *answer = Some(0);
+                    *ttl = Some(0);
                     continue;
                 }
                 // Its grant may be unapplied; there is no notification for that.
@@ -374,7 +374,7 @@ impl Leases {
     }
 
     async fn renew_locally(&self, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
-        let mut answers: Vec<Option<i64>> = vec![None; ids.len()];
+        let mut ttls: Vec<Option<i64>> = vec![None; ids.len()];
         let (begun, mut oldest) = (Instant::now(), None);
         loop {
             // A hung disk stalls apply here, while the other members and lease time move on. Renew
@@ -385,20 +385,20 @@ impl Leases {
             };
             if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > MAX_RENEWAL_AGE) {
                 // A client counts the TTL from when it receives the response.
-                answers.iter_mut().filter(|answer| answer.is_some_and(|ttl_secs| ttl_secs > 0)).for_each(|answer| *answer = None);
+                ttls.iter_mut().filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0)).for_each(|ttl| *ttl = None);
                 oldest = None;
             }
             oldest = oldest.or_else(|| Some(Instant::now()));
-            let PendingRenewals { first, soon } = self.try_renew(&ids, &mut answers, caught_up)?;
+            let PendingRenewals { first, soon } = self.try_renew(&ids, &mut ttls, caught_up)?;
             let settled = match until {
                 RenewWait::Soon => soon.filter(|_| begun.elapsed() < CHECKPOINT_WAIT_TIMEOUT),
-                _ => first.filter(|_| !until.is_met(&answers)),
+                _ => first.filter(|_| !until.is_met(&ttls)),
             };
             let Some(settled) = settled else { break };
             let _ = tokio::time::timeout(TICK, settled.cancelled()).await;
         }
-        self.renewed.add(answers.iter().filter(|answer| answer.is_some_and(|ttl_secs| ttl_secs > 0)).count() as u64);
-        Ok(answers)
+        self.renewed.add(ttls.iter().filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0)).count() as u64);
+        Ok(ttls)
     }
 
     async fn time_to_live_locally(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
@@ -420,7 +420,7 @@ impl LeaderLeases for Leases {
     fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
             match tokio::time::timeout(self.request_timeout, self.renew_locally(ids, until)).await {
-                Ok(answer) => answer,
+                Ok(ttl) => ttl,
                 Err(_) => Err(Error::Timeout),
             }
         })

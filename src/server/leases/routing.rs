@@ -67,8 +67,8 @@ enum RenewFailure {
 
 impl LeaseRouter {
     /// See the type's documentation for `local` and `remote`.
-    pub fn new(here: Arc<dyn LeaderLeases>, there: Arc<dyn LeaderLeases>, turnover: LeaderChange, request_timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { local: here, remote: there, leader_change: turnover, request_timeout, queue: Mutex::default() })
+    pub fn new(local: Arc<dyn LeaderLeases>, remote: Arc<dyn LeaderLeases>, leader_change: LeaderChange, request_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self { local, remote, leader_change, request_timeout, queue: Mutex::default() })
     }
 
     /// Returns the handle for callers. Its RPCs keep `self` alive, because they outlive the caller
@@ -78,46 +78,46 @@ impl LeaseRouter {
     }
 
     /// Waits for a local or remote leader's response, unless the leader changes first.
-    async fn unless_leader_changes<T>(&self, known: LeaderView, asked: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.leader_change.unless_replaced(known, asked).await.unwrap_or(Err(Error::NotLeader))
+    async fn unless_leader_changes<T>(&self, leader_view: LeaderView, pending: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.leader_change.unless_replaced(leader_view, pending).await.unwrap_or(Err(Error::NotLeader))
     }
 
     async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
         let deadline = Instant::now() + self.request_timeout;
-        let (mut pause, mut failure) = (RETRY_DELAY, RenewFailure::NoLeader);
+        let (mut delay, mut failure) = (RETRY_DELAY, RenewFailure::NoLeader);
         loop {
-            let known = self.leader_change.view();
-            match self.unless_leader_changes(known, self.local.renew(ids.clone(), until)).await {
+            let leader_view = self.leader_change.view();
+            match self.unless_leader_changes(leader_view, self.local.renew(ids.clone(), until)).await {
                 Err(Error::NotLeader) => {}
-                answer => return answer,
+                response => return response,
             }
             match tokio::time::timeout_at(deadline, self.enqueue(ids.clone())?).await {
-                Ok(Ok(Ok(answers))) if until.is_met(&answers) => return Ok(answers),
-                Ok(Ok(Ok(_))) => (pause, failure) = ((2 * pause).min(MAX_RETRY_DELAY), RenewFailure::Timeout),
-                Ok(Ok(Err(reason))) => (pause, failure) = (RETRY_DELAY, reason),
+                Ok(Ok(Ok(ttls))) if until.is_met(&ttls) => return Ok(ttls),
+                Ok(Ok(Ok(_))) => (delay, failure) = ((2 * delay).min(MAX_RETRY_DELAY), RenewFailure::Timeout),
+                Ok(Ok(Err(reason))) => (delay, failure) = (RETRY_DELAY, reason),
                 Ok(Err(_)) | Err(_) => {}
             }
-            if Instant::now() + pause >= deadline {
+            if Instant::now() + delay >= deadline {
                 return Err(match failure {
                     RenewFailure::NoLeader => Error::NoLeader,
                     RenewFailure::Timeout => Error::Timeout,
                 });
             }
-            self.leader_change.backoff(known, pause).await;
+            self.leader_change.backoff(leader_view, delay).await;
         }
     }
 
     fn enqueue(self: &Arc<Self>, ids: Vec<i64>) -> Result<oneshot::Receiver<Renewed>, Error> {
-        let (asker, receiver) = oneshot::channel();
-        let mut gathered = self.queue.lock();
-        if gathered.ids >= MAX_QUEUED_IDS {
+        let (reply, receiver) = oneshot::channel();
+        let mut queue = self.queue.lock();
+        if queue.ids >= MAX_QUEUED_IDS {
             return Err(Error::TooManyRequests);
         }
-        gathered.ids += ids.len();
-        gathered.waiting.push_back(RenewRequest { ids, reply: asker });
-        let slow = gathered.last_call.is_some_and(|last| last.elapsed() >= SLOW_RPC_THRESHOLD);
-        if gathered.calls == 0 || (slow && gathered.calls < MAX_RPCS_IN_FLIGHT) {
-            gathered.calls += 1;
+        queue.ids += ids.len();
+        queue.waiting.push_back(RenewRequest { ids, reply });
+        let slow = queue.last_call.is_some_and(|last| last.elapsed() >= SLOW_RPC_THRESHOLD);
+        if queue.calls == 0 || (slow && queue.calls < MAX_RPCS_IN_FLIGHT) {
+            queue.calls += 1;
             tokio::spawn(self.clone().forward_batches());
         }
         Ok(receiver)
@@ -125,53 +125,53 @@ impl LeaseRouter {
 
     /// Forwards batches to the leader until the queue is empty.
     async fn forward_batches(self: Arc<Self>) {
-        while let Some(questions) = self.next_batch() {
-            let ids: Vec<i64> = questions.iter().flat_map(|question| question.ids.iter().copied()).collect();
+        while let Some(requests) = self.next_batch() {
+            let ids: Vec<i64> = requests.iter().flat_map(|request| request.ids.iter().copied()).collect();
             let count = ids.len();
             let renewed = self.unless_leader_changes(self.leader_change.view(), self.remote.renew(ids, RenewWait::Soon));
             let mut result = match tokio::time::timeout(self.request_timeout, renewed).await {
-                Ok(Ok(answers)) if answers.len() == count => Ok(answers.into_iter()),
+                Ok(Ok(ttls)) if ttls.len() == count => Ok(ttls.into_iter()),
                 Ok(Err(Error::Timeout)) | Err(_) => Err(RenewFailure::Timeout),
                 Ok(_) => Err(RenewFailure::NoLeader),
             };
-            for RenewRequest { ids, reply: asker } in questions {
-                let answers = result.as_mut().map(|answers| answers.take(ids.len()).collect()).map_err(|failure| *failure);
+            for RenewRequest { ids, reply } in requests {
+                let ttls = result.as_mut().map(|ttls| ttls.take(ids.len()).collect()).map_err(|failure| *failure);
                 // An error means that the caller is gone.
-                let _ = asker.send(answers);
+                let _ = reply.send(ttls);
             }
         }
     }
 
     /// Takes the next batch; on `None` the forwarding task must exit.
     fn next_batch(&self) -> Option<Vec<RenewRequest>> {
-        let mut gathered = self.queue.lock();
-        let (mut questions, mut ids) = (Vec::new(), 0);
+        let mut queue = self.queue.lock();
+        let (mut requests, mut ids) = (Vec::new(), 0);
         while ids < MAX_BATCH_IDS
-            && let Some(question) = gathered.waiting.pop_front()
+            && let Some(request) = queue.waiting.pop_front()
         {
-            ids += question.ids.len();
-            questions.push(question);
+            ids += request.ids.len();
+            requests.push(request);
         }
-        gathered.ids -= ids;
-        if questions.is_empty() {
-            gathered.calls -= 1;
+        queue.ids -= ids;
+        if requests.is_empty() {
+            queue.calls -= 1;
             return None;
         }
-        gathered.last_call = Some(Instant::now());
-        Some(questions)
+        queue.last_call = Some(Instant::now());
+        Some(requests)
     }
 
     async fn lookup_ttl(&self, id: i64, keys: bool) -> Result<Option<TimeToLive>, Error> {
         let attempts = async {
             loop {
-                let known = self.leader_change.view();
-                match self.unless_leader_changes(known, self.local.time_to_live(id, keys)).await {
+                let leader_view = self.leader_change.view();
+                match self.unless_leader_changes(leader_view, self.local.time_to_live(id, keys)).await {
                     Err(Error::NotLeader) => {}
-                    answer => return answer,
+                    response => return response,
                 }
-                match self.unless_leader_changes(known, self.remote.time_to_live(id, keys)).await {
-                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.leader_change.backoff(known, RETRY_DELAY).await,
-                    answer => return answer,
+                match self.unless_leader_changes(leader_view, self.remote.time_to_live(id, keys)).await {
+                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.leader_change.backoff(leader_view, RETRY_DELAY).await,
+                    response => return response,
                 }
             }
         };
@@ -228,8 +228,8 @@ mod tests {
             };
             Box::pin(async move {
                 tokio::time::sleep(Duration::from_millis(10)).await;
-                let answer = |id: &i64| (*id != 13).then_some(id * 2);
-                if number <= self.fail { Err(Error::NotLeader) } else { Ok(ids.iter().map(answer).collect()) }
+                let response = |id: &i64| (*id != 13).then_some(id * 2);
+                if number <= self.fail { Err(Error::NotLeader) } else { Ok(ids.iter().map(response).collect()) }
             })
         }
         fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
@@ -248,13 +248,13 @@ mod tests {
         }
     }
 
-    fn routing(there: Arc<dyn LeaderLeases>) -> Arc<dyn LeaderLeases> {
-        following(there, &watch::Sender::new(1), &watch::Sender::new(1))
+    fn routing(remote: Arc<dyn LeaderLeases>) -> Arc<dyn LeaderLeases> {
+        following(remote, &watch::Sender::new(1), &watch::Sender::new(1))
     }
 
-    fn following(there: Arc<dyn LeaderLeases>, leader: &watch::Sender<u64>, term: &watch::Sender<u64>) -> Arc<dyn LeaderLeases> {
-        let turnover = LeaderChange::new(leader.subscribe(), term.subscribe());
-        LeaseRouter::new(Arc::new(Follower), there, turnover, Duration::from_secs(7)).leader_leases()
+    fn following(remote: Arc<dyn LeaderLeases>, leader: &watch::Sender<u64>, term: &watch::Sender<u64>) -> Arc<dyn LeaderLeases> {
+        let leader_change = LeaderChange::new(leader.subscribe(), term.subscribe());
+        LeaseRouter::new(Arc::new(Follower), remote, leader_change, Duration::from_secs(7)).leader_leases()
     }
 
     /// Member 1 hangs. Member 2 rejects requests until its first entry, of term 2, is applied.
@@ -264,11 +264,11 @@ mod tests {
     }
 
     impl Successor {
-        async fn response<T>(&self, answer: T) -> Result<T, Error> {
+        async fn response<T>(&self, response: T) -> Result<T, Error> {
             if *self.leader.borrow() == 1 {
                 std::future::pending::<()>().await;
             }
-            if *self.term.borrow() == 2 { Ok(answer) } else { Err(Error::NotLeader) }
+            if *self.term.borrow() == 2 { Ok(response) } else { Err(Error::NotLeader) }
         }
     }
 
@@ -283,13 +283,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_complete_as_soon_as_a_hung_leader_is_replaced() {
-        let there = Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
-        let routed = following(there.clone(), &there.leader, &there.term);
+        let remote = Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
+        let routed = following(remote.clone(), &remote.leader, &remote.term);
         let (begun, step) = (Instant::now(), RETRY_DELAY / 10);
         let election = async {
-            for moment in [&there.leader, &there.term] {
+            for signal in [&remote.leader, &remote.term] {
                 tokio::time::sleep(step).await;
-                moment.send_replace(2);
+                signal.send_replace(2);
             }
         };
         let (renewed, left, ()) = futures::join!(renew(&routed, 1), routed.time_to_live(1, false), election);
@@ -307,10 +307,10 @@ mod tests {
         let leader = Arc::new(Leader::default());
         let routed = routing(leader.clone());
         let all = (0..1000).map(|n| n + 100).map(|id| routed.renew(vec![id, -id], RenewWait::All));
-        let answers = futures::future::join_all(all).await;
-        for (n, answer) in answers.into_iter().enumerate() {
+        let ttls = futures::future::join_all(all).await;
+        for (n, response) in ttls.into_iter().enumerate() {
             let twice = 2 * (n as i64 + 100);
-            assert_eq!(answer.expect("the leader responds"), [Some(twice), Some(-twice)]);
+            assert_eq!(response.expect("the leader responds"), [Some(twice), Some(-twice)]);
         }
         assert!(leader.calls.lock().len() <= 2, "{:?}", leader.calls.lock());
         assert!(routed.time_to_live(1, false).await.expect("the leader responds").is_some());
@@ -330,7 +330,7 @@ mod tests {
             assert_eq!(routed.renew(vec![1, 13, 2], RenewWait::First).await.expect("the leader responds"), [Some(2), None, Some(4)]);
         };
         let (late, ()) = futures::join!(late, healthy);
-        assert!(late.iter().all(|answer| matches!(answer, Err(Error::Timeout))));
+        assert!(late.iter().all(|response| matches!(response, Err(Error::Timeout))));
     }
 
     #[tokio::test(start_paused = true)]

@@ -191,164 +191,164 @@ async fn after(seconds: f64) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_expires_at_its_deadline_and_not_before() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     after(4.9).await;
-    assert!(scene.cluster.alive(7));
+    assert!(fixture.cluster.alive(7));
     after(0.8).await;
-    assert!(!scene.cluster.alive(7));
-    assert_eq!(scene.renew(7).await.expect("leads"), 0);
-    assert_eq!(scene.leases.time_to_live(7, false).await.expect("leads"), None);
+    assert!(!fixture.cluster.alive(7));
+    assert_eq!(fixture.renew(7).await.expect("leads"), 0);
+    assert_eq!(fixture.leases.time_to_live(7, false).await.expect("leads"), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_grant_of_a_term_is_not_extended() {
-    let scene = Fixture::new(Arc::new(Cluster::default()));
+    let fixture = Fixture::new(Arc::new(Cluster::default()));
     after(0.1).await;
-    scene.cluster.lead(1);
-    scene.grant(7, 2);
+    fixture.cluster.lead(1);
+    fixture.grant(7, 2);
     after(2.6).await;
-    assert!(!scene.cluster.alive(7), "two seconds and a tick are over");
+    assert!(!fixture.cluster.alive(7), "two seconds and a tick are over");
 }
 
 #[tokio::test(start_paused = true)]
 async fn leases_are_listed_by_deadline() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
     for (id, ttl_secs) in [(1, 30), (2, 10), (3, 20)] {
-        scene.grant(id, ttl_secs);
+        fixture.grant(id, ttl_secs);
     }
     // Revoked by a client: the clock is not notified.
-    scene.cluster.leases.lock().remove(&3);
-    assert_eq!(scene.leases.by_remaining(), Some(vec![2, 1]));
+    fixture.cluster.leases.lock().remove(&3);
+    assert_eq!(fixture.leases.by_remaining(), Some(vec![2, 1]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn keep_alives_never_touch_the_log() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     for _ in 0..200 {
         after(3.0).await;
-        assert_eq!(scene.renew(7).await.expect("leads"), 5);
+        assert_eq!(fixture.renew(7).await.expect("leads"), 5);
     }
-    assert!(scene.cluster.log.lock().is_empty());
+    assert!(fixture.cluster.log.lock().is_empty());
     after(1.5).await;
-    let asked = scene.leases.time_to_live(7, false).await.expect("leads").expect("exists");
+    let asked = fixture.leases.time_to_live(7, false).await.expect("leads").expect("exists");
     assert_eq!((asked.ttl_secs, asked.granted_ttl_secs), (3, 5));
-    assert!(scene.leases.clock.lock().expiries.len() < 100, "stale heap entries are dropped");
+    assert!(fixture.leases.clock.lock().expiries.len() < 100, "stale heap entries are dropped");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_single_member_renews_without_waiting() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
-    assert_eq!(scene.leases.try_renew_now(7), None, "there may be a newer leader");
-    scene.cluster.alone.store(true, Ordering::SeqCst);
+    fixture.grant(7, 5);
+    assert_eq!(fixture.leases.try_renew_now(7), None, "there may be a newer leader");
+    fixture.cluster.alone.store(true, Ordering::SeqCst);
     for _ in 0..10 {
         after(3.0).await;
-        assert_eq!(scene.leases.try_renew_now(7), Some(5));
+        assert_eq!(fixture.leases.try_renew_now(7), Some(5));
     }
-    assert_eq!(scene.leases.try_renew_now(8), Some(0), "no such lease");
-    assert_eq!(scene.cluster.confirmed.load(Ordering::SeqCst), 0);
-    scene.grant(9, 1000);
-    scene.cluster.leases.lock().get_mut(&9).expect("granted").remaining_ttl_secs = 700;
-    scene.cluster.lead(2);
-    assert_eq!(scene.leases.try_renew_now(9), None, "the clock isn't set for this term");
+    assert_eq!(fixture.leases.try_renew_now(8), Some(0), "no such lease");
+    assert_eq!(fixture.cluster.confirmed.load(Ordering::SeqCst), 0);
+    fixture.grant(9, 1000);
+    fixture.cluster.leases.lock().get_mut(&9).expect("granted").remaining_ttl_secs = 700;
+    fixture.cluster.lead(2);
+    assert_eq!(fixture.leases.try_renew_now(9), None, "the clock isn't set for this term");
     after(1.0).await;
-    assert_eq!(scene.leases.try_renew_now(9), None, "it has a checkpoint");
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    assert_eq!(fixture.leases.try_renew_now(9), None, "it has a checkpoint");
+    fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(8.0).await;
-    assert_eq!(scene.leases.try_renew_now(7), None, "it has expired");
+    assert_eq!(fixture.leases.try_renew_now(7), None, "it has expired");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_neither_expires_nor_renews() {
-    let scene = Fixture::new(Arc::new(Cluster::default()));
-    scene.grant(7, 2);
+    let fixture = Fixture::new(Arc::new(Cluster::default()));
+    fixture.grant(7, 2);
     after(100.0).await;
-    assert!(scene.cluster.alive(7));
-    assert!(matches!(scene.renew(7).await, Err(Error::NotLeader)));
-    assert_eq!(scene.leases.by_remaining(), None);
+    assert!(fixture.cluster.alive(7));
+    assert!(matches!(fixture.renew(7).await, Err(Error::NotLeader)));
+    assert_eq!(fixture.leases.by_remaining(), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_lease_blocks_keep_alives_and_its_revoke_is_retried() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    fixture.grant(7, 5);
+    fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(5.6).await;
-    assert!(scene.cluster.alive(7));
-    assert!(matches!(scene.renew(7).await, Err(Error::Timeout)), "never renewed once expired");
-    scene.cluster.stuck.store(false, Ordering::SeqCst);
-    let renewed = scene.renew(7).await.expect("leads");
+    assert!(fixture.cluster.alive(7));
+    assert!(matches!(fixture.renew(7).await, Err(Error::Timeout)), "never renewed once expired");
+    fixture.cluster.stuck.store(false, Ordering::SeqCst);
+    let renewed = fixture.renew(7).await.expect("leads");
     assert_eq!(renewed, 0);
-    assert!(!scene.cluster.alive(7));
-    let log = scene.cluster.log.lock();
+    assert!(!fixture.cluster.alive(7));
+    let log = fixture.cluster.log.lock();
     assert!(log.iter().filter(|(_, command)| matches!(command, proposal::Command::LeaseExpire(_))).count() <= 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn mass_expiry_is_paced() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
     for id in 1..=3000 {
-        scene.grant(id, 5);
+        fixture.grant(id, 5);
     }
     after(6.0).await;
-    let left = scene.cluster.leases.lock().len();
+    let left = fixture.cluster.leases.lock().len();
     assert!((1900..3000).contains(&left), "{left} left after a second");
     after(5.0).await;
-    assert!(scene.cluster.leases.lock().is_empty());
-    assert!(scene.cluster.in_flight_max.load(Ordering::SeqCst) <= REVOKES_IN_FLIGHT);
+    assert!(fixture.cluster.leases.lock().is_empty());
+    assert!(fixture.cluster.in_flight_max.load(Ordering::SeqCst) <= REVOKES_IN_FLIGHT);
 }
 
 #[tokio::test(start_paused = true)]
 async fn checkpoints_bound_what_leader_changes_add() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 1000);
+    fixture.grant(7, 1000);
     after(301.0).await;
-    let remaining = |scene: &Fixture| scene.cluster.leases.lock()[&7].remaining_ttl_secs;
-    assert_eq!(remaining(&scene), 699, "a leader adds a second");
+    let remaining = |fixture: &Fixture| fixture.cluster.leases.lock()[&7].remaining_ttl_secs;
+    assert_eq!(remaining(&fixture), 699, "a leader adds a second");
     // The next leader resumes from the checkpoint.
-    scene.cluster.lead(2);
+    fixture.cluster.lead(2);
     after(1.0).await;
-    let asked = scene.leases.time_to_live(7, false).await.expect("leads").expect("exists");
+    let asked = fixture.leases.time_to_live(7, false).await.expect("leads").expect("exists");
     assert!((699..=701).contains(&asked.ttl_secs), "{asked:?}");
     // A keep-alive clears the checkpoint before it is acknowledged.
-    let before = scene.cluster.log.lock().len();
-    assert_eq!(scene.renew(7).await.expect("leads"), 1000);
-    assert_eq!((remaining(&scene), scene.cluster.log.lock().len()), (0, before + 1));
-    assert_eq!(scene.renew(7).await.expect("leads"), 1000);
-    assert_eq!(scene.cluster.log.lock().len(), before + 1, "only the first one");
+    let before = fixture.cluster.log.lock().len();
+    assert_eq!(fixture.renew(7).await.expect("leads"), 1000);
+    assert_eq!((remaining(&fixture), fixture.cluster.log.lock().len()), (0, before + 1));
+    assert_eq!(fixture.renew(7).await.expect("leads"), 1000);
+    assert_eq!(fixture.cluster.log.lock().len(), before + 1, "only the first one");
 }
 
 #[tokio::test(start_paused = true)]
 async fn unannounced_grants_and_foreign_revokes_are_noticed() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    let _ = scene.cluster.grant(7, 5);
-    scene.grant(8, 500);
+    let _ = fixture.cluster.grant(7, 5);
+    fixture.grant(8, 500);
     after(11.0).await;
-    assert!(!scene.cluster.alive(7));
-    scene.cluster.leases.lock().remove(&8);
+    assert!(!fixture.cluster.alive(7));
+    fixture.cluster.leases.lock().remove(&8);
     after(6.0).await;
-    assert!(scene.leases.clock.lock().leases.is_empty());
+    assert!(fixture.leases.clock.lock().leases.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn batch_results_are_in_request_order() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(1, 10);
-    scene.grant(2, 20);
-    assert_eq!(scene.renew_all(vec![2, 9, 1, 2]).await.expect("leads"), [20, 0, 10, 20]);
-    assert_eq!(scene.cluster.confirmed.load(Ordering::SeqCst), 1);
-    assert_eq!(scene.leases.by_remaining(), Some(vec![1, 2]));
+    fixture.grant(1, 10);
+    fixture.grant(2, 20);
+    assert_eq!(fixture.renew_all(vec![2, 9, 1, 2]).await.expect("leads"), [20, 0, 10, 20]);
+    assert_eq!(fixture.cluster.confirmed.load(Ordering::SeqCst), 1);
+    assert_eq!(fixture.leases.by_remaining(), Some(vec![1, 2]));
 }
 
 /// Many leases expire just before quorum is lost: some revokes are in the log by then, others are
@@ -356,81 +356,81 @@ async fn batch_results_are_in_request_order() {
 #[tokio::test(start_paused = true)]
 async fn no_acknowledged_keep_alive_is_followed_by_early_expiry() {
     for silence in [0.1, 0.4, 0.6, 1.3] {
-        let scene = Fixture::leading();
+        let fixture = Fixture::leading();
         after(0.1).await;
-        (0..100).for_each(|id| scene.grant(id + 1, 2));
+        (0..100).for_each(|id| fixture.grant(id + 1, 2));
         after(2.405).await;
-        scene.cluster.set_quorum(false);
+        fixture.cluster.set_quorum(false);
         after(silence).await;
-        scene.cluster.set_quorum(true);
-        let (mut promised, mut asked) = (0, futures::stream::FuturesUnordered::new());
+        fixture.cluster.set_quorum(true);
+        let (mut acknowledged, mut asked) = (0, futures::stream::FuturesUnordered::new());
         for id in 1..=100 {
-            let (scene, begun) = (&scene, Instant::now());
-            asked.push(async move { (id, begun, scene.renew(id).await.expect("leads")) });
+            let (fixture, begun) = (&fixture, Instant::now());
+            asked.push(async move { (id, begun, fixture.renew(id).await.expect("leads")) });
         }
         while let Some((id, begun, ttl_secs)) = futures::StreamExt::next(&mut asked).await {
             if ttl_secs > 0 {
-                promised += 1;
+                acknowledged += 1;
                 tokio::time::sleep_until(begun + Duration::from_millis(1990)).await;
-                assert!(scene.cluster.alive(id), "a TTL of {ttl_secs} s was acknowledged after {silence} s without a quorum");
+                assert!(fixture.cluster.alive(id), "a TTL of {ttl_secs} s was acknowledged after {silence} s without a quorum");
             }
         }
-        assert_eq!(promised, 0, "all had expired");
+        assert_eq!(acknowledged, 0, "all had expired");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_revoke_is_proposed_again_soon() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
-    scene.cluster.busy.store(true, Ordering::SeqCst);
+    fixture.grant(7, 5);
+    fixture.cluster.busy.store(true, Ordering::SeqCst);
     after(6.0).await;
-    assert!(scene.cluster.alive(7));
-    let (renewed, ()) = futures::join!(scene.renew(7), async {
+    assert!(fixture.cluster.alive(7));
+    let (renewed, ()) = futures::join!(fixture.renew(7), async {
         after(0.1).await;
-        scene.cluster.busy.store(false, Ordering::SeqCst);
+        fixture.cluster.busy.store(false, Ordering::SeqCst);
     });
     assert_eq!(renewed.expect("leads"), 0, "it had expired");
-    assert!(!scene.cluster.alive(7));
+    assert!(!fixture.cluster.alive(7));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_reuses_an_expired_id_survives() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    (0..200).for_each(|id| scene.grant(id + 1, 2));
+    (0..200).for_each(|id| fixture.grant(id + 1, 2));
     after(2.405).await;
     // A client revokes the leases and reuses their ids while the clock's own revokes are still
     // queued.
     for id in 1..=200 {
-        if scene.cluster.leases.lock().remove(&id).is_some() {
-            scene.grant(id, 60);
+        if fixture.cluster.leases.lock().remove(&id).is_some() {
+            fixture.grant(id, 60);
         }
     }
-    let granted = scene.cluster.leases.lock().len();
+    let granted = fixture.cluster.leases.lock().len();
     after(30.0).await;
     // Sixteen revokes were in flight; they are applied after the grants.
-    assert_eq!(scene.cluster.leases.lock().len(), granted);
+    assert_eq!(fixture.cluster.leases.lock().len(), granted);
 }
 
 /// Followers forward keep-alives in batches. While one lease waits for its revoke, the other's
 /// renewal must not go stale.
 #[tokio::test(start_paused = true)]
 async fn a_delayed_batch_is_renewed_again() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 2);
+    fixture.grant(7, 2);
     after(1.8).await;
-    scene.grant(8, 2);
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    fixture.grant(8, 2);
+    fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(0.7).await;
-    let (answers, ()) = futures::join!(scene.renew_all(vec![7, 8]), async {
+    let (ttls, ()) = futures::join!(fixture.renew_all(vec![7, 8]), async {
         after(5.0).await;
-        scene.cluster.stuck.store(false, Ordering::SeqCst);
+        fixture.cluster.stuck.store(false, Ordering::SeqCst);
     });
-    assert_eq!(answers.expect("leads"), [0, 2]);
-    let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
+    assert_eq!(ttls.expect("leads"), [0, 2]);
+    let asked = fixture.leases.time_to_live(8, false).await.expect("leads").expect("exists");
     assert!(asked.ttl_secs >= 1, "the TTL counts from the response: {asked:?}");
 }
 
@@ -438,32 +438,32 @@ async fn a_delayed_batch_is_renewed_again() {
 /// expire.
 #[tokio::test(start_paused = true)]
 async fn expired_leases_do_not_block_the_others() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    (0..3000).for_each(|id| scene.grant(id + 10, 2));
-    scene.grant(7, 60);
+    (0..3000).for_each(|id| fixture.grant(id + 10, 2));
+    fixture.grant(7, 60);
     after(2.3).await;
     let late: Vec<i64> = (0..3000).map(|id| id + 10).collect();
-    let soon = scene.leases.renew([vec![7], late.clone()].concat(), RenewWait::Soon).await.expect("leads");
+    let soon = fixture.leases.renew([vec![7], late.clone()].concat(), RenewWait::Soon).await.expect("leads");
     assert_eq!((soon[0], soon[1], soon[3000]), (Some(60), None, None));
     let begun = Instant::now();
-    assert_eq!(scene.leases.renew(vec![7, 10], RenewWait::First).await.expect("leads"), [Some(60), None]);
+    assert_eq!(fixture.leases.renew(vec![7, 10], RenewWait::First).await.expect("leads"), [Some(60), None]);
     assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
-    let first = scene.leases.renew(vec![10, 7], RenewWait::First).await.expect("leads");
+    let first = fixture.leases.renew(vec![10, 7], RenewWait::First).await.expect("leads");
     assert_eq!(first, [Some(0), Some(60)]);
-    assert!(scene.renew_all(late).await.expect("leads").iter().all(|ttl| *ttl == 0));
+    assert!(fixture.renew_all(late).await.expect("leads").iter().all(|ttl| *ttl == 0));
 }
 
 /// While a member runs an older release, a revoke applies to whichever lease has the id.
 #[tokio::test(start_paused = true)]
 async fn a_revoke_carries_its_grant_only_if_all_members_support_it() {
     for old in [false, true] {
-        let scene = Fixture::leading();
-        scene.cluster.old_member.store(old, Ordering::SeqCst);
+        let fixture = Fixture::leading();
+        fixture.cluster.old_member.store(old, Ordering::SeqCst);
         after(0.1).await;
-        scene.grant(7, 2);
+        fixture.grant(7, 2);
         after(3.0).await;
-        let log = scene.cluster.log.lock();
+        let log = fixture.cluster.log.lock();
         let revoked = log.iter().find_map(|(_, command)| match command {
             proposal::Command::LeaseRevoke(_) => Some(0),
             proposal::Command::LeaseExpire(expire) => Some(expire.granted),

@@ -49,8 +49,8 @@ struct Meter {
 }
 
 impl Meter {
-    fn new(most: u64) -> Self {
-        Self { max: AtomicU64::new(most), in_flight: AtomicU64::new(0), writes: Mutex::new(TokenBucket::new(Instant::now())) }
+    fn new(max: u64) -> Self {
+        Self { max: AtomicU64::new(max), in_flight: AtomicU64::new(0), writes: Mutex::new(TokenBucket::new(Instant::now())) }
     }
 }
 
@@ -96,18 +96,18 @@ impl Limiter {
     /// Returns the meters of the current limits. Limits that already existed keep their meters.
     fn meters(&self) -> Arc<Meters> {
         let edition = self.state.limits().generation();
-        let known = self.meters.read().clone();
-        if known.edition == edition {
-            return known;
+        let cached = self.meters.read().clone();
+        if cached.edition == edition {
+            return cached;
         }
         let mut current = self.meters.write();
         let view = self.state.limits().view();
         let mut meters = Meters { edition, ..Meters::default() };
         for kind in [Kind::Size, Kind::Writes, Kind::User, Kind::Client] {
-            for (name, most) in view.of(kind) {
+            for (name, max) in view.of(kind) {
                 let limit = LimitExceeded { kind, name: name.clone() };
-                let meter = current.all.get(&limit).cloned().unwrap_or_else(|| Arc::new(Meter::new(most)));
-                meter.max.store(most, Ordering::Relaxed);
+                let meter = current.all.get(&limit).cloned().unwrap_or_else(|| Arc::new(Meter::new(max)));
+                meter.max.store(max, Ordering::Relaxed);
                 meters.all.insert(limit, meter);
             }
         }
@@ -127,13 +127,13 @@ impl Limiter {
         }
         let (meters, now) = (self.meters(), Instant::now());
         let mut passed = Vec::new();
-        for (place, wanted) in writes(&meters.writes, command) {
-            let (prefix, meter) = meters.writes.at(place);
+        for (index, wanted) in writes(&meters.writes, command) {
+            let (prefix, meter) = meters.writes.at(index);
             let Some(taken) = meter.writes.lock().take(meter.max.load(Ordering::Relaxed), wanted, now) else {
                 passed.into_iter().for_each(|(before, taken)| meters.writes.at(before).1.writes.lock().refund(taken));
                 return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
             };
-            passed.push((place, taken));
+            passed.push((index, taken));
         }
         Ok(())
     }
@@ -182,18 +182,18 @@ fn writes<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, Writ
     writes
 }
 
-fn add(writes: &mut BTreeMap<usize, Writes>, places: impl Iterator<Item = usize>, is_put: bool) {
-    for place in places {
-        let its = writes.entry(place).or_default();
-        *its = Writes { count: its.count + 1, has_puts: its.has_puts | is_put };
+fn add(writes: &mut BTreeMap<usize, Writes>, indexes: impl Iterator<Item = usize>, is_put: bool) {
+    for index in indexes {
+        let entry = writes.entry(index).or_default();
+        *entry = Writes { count: entry.count + 1, has_puts: entry.has_puts | is_put };
     }
 }
 
 fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
     let mut writes = of_branch(prefixes, &txn.success);
-    for (place, more) in of_branch(prefixes, &txn.failure) {
-        let its = writes.entry(place).or_default();
-        *its = Writes { count: its.count.max(more.count), has_puts: its.has_puts | more.has_puts };
+    for (index, more) in of_branch(prefixes, &txn.failure) {
+        let entry = writes.entry(index).or_default();
+        *entry = Writes { count: entry.count.max(more.count), has_puts: entry.has_puts | more.has_puts };
     }
     writes
 }
@@ -207,9 +207,9 @@ fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<u
                 add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false);
             }
             Some(operation::Operation::Txn(nested)) => {
-                for (place, more) in of_txn(prefixes, &nested.0) {
-                    let its: &mut Writes = writes.entry(place).or_default();
-                    *its = Writes { count: its.count + more.count, has_puts: its.has_puts | more.has_puts };
+                for (index, more) in of_txn(prefixes, &nested.0) {
+                    let entry: &mut Writes = writes.entry(index).or_default();
+                    *entry = Writes { count: entry.count + more.count, has_puts: entry.has_puts | more.has_puts };
                 }
             }
             Some(operation::Operation::Range(_)) | None => {}
@@ -233,12 +233,12 @@ mod tests {
         let nested = Txn { success: vec![put("/a/b/1"), put("/a/1")], ..Txn::default() };
         let nested = Operation { operation: Some(operation::Operation::Txn(Nested(nested))) };
         let txn = Txn { success: vec![put("/a/b/2"), nested], failure: vec![put("/c/1"), put("/x")], ..Txn::default() };
-        let expected = [(0, 3), (1, 2), (2, 1)].map(|(place, count)| (place, Writes { count, has_puts: true }));
+        let expected = [(0, 3), (1, 2), (2, 1)].map(|(index, count)| (index, Writes { count, has_puts: true }));
         assert_eq!(writes(&prefixes, &Command::Txn(txn)), BTreeMap::from(expected));
         let delete = |key: &'static str, end: &'static str| {
             let delete = DeleteRange { key: key.into(), range_end: end.into(), ..DeleteRange::default() };
             let writes = writes(&prefixes, &Command::DeleteRange(delete));
-            assert!(writes.values().all(|its| *its == Writes { count: 1, has_puts: false }), "{writes:?}");
+            assert!(writes.values().all(|entry| *entry == Writes { count: 1, has_puts: false }), "{writes:?}");
             writes.into_keys().collect::<Vec<_>>()
         };
         assert_eq!((delete("/a/b/1", ""), delete("/", "/b"), delete("/b", "\0")), (vec![0, 1], vec![0, 1], vec![2]));

@@ -42,19 +42,19 @@ impl TokenBucket {
     }
 
     /// Takes tokens for these writes if they are admitted at a rate of `per_second`.
-    pub fn take(&mut self, most: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<TakenTokens> {
-        let (most, wanted) = (most as f64, count as f64);
-        self.tokens = (self.tokens + now.saturating_duration_since(self.at).as_secs_f64() * most).min(most);
+    pub fn take(&mut self, per_second: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<TakenTokens> {
+        let (per_second, wanted) = (per_second as f64, count as f64);
+        self.tokens = (self.tokens + now.saturating_duration_since(self.at).as_secs_f64() * per_second).min(per_second);
         self.at = now;
-        let part = match has_puts {
-            true if most > 0.0 && self.tokens >= wanted.min(most) => wanted,
+        let spent = match has_puts {
+            true if per_second > 0.0 && self.tokens >= wanted.min(per_second) => wanted,
             true => return None,
             false => self.tokens.clamp(0.0, wanted),
         };
-        self.tokens -= part;
+        self.tokens -= spent;
         self.roll_window(now);
         self.now += count;
-        Some(TakenTokens { count, spent: part })
+        Some(TakenTokens { count, spent })
     }
 
     /// Returns the tokens of writes that another limit rejected.
@@ -86,27 +86,27 @@ mod tests {
         Writes { count, has_puts: true }
     }
 
-    fn passes(rate: &mut TokenBucket, most: u64, writes: Writes, now: Instant) -> bool {
-        rate.take(most, writes, now).is_some()
+    fn passes(bucket: &mut TokenBucket, per_second: u64, writes: Writes, now: Instant) -> bool {
+        bucket.take(per_second, writes, now).is_some()
     }
 
     #[test]
     fn deletions_leave_neither_debt_nor_credit() {
         let begin = Instant::now();
-        let (mut rate, deletions) = (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
-        assert!(passes(&mut rate, 2, deletions, begin));
-        let taken = rate.take(2, deletions, begin).expect("deletions pass");
-        rate.refund(taken);
-        assert!(!passes(&mut rate, 2, puts(1), begin), "nothing was taken, so nothing comes back");
-        assert!(passes(&mut rate, 2, puts(2), begin + SECOND));
+        let (mut bucket, deletions) = (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
+        assert!(passes(&mut bucket, 2, deletions, begin));
+        let taken = bucket.take(2, deletions, begin).expect("deletions pass");
+        bucket.refund(taken);
+        assert!(!passes(&mut bucket, 2, puts(1), begin), "nothing was taken, so nothing comes back");
+        assert!(passes(&mut bucket, 2, puts(2), begin + SECOND));
     }
 
     #[test]
     fn the_rate_is_enforced() {
         let begin = Instant::now();
-        let mut rate = TokenBucket::new(begin);
+        let mut bucket = TokenBucket::new(begin);
         let mut passed = |from: u64, to: u64| {
-            (from..to).filter(|millis| passes(&mut rate, 200, puts(1), begin + Duration::from_millis(*millis))).count()
+            (from..to).filter(|millis| passes(&mut bucket, 200, puts(1), begin + Duration::from_millis(*millis))).count()
         };
         // The bucket starts full. Rounding may cost one write.
         for (from, to, expected) in [(0, 1000, 400), (1000, 3000, 400), (9000, 10_000, 400)] {
@@ -118,25 +118,25 @@ mod tests {
     fn a_large_transaction_passes_and_is_paid_for_later() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let mut rate = TokenBucket::new(begin);
-        assert!(passes(&mut rate, 100, puts(300), at(0)));
-        assert!(!passes(&mut rate, 100, puts(1), at(1900)) && passes(&mut rate, 100, puts(1), at(2100)));
-        assert!(!passes(&mut rate, 100, puts(300), at(2500)), "it waits until the bucket is full");
-        let taken = rate.take(100, puts(300), at(4000)).expect("the bucket is full");
-        rate.refund(taken);
-        assert!(passes(&mut rate, 100, puts(100), at(4000)));
-        assert_eq!((rate.last_second(at(5000)), rate.last_second(at(9000))), (100, 0));
-        assert!(!passes(&mut rate, 0, puts(1), at(9000)), "a limit of 0 admits no puts");
+        let mut bucket = TokenBucket::new(begin);
+        assert!(passes(&mut bucket, 100, puts(300), at(0)));
+        assert!(!passes(&mut bucket, 100, puts(1), at(1900)) && passes(&mut bucket, 100, puts(1), at(2100)));
+        assert!(!passes(&mut bucket, 100, puts(300), at(2500)), "it waits until the bucket is full");
+        let taken = bucket.take(100, puts(300), at(4000)).expect("the bucket is full");
+        bucket.refund(taken);
+        assert!(passes(&mut bucket, 100, puts(100), at(4000)));
+        assert_eq!((bucket.last_second(at(5000)), bucket.last_second(at(9000))), (100, 0));
+        assert!(!passes(&mut bucket, 0, puts(1), at(9000)), "a limit of 0 admits no puts");
     }
 
     #[test]
     fn deletions_always_pass_and_count() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let (mut rate, deletion) = (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
-        assert!((0..250).all(|_| passes(&mut rate, 100, deletion, at(0))));
-        assert!(!passes(&mut rate, 100, puts(1), at(0)), "they took all");
-        assert!(passes(&mut rate, 100, puts(1), at(20)), "deletions leave no debt");
-        assert!(passes(&mut rate, 0, deletion, at(20)));
+        let (mut bucket, deletion) = (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
+        assert!((0..250).all(|_| passes(&mut bucket, 100, deletion, at(0))));
+        assert!(!passes(&mut bucket, 100, puts(1), at(0)), "they took all");
+        assert!(passes(&mut bucket, 100, puts(1), at(20)), "deletions leave no debt");
+        assert!(passes(&mut bucket, 0, deletion, at(20)));
     }
 }

@@ -68,16 +68,16 @@ impl Members {
     }
 
     /// Executes the change and returns the resulting members once it is applied locally.
-    pub(super) async fn execute_change(&self, change: &ChangeMember, proposal: EncodedProposal, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    pub(super) async fn execute_change(&self, change: &ChangeMember, proposal: EncodedProposal, is_retry: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         if let Some(Change::Remove(id)) = &change.change
             && *id == self.me
         {
-            return self.transfer_before_removal(change, again).await;
+            return self.transfer_before_removal(change, is_retry).await;
         }
         let _one_at_a_time = self.changing.lock().await;
         loop {
             let (term, effective) = self.settled_membership().await?;
-            if again && self.is_in_effect(change) {
+            if is_retry && self.is_in_effect(change) {
                 return Ok(self.state.members());
             }
             if self.promote_before(change).await? {
@@ -137,8 +137,8 @@ impl Members {
                 return Err(AppendFailure::NotLeader);
             }
             let effective = self.consensus.effective_membership().await?;
-            let leads = self.state.applied().is_some_and(|applied| applied.term == status.term);
-            if leads && self.state.membership_position() == effective.at {
+            let is_term_applied = self.state.applied().is_some_and(|applied| applied.term == status.term);
+            if is_term_applied && self.state.membership_position() == effective.at {
                 return Ok((status.term, effective));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -221,11 +221,11 @@ impl Members {
 
     /// Transfers leadership before this member is removed, to avoid an availability gap. The caller
     /// retries on the next leader, which performs the removal.
-    async fn transfer_before_removal(&self, change: &ChangeMember, again: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    async fn transfer_before_removal(&self, change: &ChangeMember, is_retry: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
         {
             let _one_at_a_time = self.changing.lock().await;
             self.settled_membership().await?;
-            if again && self.is_in_effect(change) {
+            if is_retry && self.is_in_effect(change) {
                 return Ok(self.state.members());
             }
             while self.promote_before(change).await? {}

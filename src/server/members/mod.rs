@@ -99,7 +99,7 @@ impl Members {
         presence: Arc<Liveness>,
         leases: Arc<Leases>,
     ) -> Arc<Self> {
-        let hand_over = LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
+        let leader_transfer = LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
         Arc::new(Self {
             me: consensus.member_id(),
             state,
@@ -107,7 +107,7 @@ impl Members {
             propose,
             waiters,
             presence,
-            leader_transfer: hand_over,
+            leader_transfer,
             strict: config.strict_reconfig_check,
             learners_max: config.max_learners,
             request_timeout: config.request_timeout(),
@@ -177,11 +177,11 @@ impl Members {
         let begin = Instant::now();
         let change = ChangeMember { change: Some(change) };
         let (mut waiter, encoded) = self.propose.prepare(proposal::Command::ChangeMember(change.clone()))?;
-        let mut handed_over = false;
-        let driven = self.drive(&change, &mut waiter, encoded, &mut handed_over);
+        let mut maybe_appended = false;
+        let driven = self.drive(&change, &mut waiter, encoded, &mut maybe_appended);
         match tokio::time::timeout(self.request_timeout, driven).await {
             Ok(result) => result,
-            Err(_) if handed_over => Err(self.propose.timeout(begin)),
+            Err(_) if maybe_appended => Err(self.propose.timeout(begin)),
             Err(_) => Err(Error::DeadlineExceeded),
         }
     }
@@ -193,59 +193,59 @@ impl Members {
         change: &ChangeMember,
         waiter: &mut Waiter,
         encoded: EncodedProposal,
-        handed_over: &mut bool,
+        maybe_appended: &mut bool,
     ) -> Result<Vec<MemberRecord>, Error> {
         let idempotent = !matches!(change.change, Some(Change::Update(_)));
         // If the change was in effect before the first attempt, it is a duplicate and even a retry
         // must be rejected.
-        let was_so = self.is_in_effect(change);
+        let was_in_effect = self.is_in_effect(change);
         loop {
-            let known = self.consensus.leader_change().view();
-            let leader = known.leader;
-            let answer = if *handed_over && !idempotent {
+            let leader_view = self.consensus.leader_change().view();
+            let leader = leader_view.leader;
+            let reply = if *maybe_appended && !idempotent {
                 std::future::pending().await
             } else if leader == 0 {
                 ChangeOutcome::TryAgain
             } else {
-                let again = *handed_over;
-                *handed_over = true;
-                let asked = self.send_to_leader(leader, change, encoded.clone(), again && !was_so);
-                let asked = async {
+                let is_retry = *maybe_appended;
+                *maybe_appended = true;
+                let sent = self.send_to_leader(leader, change, encoded.clone(), is_retry && !was_in_effect);
+                let sent = async {
                     // A hung leader never responds, so switch to its successor.
                     if idempotent && leader != self.me {
-                        self.consensus.leader_change().unless_replaced(known, asked).await.unwrap_or(ChangeOutcome::Unknown)
+                        self.consensus.leader_change().unless_replaced(leader_view, sent).await.unwrap_or(ChangeOutcome::Unknown)
                     } else {
-                        asked.await
+                        sent.await
                     }
                 };
-                let answer = tokio::select! {
+                let reply = tokio::select! {
                     biased;
                     outcome = waiter.outcome() => return applied(outcome),
-                    answer = asked => answer,
+                    reply = sent => reply,
                 };
-                *handed_over = again || matches!(answer, ChangeOutcome::Unknown | ChangeOutcome::Made(_));
-                answer
+                *maybe_appended = is_retry || matches!(reply, ChangeOutcome::Unknown | ChangeOutcome::Made(_));
+                reply
             };
-            match answer {
+            match reply {
                 ChangeOutcome::Made(members) => return self.wait_for_apply(change, waiter, members).await,
                 ChangeOutcome::Refused(error) => return Err(error),
                 ChangeOutcome::TryAgain | ChangeOutcome::Unknown => {}
             }
             tokio::select! {
                 outcome = waiter.outcome() => return applied(outcome),
-                () = self.consensus.leader_change().backoff(known, RETRY_DELAY) => {}
+                () = self.consensus.leader_change().backoff(leader_view, RETRY_DELAY) => {}
             }
         }
     }
 
-    async fn send_to_leader(&self, leader: u64, change: &ChangeMember, encoded: EncodedProposal, again: bool) -> ChangeOutcome {
+    async fn send_to_leader(&self, leader: u64, change: &ChangeMember, encoded: EncodedProposal, is_retry: bool) -> ChangeOutcome {
         if leader == self.me {
-            return ChangeOutcome::of(self.execute_change(change, encoded, again).await);
+            return ChangeOutcome::of(self.execute_change(change, encoded, is_retry).await);
         }
-        let request = pb::ChangeMemberRequest { proposal: encoded.into_bytes(), again };
-        let tell = |mut client: Client, request| async move { client.change_member(request).await };
-        match self.consensus.links().call(leader, TrafficClass::Forward, None, request, tell).await {
-            Ok(answer) => ChangeOutcome::from_wire(answer),
+        let request = pb::ChangeMemberRequest { proposal: encoded.into_bytes(), again: is_retry };
+        let send = |mut client: Client, request| async move { client.change_member(request).await };
+        match self.consensus.links().call(leader, TrafficClass::Forward, None, request, send).await {
+            Ok(reply) => ChangeOutcome::from_wire(reply),
             Err(error) if error.had_no_effect() => ChangeOutcome::TryAgain,
             Err(_) => ChangeOutcome::Unknown,
         }

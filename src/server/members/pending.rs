@@ -68,13 +68,13 @@ impl Members {
         while self.evaluate(&is_linked, |view| view.due_promotion(caught_up, removal)).is_some() {
             let (term, mut effective) = self.settled_membership().await?;
             let members = self.state.members();
-            let mut there: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
+            let mut alive: Vec<u64> = members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
             if !self.evaluate(&is_linked, |view| view.vote_is_free()) {
                 // The quorum size grows, so do not count a member that has just died.
-                let pings = there.iter().map(|id| async move { (*id == self.me || self.is_alive(*id).await).then_some(*id) });
-                there = join_all(pings).await.into_iter().flatten().collect();
+                let pings = alive.iter().map(|id| async move { (*id == self.me || self.is_alive(*id).await).then_some(*id) });
+                alive = join_all(pings).await.into_iter().flatten().collect();
             }
-            let linked = |id| there.contains(&id);
+            let linked = |id| alive.contains(&id);
             let due = Voters { members: &members, connected: &linked, linked: &linked }.due_promotion(caught_up, removal);
             let Some(id) = due else { break };
             let change = proposal::Command::ChangeMember(ChangeMember { change: Some(Change::Promote(id)) });

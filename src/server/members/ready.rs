@@ -19,8 +19,8 @@ impl Members {
     /// Whether this learner may be promoted. Only the leader can determine that.
     pub(super) async fn is_ready(&self, learner: &MemberRecord) -> Result<bool, Error> {
         // Ping first, to avoid waiting for a dead learner to catch up.
-        let there = learner.data_dir_id != 0 && self.is_alive(learner.id).await;
-        Ok(there && catches_up(learner.id, self.consensus.timeouts().round_trip, || self.consensus.progress()).await?)
+        let alive = learner.data_dir_id != 0 && self.is_alive(learner.id).await;
+        Ok(alive && catches_up(learner.id, self.consensus.timeouts().round_trip, || self.consensus.progress()).await?)
     }
 
     /// Pings a member now; the periodic pings may not have noticed a recent exit.
@@ -59,8 +59,8 @@ mod tests {
             assert!(matches!(catches_up(7, TIMEOUT, || at(200, 10)).await, Ok(false)), "it lacks nearly all, from {begin} on");
             assert!(matches!(catches_up(8, TIMEOUT, || at(200, 200)).await, Ok(false)), "no known match index");
             // The log grows as fast as the learner, which is always a few entries behind.
-            let looks = Cell::new(200);
-            let moving = || at(looks.replace(looks.get() + 10), looks.get() - 50);
+            let last_index = Cell::new(200);
+            let moving = || at(last_index.replace(last_index.get() + 10), last_index.get() - 50);
             assert!(matches!(catches_up(7, TIMEOUT, moving).await, Ok(true)));
         }
         assert!(matches!(catches_up(7, TIMEOUT, || None).await, Err(Error::NotLeader)));

@@ -40,13 +40,13 @@ impl ProposalBudget {
     ///
     /// # Errors
     /// No memory became free within `timeout`. Nothing was proposed.
-    pub async fn claim(&self, bytes: usize, patience: Duration) -> Result<SemaphorePermit<'_>, Error> {
+    pub async fn claim(&self, bytes: usize, timeout: Duration) -> Result<SemaphorePermit<'_>, Error> {
         let wanted = u32::try_from((bytes.saturating_mul(COPIES) >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
         if bytes < LARGE_BYTES {
             return self.small.try_acquire_many(wanted).map_err(|_| Error::TooManyRequests);
         }
-        match tokio::time::timeout(patience, self.large.acquire_many(wanted)).await {
-            Ok(room) => Ok(room.expect("never closed")),
+        match tokio::time::timeout(timeout, self.large.acquire_many(wanted)).await {
+            Ok(permit) => Ok(permit.expect("never closed")),
             Err(_) => Err(Error::TooManyRequests),
         }
     }
@@ -58,8 +58,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_requests_queue_and_small_ones_never_wait() {
-        let backlog = ProposalBudget::new(0);
-        let claim = |bytes| backlog.claim(bytes, Duration::from_secs(7));
+        let budget = ProposalBudget::new(0);
+        let claim = |bytes| budget.claim(bytes, Duration::from_secs(7));
         let first = claim(40 << 20).await.expect("it is alone");
         assert!(matches!(claim(LARGE_BYTES).await, Err(Error::TooManyRequests)));
         let small = claim(1000).await.expect("it doesn't wait");

@@ -35,29 +35,29 @@ pub async fn validate(server: &Server, version: &str) -> Result<String, Error> {
 }
 
 /// Starts a downgrade.
-pub async fn enable(server: &Server, version: &str, who: &Principal) -> Result<String, Error> {
+pub async fn enable(server: &Server, version: &str, principal: &Principal) -> Result<String, Error> {
     let begin = async {
         let target = target_of(version).ok_or(DowngradeError::Format)?;
         check_target(server, target).await?;
-        set(server, format!("{}.{}.0", target.0, target.1), who).await
+        set(server, format!("{}.{}.0", target.0, target.1), principal).await
     };
     begin.await.inspect_err(|error| tracing::warn!(%error, "reject downgrade request"))?;
     Ok(minor_version(&server.state))
 }
 
 /// Cancels a downgrade. If there is none, etcd only logs that, and clients rely on it.
-pub async fn cancel(server: &Server, who: &Principal) -> Result<String, Error> {
+pub async fn cancel(server: &Server, principal: &Principal) -> Result<String, Error> {
     server.read.linearizable().await?;
     match current_target(&server.state) {
-        Some(_) => set(server, String::new(), who).await?,
+        Some(_) => set(server, String::new(), principal).await?,
         None => tracing::warn!(error = "no inflight downgrade job", "failed to cancel downgrade"),
     }
     Ok(minor_version(&server.state))
 }
 
 /// Writes the target to the log; an empty one ends the downgrade.
-pub async fn set(server: &Server, target: String, who: &Principal) -> Result<(), Error> {
-    server.propose.submit_idempotent(Command::SetDowngrade(SetDowngrade { target }), who).await.map(drop)
+pub async fn set(server: &Server, target: String, principal: &Principal) -> Result<(), Error> {
+    server.propose.submit_idempotent(Command::SetDowngrade(SetDowngrade { target }), principal).await.map(drop)
 }
 
 async fn check_target(server: &Server, target: MajorMinor) -> Result<(), Error> {
@@ -86,14 +86,14 @@ fn semantic(text: &str) -> Option<MajorMinor> {
     let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (text, pre_release) = text.split_once('-').unwrap_or((text, ""));
     let is_part = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let is_fit = |parts: &str| parts.is_empty() || parts.split('.').all(is_part);
+    let is_valid = |parts: &str| parts.is_empty() || parts.split('.').all(is_part);
     let number = |digits: &str| {
         let number = digits.parse::<i64>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
         number.and_then(|number| u64::try_from(number).ok())
     };
     let mut numbers = text.splitn(3, '.').map(number);
     let (major, minor, _patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
-    (is_fit(metadata) && is_fit(pre_release)).then_some((major, minor))
+    (is_valid(metadata) && is_valid(pre_release)).then_some((major, minor))
 }
 
 #[cfg(test)]

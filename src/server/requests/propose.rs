@@ -92,7 +92,7 @@ impl Proposer {
         waiters: Arc<Waiters>,
         requests: Arc<RequestMetrics>,
         engine: Engine,
-        readers: VersionGate,
+        version_gate: VersionGate,
     ) -> (Self, BoxFuture<'static, ()>) {
         let broken = Arc::new(ForwardObserver { waiters: waiters.clone(), at: Mutex::new(None) });
         let (forwarder, forwarding) = Forwarder::new(consensus.links().clone(), consensus.watch_leader(), broken.clone());
@@ -103,7 +103,7 @@ impl Proposer {
             broken,
             requests,
             engine,
-            version_gate: readers,
+            version_gate,
             budget: ProposalBudget::new(crate::allowance::memory_bytes()),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
@@ -120,31 +120,31 @@ impl Proposer {
     /// Like [`Self::submit`], for an idempotent command. If a snapshot is installed meanwhile, the
     /// command is resubmitted immediately: the snapshot may contain it, in which case no result
     /// would ever arrive.
-    pub async fn submit_idempotent(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
+    pub async fn submit_idempotent(&self, command: proposal::Command, principal: &Principal) -> Result<Response, Error> {
         loop {
-            let era = self.0.waiters.epoch();
+            let epoch = self.0.waiters.epoch();
             tokio::select! {
                 biased;
-                result = self.submit(command.clone(), who) => return result,
-                () = self.0.waiters.installed_since(era) => {}
+                result = self.submit(command.clone(), principal) => return result,
+                () = self.0.waiters.installed_since(epoch) => {}
             }
         }
     }
 
     /// Proposes locally or through the leader, and returns once the entry is applied locally. A
     /// proposal is retried only if it is proven lost.
-    pub async fn submit(&self, command: proposal::Command, who: &Principal) -> Result<Response, Error> {
-        let parts = &*self.0;
-        let (mut waiter, mut proposal, bytes) = parts.build_proposal(command, who)?;
-        let _reserved = parts.budget.claim(bytes, parts.request_timeout).await?;
+    pub async fn submit(&self, command: proposal::Command, principal: &Principal) -> Result<Response, Error> {
+        let inner = &*self.0;
+        let (mut waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
+        let _reserved = inner.budget.claim(bytes, inner.request_timeout).await?;
         let begin = Instant::now();
-        let proposing = parts.requests.propose(proposal.command.as_ref());
-        let handed_over = AtomicBool::new(false);
-        let result = tokio::time::timeout(parts.request_timeout, parts.drive(&mut waiter, &mut proposal, &handed_over)).await;
+        let proposing = inner.requests.propose(proposal.command.as_ref());
+        let maybe_appended = AtomicBool::new(false);
+        let result = tokio::time::timeout(inner.request_timeout, inner.drive(&mut waiter, &mut proposal, &maybe_appended)).await;
         let response = proposing.ended(match result {
             Ok(Ok(result)) => result.map_err(Error::from),
             Ok(Err(error)) => Err(error),
-            Err(_) if handed_over.load(Ordering::Relaxed) => Err(parts.timeout(begin)),
+            Err(_) if maybe_appended.load(Ordering::Relaxed) => Err(inner.timeout(begin)),
             Err(_) => Err(Error::DeadlineExceeded),
         })?;
         load_prev_values(response).await
@@ -153,24 +153,24 @@ impl Proposer {
     /// Proposes an internal command only if this member is the leader of `term`; otherwise returns
     /// NotLeader. Never forwards or retries.
     pub async fn submit_in_term(&self, command: proposal::Command, term: u64) -> Result<Response, Error> {
-        let parts = &*self.0;
+        let inner = &*self.0;
         let begin = Instant::now();
-        let (mut waiter, proposal, _) = parts.build_proposal(command, &Principal::member())?;
+        let (mut waiter, proposal, _) = inner.build_proposal(command, &Principal::member())?;
         let command = EncodedProposal::of(&proposal, EntryPayloadKind::Command)?;
-        let measured = parts.requests.propose(proposal.command.as_ref());
+        let measured = inner.requests.propose(proposal.command.as_ref());
         let proposing = async {
-            if !parts.is_leader() {
+            if !inner.is_leader() {
                 return Err(ProposalFailure::NotLeader);
             }
-            let responder = Responder::new(parts.waiters.clone(), waiter.sequence());
-            let write = parts.consensus.raft().write(Command::from(command)).responder(responder).with_leader(CommittedLeaderId::new(term));
+            let responder = Responder::new(inner.waiters.clone(), waiter.sequence());
+            let write = inner.consensus.raft().write(Command::from(command)).responder(responder).with_leader(CommittedLeaderId::new(term));
             write.await.map_err(|_| ProposalFailure::Stopped)?;
             waiter.outcome().await
         };
-        measured.ended(match tokio::time::timeout(parts.request_timeout, proposing).await {
+        measured.ended(match tokio::time::timeout(inner.request_timeout, proposing).await {
             Ok(Ok(result)) => result.map_err(Error::from),
             Ok(Err(failure)) => Err(failed(failure)),
-            Err(_) => Err(parts.timeout(begin)),
+            Err(_) => Err(inner.timeout(begin)),
         })
     }
 
@@ -188,20 +188,20 @@ impl Proposer {
 
     /// Appends proposals forwarded by another member. Returns those that were rejected or lost.
     pub async fn submit_encoded(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal> {
-        let parts = &*self.0;
-        let (leader, term) = parts.consensus.believed_leadership();
+        let inner = &*self.0;
+        let (leader, term) = inner.consensus.believed_leadership();
         let refuse = |sequence, refusal: pb::Refusal| pb::ForwardRefusal { sequence, refusal: refusal as i32, leader };
         // A proposal is valid only in the term it names; its proposer's loss detection relies on
         // that.
-        let (batch, strangers): (Vec<_>, Vec<_>) = batch.into_iter().partition(|proposal| proposal.term == term);
-        let mut refused: Vec<_> = strangers.iter().map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader)).collect();
+        let (batch, other_term): (Vec<_>, Vec<_>) = batch.into_iter().partition(|proposal| proposal.term == term);
+        let mut refused: Vec<_> = other_term.iter().map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader)).collect();
         // These proposals come from another member, so validate each before appending it.
-        let (mut commands, mut fit) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let (mut commands, mut accepted) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
             match EncodedProposal::received(proposal.proposal, EntryPayloadKind::Command) {
                 Ok((encoded, _)) => {
                     commands.push(Command::from(encoded));
-                    fit.push(proposal.sequence);
+                    accepted.push(proposal.sequence);
                 }
                 Err(unfit) => {
                     tracing::error!(%unfit, "rejected a forwarded proposal that no member could apply");
@@ -209,25 +209,25 @@ impl Proposer {
                 }
             }
         }
-        if fit.is_empty() {
+        if accepted.is_empty() {
             return refused;
         }
-        let results = if parts.consensus.backlog() > MAX_APPLY_BACKLOG {
+        let results = if inner.consensus.backlog() > MAX_APPLY_BACKLOG {
             Err(pb::Refusal::TooManyRequests)
-        } else if !parts.is_leader() {
+        } else if !inner.is_leader() {
             Err(pb::Refusal::NotLeader)
         } else {
-            parts.consensus.raft().client_write_many(commands).await.map_err(|_| pb::Refusal::Stopped)
+            inner.consensus.raft().client_write_many(commands).await.map_err(|_| pb::Refusal::Stopped)
         };
         let results = match results {
             Ok(results) => results,
             Err(refusal) => {
-                refused.extend(fit.into_iter().map(|sequence| refuse(sequence, refusal)));
+                refused.extend(accepted.into_iter().map(|sequence| refuse(sequence, refusal)));
                 return refused;
             }
         };
         let mut results = std::pin::pin!(results);
-        for sequence in fit {
+        for sequence in accepted {
             let refusal = match futures::StreamExt::next(&mut results).await {
                 Some(Ok(Ok(_))) => continue,
                 Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => pb::Refusal::NotLeader,
@@ -267,7 +267,7 @@ fn failed(failure: ProposalFailure) -> Error {
 
 impl ProposerInner {
     /// Registers a waiter and builds the proposal. Returns both, and the proposal's size in bytes.
-    fn build_proposal(&self, command: proposal::Command, who: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
+    fn build_proposal(&self, command: proposal::Command, principal: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
         let backlog_max = if matches!(command, proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)) {
             MAX_PRIORITY_APPLY_BACKLOG
         } else {
@@ -282,7 +282,7 @@ impl ProposerInner {
         let waiter = self.waiters.register();
         let (origin, sequence) = (self.waiters.origin(), waiter.sequence());
         let proposal =
-            Proposal { origin, sequence, user: who.name().into(), auth_revision: who.auth_revision(), term: 0, command: Some(command) };
+            Proposal { origin, sequence, user: principal.name().into(), auth_revision: principal.auth_revision(), term: 0, command: Some(command) };
         let bytes = proposal.encoded_len();
         if bytes > self.request_bytes_max {
             return Err(Error::RequestTooLarge);
@@ -292,13 +292,13 @@ impl ProposerInner {
 
     /// Retries until the proposal has an outcome, waiting for a leader if there is none.
     /// `maybe_appended` tracks whether a leader may have appended it.
-    async fn drive(&self, waiter: &mut Waiter, proposal: &mut Proposal, handed_over: &AtomicBool) -> Result<ApplyResult, Error> {
+    async fn drive(&self, waiter: &mut Waiter, proposal: &mut Proposal, maybe_appended: &AtomicBool) -> Result<ApplyResult, Error> {
         let mut encoded: Option<EncodedProposal> = None;
         loop {
-            let era = self.waiters.epoch();
+            let epoch = self.waiters.epoch();
             let (leader, term) = self.consensus.believed_leadership();
-            let known = LeaderView { leader, applied_term: era.term };
-            handed_over.store(leader != 0, Ordering::Relaxed);
+            let leader_view = LeaderView { leader, applied_term: epoch.term };
+            maybe_appended.store(leader != 0, Ordering::Relaxed);
             if proposal.term != term {
                 (proposal.term, encoded) = (term, None);
             }
@@ -309,7 +309,7 @@ impl ProposerInner {
             let settled = tokio::select! {
                 biased;
                 settled = self.attempt((leader, term), waiter, command) => settled?,
-                () = self.waiters.lost(era, term), if leader != 0 => {
+                () = self.waiters.lost(epoch, term), if leader != 0 => {
                     // Both this entry and the later one may have been applied between the two polls
                     // of this select.
                     if let Some(Ok(result)) = waiter.try_outcome() {
@@ -320,11 +320,11 @@ impl ProposerInner {
                     *waiter = self.waiters.register();
                     proposal.sequence = waiter.sequence();
                     encoded = None;
-                    handed_over.store(false, Ordering::Relaxed);
+                    maybe_appended.store(false, Ordering::Relaxed);
                     if self.consensus.believed_leadership().1 == term {
                         // The new leader is not known yet.
-                        let known = LeaderView { applied_term: self.waiters.epoch().term, ..known };
-                        self.consensus.leader_change().backoff(known, RETRY_DELAY).await;
+                        let leader_view = LeaderView { applied_term: self.waiters.epoch().term, ..leader_view };
+                        self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
                     }
                     continue;
                 }
@@ -332,9 +332,9 @@ impl ProposerInner {
             match settled {
                 Ok(result) => return Ok(result),
                 Err(ProposalFailure::NotLeader) => {
-                    handed_over.store(false, Ordering::Relaxed);
+                    maybe_appended.store(false, Ordering::Relaxed);
                     waiter.rearm();
-                    self.consensus.leader_change().backoff(known, RETRY_DELAY).await;
+                    self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
                 }
                 Err(failure) => return Err(failed(failure)),
             }

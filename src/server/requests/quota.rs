@@ -43,8 +43,8 @@ impl Quota {
     }
 
     /// Sets whether low disk space on this member must stop all writes.
-    pub fn set_quorum_needs_disk(&self, needed: bool) {
-        self.quorum_needs_disk.store(needed, Relaxed);
+    pub fn set_quorum_needs_disk(&self, quorum_needs_disk: bool) {
+        self.quorum_needs_disk.store(quorum_needs_disk, Relaxed);
     }
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a

@@ -79,11 +79,11 @@ struct ReadIndexFailures {
 
 impl ReadIndexFailures {
     /// Records a read that timed out. Other reads of its batch are not counted.
-    fn slow(&self, patience: Duration) {
-        if is_due(&self.counted, patience) {
+    fn slow(&self, timeout: Duration) {
+        if is_due(&self.counted, timeout) {
             self.slow.fetch_add(1, Relaxed);
             let error = "etcdserver: request timed out";
-            tracing::warn!(timeout = ?patience, error, "timed out waiting for read index response (local node might have slow network)");
+            tracing::warn!(timeout = ?timeout, error, "timed out waiting for read index response (local node might have slow network)");
         }
     }
 
@@ -96,9 +96,9 @@ impl ReadIndexFailures {
 }
 
 /// Whether `delay` has passed since `last`; if so, resets `last`.
-fn is_due(last: &Mutex<Option<Instant>>, pause: Duration) -> bool {
+fn is_due(last: &Mutex<Option<Instant>>, delay: Duration) -> bool {
     let mut last = last.lock();
-    let is_due = last.is_none_or(|at| at.elapsed() >= pause);
+    let is_due = last.is_none_or(|at| at.elapsed() >= delay);
     if is_due {
         *last = Some(Instant::now());
     }
@@ -147,11 +147,11 @@ impl ReadIndex {
 
     /// Returns once a quorum has confirmed the leader, without waiting for the local apply.
     pub async fn confirmed(&self) -> Result<(), Error> {
-        let parts = &*self.0;
-        if parts.consensus.single_member_term().is_some() {
+        let inner = &*self.0;
+        if inner.consensus.single_member_term().is_some() {
             return Ok(());
         }
-        parts.index_until(Instant::now() + parts.request_timeout).await.map(|_| ())
+        inner.index_until(Instant::now() + inner.request_timeout).await.map(|_| ())
     }
 
     /// Returns once this member's state includes everything that was committed anywhere when
@@ -163,17 +163,17 @@ impl ReadIndex {
     /// Like [`Self::linearizable`]. Once a quorum has confirmed the index, it waits for at most
     /// `apply_timeout` until this member has applied it.
     pub async fn linearizable_within(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
-        let parts = &*self.0;
-        if parts.consensus.single_member_term().is_some() {
+        let inner = &*self.0;
+        if inner.consensus.single_member_term().is_some() {
             return Ok(());
         }
-        let deadline = Instant::now() + parts.request_timeout;
-        let index = parts.index_until(deadline).await?;
-        if parts.waiters.applied_index() >= index {
+        let deadline = Instant::now() + inner.request_timeout;
+        let index = inner.index_until(deadline).await?;
+        if inner.waiters.applied_index() >= index {
             return Ok(());
         }
         let deadline = apply_timeout.map_or(deadline, |timeout| Instant::now() + timeout);
-        tokio::time::timeout_at(deadline, parts.waiters.wait_applied(index)).await.map_err(|_| Error::TimeoutApplied)
+        tokio::time::timeout_at(deadline, inner.waiters.wait_applied(index)).await.map_err(|_| Error::TimeoutApplied)
     }
 
     /// Whether this member's leader has a quorum. Makes one attempt.
@@ -193,16 +193,16 @@ impl ReadIndex {
     /// arrived. Leader only. `granted_term` is the term in which `from` accepted this leader when
     /// it sent the request, or 0.
     pub async fn confirmed_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal> {
-        let parts = &*self.0;
-        if parts.consensus.believed_leader() != parts.consensus.member_id() {
+        let inner = &*self.0;
+        if inner.consensus.believed_leader() != inner.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
         // The batch in flight must finish first.
-        let deadline = Instant::now() + parts.consensus.timeouts().round_trip * 2;
-        if let Ok(Some(index)) = tokio::time::timeout_at(deadline, parts.index_granted(from, granted_term)).await {
+        let deadline = Instant::now() + inner.consensus.timeouts().round_trip * 2;
+        if let Ok(Some(index)) = tokio::time::timeout_at(deadline, inner.index_granted(from, granted_term)).await {
             return Ok(index);
         }
-        match tokio::time::timeout_at(deadline, parts.index()).await {
+        match tokio::time::timeout_at(deadline, inner.index()).await {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(Stopped)) => Err(pb::Refusal::Stopped),
             Err(_) => Err(pb::Refusal::Unconfirmed),
@@ -219,10 +219,10 @@ impl ReadIndexInner {
     async fn index_until(&self, deadline: Instant) -> Result<u64, Error> {
         let mut index = std::pin::pin!(self.index());
         loop {
-            let turn = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
-            match tokio::time::timeout_at(turn, &mut index).await {
+            let retry_at = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+            match tokio::time::timeout_at(retry_at, &mut index).await {
                 Ok(index) => return index.map_err(|Stopped| Error::Stopped),
-                Err(_) if turn < deadline => self.failures.retrying(),
+                Err(_) if retry_at < deadline => self.failures.retrying(),
                 Err(_) => {
                     self.failures.slow(self.request_timeout);
                     return Err(Error::Timeout);
@@ -236,10 +236,10 @@ impl ReadIndexInner {
     /// fails for good. No client retry is needed here, because any leader's index is taken after
     /// the batch started.
     async fn fetch_index(&self) -> Result<u64, Stopped> {
-        let (turnover, mut leader) = (self.consensus.leader_change(), 0);
+        let (leader_change, mut leader) = (self.consensus.leader_change(), 0);
         loop {
-            let known = turnover.view();
-            let now = known.leader;
+            let leader_view = leader_change.view();
+            let now = leader_view.leader;
             if now != 0 {
                 let before = std::mem::replace(&mut leader, now);
                 if before != 0 && before != now {
@@ -250,17 +250,17 @@ impl ReadIndexInner {
             let attempt = match now {
                 0 => Err(AttemptError::NotLeader),
                 _ if now == self.consensus.member_id() => {
-                    turnover.unless_replaced(known, self.index_as_leader()).await.unwrap_or(Err(AttemptError::NotLeader))
+                    leader_change.unless_replaced(leader_view, self.index_as_leader()).await.unwrap_or(Err(AttemptError::NotLeader))
                 }
-                _ => turnover.unless_replaced(known, self.index_from_leader(now)).await.unwrap_or(Err(AttemptError::NotLeader)),
+                _ => leader_change.unless_replaced(leader_view, self.index_from_leader(now)).await.unwrap_or(Err(AttemptError::NotLeader)),
             };
-            let pause = match attempt {
+            let delay = match attempt {
                 Ok(index) => return Ok(index),
                 Err(AttemptError::Stopped) => return Err(Stopped),
                 Err(AttemptError::NotLeader) => RETRY_DELAY.saturating_sub(began.elapsed()),
                 Err(AttemptError::Unconfirmed) => ATTEMPT_TIMEOUT.saturating_sub(began.elapsed()).max(RETRY_DELAY),
             };
-            turnover.backoff(known, pause).await;
+            leader_change.backoff(leader_view, delay).await;
         }
     }
 
@@ -334,38 +334,38 @@ impl ReadIndexInner {
         }
         let others: BTreeSet<u64> = voters.iter().flatten().copied().filter(|id| *id != me).collect();
         let mut later = self.in_order(others);
-        let mut answers = FuturesUnordered::new();
-        let mut asked = later.drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() }).collect::<Vec<_>>();
+        let mut responses = FuturesUnordered::new();
+        let mut to_send = later.drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() }).collect::<Vec<_>>();
         let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE_DELAY));
         loop {
-            answers.extend(asked.drain(..).map(|id| self.confirm_by(id, term)));
+            responses.extend(to_send.drain(..).map(|id| self.confirm_by(id, term)));
             tokio::select! {
                 biased;
-                answer = answers.next() => match answer {
+                response = responses.next() => match response {
                     Some((id, true)) if granted.insert(id) && taken.is_quorum(&granted) => break,
                     Some((_, true)) => {}
                     None if later.is_empty() => return false,
-                    _ => asked.append(&mut later),
+                    _ => to_send.append(&mut later),
                 },
-                () = &mut hedge, if !later.is_empty() => asked.append(&mut later),
+                () = &mut hedge, if !later.is_empty() => to_send.append(&mut later),
             }
         }
         // Let outstanding RPCs finish in the background. Dropping them would reset their streams,
         // and HTTP/2 closes connections with many resets.
-        if !answers.is_empty() {
-            tokio::spawn(answers.for_each(|_| std::future::ready(())));
+        if !responses.is_empty() {
+            tokio::spawn(responses.for_each(|_| std::future::ready(())));
         }
-        let mut quick = self.last_confirmers.lock();
-        if *quick != granted {
-            *quick = granted;
+        let mut last_confirmers = self.last_confirmers.lock();
+        if *last_confirmers != granted {
+            *last_confirmers = granted;
         }
         true
     }
 
     /// Orders the members so that those that confirmed last time come first.
     fn in_order(&self, ids: BTreeSet<u64>) -> Vec<u64> {
-        let quick = self.last_confirmers.lock();
-        let (mut first, rest): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| quick.contains(id));
+        let last_confirmers = self.last_confirmers.lock();
+        let (mut first, rest): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| last_confirmers.contains(id));
         first.extend(rest);
         first
     }
@@ -378,8 +378,8 @@ impl ReadIndexInner {
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
             let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
             let (timeout, request) = (links.timeouts.round_trip, pb::ConfirmRequest { term, leader: me, heartbeat: false });
-            let answer = links.call(id, TrafficClass::Read, Some(timeout), request, send).await;
-            (id, answer.is_ok_and(|answer| answer.granted))
+            let response = links.call(id, TrafficClass::Read, Some(timeout), request, send).await;
+            (id, response.is_ok_and(|response| response.granted))
         }
     }
 
@@ -388,10 +388,10 @@ impl ReadIndexInner {
         let (believed, term) = self.consensus.believed_leadership();
         let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) { term } else { 0 };
         let send = |mut client: Client, request| async move { client.read_index(request).await };
-        let answer = links.call(leader, TrafficClass::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
-        let answer = answer.map_err(|_| AttemptError::Unconfirmed)?;
-        match answer.refusal() {
-            pb::Refusal::None => Ok(answer.index),
+        let response = links.call(leader, TrafficClass::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
+        let response = response.map_err(|_| AttemptError::Unconfirmed)?;
+        match response.refusal() {
+            pb::Refusal::None => Ok(response.index),
             pb::Refusal::NotLeader | pb::Refusal::Stopped => Err(AttemptError::NotLeader),
             _ => Err(AttemptError::Unconfirmed),
         }

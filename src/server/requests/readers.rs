@@ -29,8 +29,8 @@ impl VersionGate {
         if since == command::FIRST_PROTOCOL {
             return None;
         }
-        let says = |member: &MemberRecord| self.presence.seen(member.id).map_or(member.protocol_version, |seen| seen.protocol);
-        self.state.members().into_iter().find(|member| (1..since).contains(&says(member)))
+        let protocol_of = |member: &MemberRecord| self.presence.seen(member.id).map_or(member.protocol_version, |seen| seen.protocol);
+        self.state.members().into_iter().find(|member| (1..since).contains(&protocol_of(member)))
     }
 
     /// Checks that all members support a command.

@@ -63,26 +63,26 @@ impl<T: Clone> Batcher<T> {
     /// Returns the result of a batch that started after this call.
     pub async fn join<F: Future<Output = T>>(&self, run: impl Fn() -> F) -> T {
         'join: loop {
-            let mine = {
+            let claimed = {
                 let mut state = self.state.lock();
-                let round = state.next.get_or_insert_default().clone();
-                if state.running { Err(round) } else { self.claim(&mut state, &round).ok_or(round) }
+                let batch = state.next.get_or_insert_default().clone();
+                if state.running { Err(batch) } else { self.claim(&mut state, &batch).ok_or(batch) }
             };
-            let round = match mine {
+            let batch = match claimed {
                 Ok(running) => return running.run(&run).await,
-                Err(round) => round,
+                Err(batch) => batch,
             };
             loop {
-                let mut woken = std::pin::pin!(round.wake.notified());
+                let mut woken = std::pin::pin!(batch.wake.notified());
                 woken.as_mut().enable();
-                match round.result.get() {
+                match batch.result.get() {
                     Some(Some(result)) => return result.clone(),
                     Some(None) => continue 'join,
                     None => {}
                 }
                 let running = {
                     let mut state = self.state.lock();
-                    if state.running { None } else { self.claim(&mut state, &round) }
+                    if state.running { None } else { self.claim(&mut state, &batch) }
                 };
                 if let Some(running) = running {
                     return running.run(&run).await;
@@ -93,10 +93,10 @@ impl<T: Clone> Batcher<T> {
     }
 
     /// Marks `batch` as running, if it is still the one being collected.
-    fn claim(&self, state: &mut BatcherState<T>, round: &Arc<Batch<T>>) -> Option<RunningBatch<'_, T>> {
-        state.next.take_if(|next| Arc::ptr_eq(next, round))?;
+    fn claim(&self, state: &mut BatcherState<T>, batch: &Arc<Batch<T>>) -> Option<RunningBatch<'_, T>> {
+        state.next.take_if(|next| Arc::ptr_eq(next, batch))?;
         state.running = true;
-        Some(RunningBatch { batcher: self, batch: round.clone() })
+        Some(RunningBatch { batcher: self, batch: batch.clone() })
     }
 }
 
@@ -135,8 +135,8 @@ mod tests {
 
     #[tokio::test]
     async fn late_callers_share_the_next_batch() {
-        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
+        let (batcher, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(batcher.join(|| gate.clone().batch()));
         let mut first = join();
         assert!(futures::poll!(&mut first).is_pending());
         let mut others: Vec<_> = (0..5).map(|_| join()).collect();
@@ -153,8 +153,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_dropped_runner_strands_no_caller() {
-        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
+        let (batcher, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(batcher.join(|| gate.clone().batch()));
         let (mut first, mut second, mut third) = (join(), join(), join());
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut second).is_pending());
@@ -174,14 +174,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_runner_may_be_dropped() {
-        let (rounds, gate) = (Batcher::<u64>::default(), Gate::new());
-        let join = || Box::pin(rounds.join(|| gate.clone().batch()));
-        let (mut first, mut heir) = (join(), join());
+        let (batcher, gate) = (Batcher::<u64>::default(), Gate::new());
+        let join = || Box::pin(batcher.join(|| gate.clone().batch()));
+        let (mut first, mut next_runner) = (join(), join());
         assert!(futures::poll!(&mut first).is_pending());
-        assert!(futures::poll!(&mut heir).is_pending());
+        assert!(futures::poll!(&mut next_runner).is_pending());
         gate.permits.add_permits(2);
         assert_eq!(first.await, 1);
-        drop(heir);
+        drop(next_runner);
         assert_eq!(join().await, 2);
     }
 }

@@ -34,19 +34,19 @@ pub struct RequestMetrics {
 
 impl RequestMetrics {
     /// Starts with all counts at zero.
-    pub fn new(measures: Arc<Measures>, slow: Duration) -> Self {
-        let answers = || Outcomes::seconds(0.001, 14);
+    pub fn new(measures: Arc<Measures>, slow_threshold: Duration) -> Self {
+        let latencies = || Outcomes::seconds(0.001, 14);
         Self {
-            proposals: std::array::from_fn(|_| answers()),
-            range: answers(),
+            proposals: std::array::from_fn(|_| latencies()),
+            range: latencies(),
             reading: Outcomes::seconds(0.0001, 20),
-            read_only_txn: answers(),
+            read_only_txn: latencies(),
             defragment: Histogram::seconds(0.1, 13),
             defragmenting: Inflight::default(),
             pending: Inflight::default(),
             failed: Counter::default(),
             measures,
-            slow_threshold: slow,
+            slow_threshold,
         }
     }
 
@@ -95,14 +95,14 @@ pub struct ProposalTimer<'a> {
 
 impl ProposalTimer<'_> {
     /// Records the result. A rejection by the state machine counts as success.
-    pub fn ended<T>(mut self, answer: Result<T, Error>) -> Result<T, Error> {
-        self.success = matches!(answer, Ok(_) | Err(Error::Rejected(_)));
-        if let (Err(Error::Rejected(rejection)), Some(request)) = (&answer, self.logged_as)
+    pub fn ended<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
+        self.success = matches!(result, Ok(_) | Err(Error::Rejected(_)));
+        if let (Err(Error::Rejected(rejection)), Some(request)) = (&result, self.logged_as)
             && *rejection != Rejection::Compacted
         {
             tracing::warn!(took = ?self.watch.elapsed(), request, error = %rejection, "failed to apply request");
         }
-        answer
+        result
     }
 }
 
@@ -137,9 +137,9 @@ impl ReadTimer<'_> {
     }
 
     /// Records the result.
-    pub fn ended<T, E>(mut self, answer: Result<T, E>) -> Result<T, E> {
-        self.success = answer.is_ok();
-        answer
+    pub fn ended<T, E>(mut self, result: Result<T, E>) -> Result<T, E> {
+        self.success = result.is_ok();
+        result
     }
 }
 

@@ -93,19 +93,19 @@ impl Hub {
         let mut deliveries = deliveries.into_iter();
         let mut shared = self.shared.lock();
         let shared = &mut *shared;
-        let mut touched = Vec::new();
+        let mut touched_slots = Vec::new();
         for (cursor, watcher) in &watchers {
             let events = deliveries.next().flatten();
             if watcher.state() == SyncState::Gone {
                 continue;
             }
             match events {
-                Some(events) => shared.add_to_batch(watcher, events, revision, &mut touched),
+                Some(events) => shared.add_to_batch(watcher, events, revision, &mut touched_slots),
                 None => shared.resume_at(watcher, next.max(*cursor)),
             }
         }
-        let any_blocked = shared.offer_batches(&touched, |shared, watcher, taken| {
-            if taken {
+        let any_blocked = shared.offer_batches(&touched_slots, |shared, watcher, accepted| {
+            if accepted {
                 shared.resume_at(watcher, next);
             } else if let SyncState::CatchingUp(cursor) = watcher.state() {
                 shared.set_blocked(watcher, cursor);

@@ -29,8 +29,8 @@ impl HubState {
     /// Returns the oldest revision still needed and, if it is kept for watchers that fell behind,
     /// the end of their grace period.
     pub(super) fn needed_history(&mut self) -> (i64, Option<Instant>) {
-        let all_joined = self.behind == self.compacted;
-        self.missed = self.missed.filter(|missed| !all_joined && Instant::now() < missed.until);
+        let all_synced = self.behind == self.compacted;
+        self.missed = self.missed.filter(|missed| !all_synced && Instant::now() < missed.until);
         self.missed.map_or((self.next, None), |missed| (missed.from, Some(missed.until)))
     }
 }

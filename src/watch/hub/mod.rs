@@ -326,7 +326,7 @@ impl Hub {
                 tokio::task::yield_now().await;
                 step = self.step(published);
             }
-            let again = if let Step::Failed = step {
+            let wake_at = if let Step::Failed = step {
                 // The next read may succeed, but GC must not wait for it forever.
                 if failing.get_or_insert_with(Instant::now).elapsed() > keep::GRACE_PERIOD {
                     self.history.keep_from(i64::MAX);
@@ -338,7 +338,7 @@ impl Hub {
             };
             tokio::select! {
                 changed = revisions.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep_until(again.unwrap_or_else(Instant::now)), if again.is_some() => {}
+                () = tokio::time::sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
                 () = cancel.cancelled() => return,
             }
         }

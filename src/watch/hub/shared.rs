@@ -16,8 +16,8 @@ impl HubState {
     // ---- sync states
 
     /// Moves a watcher to a new state and updates all counts.
-    pub(super) fn set_state(&mut self, watcher: &Arc<Watcher>, place: SyncState) {
-        let old = std::mem::replace(&mut *watcher.state.lock(), place);
+    pub(super) fn set_state(&mut self, watcher: &Arc<Watcher>, state: SyncState) {
+        let old = std::mem::replace(&mut *watcher.state.lock(), state);
         match old {
             SyncState::Synced => drop(self.index.remove(&watcher.range, watcher.serial)),
             SyncState::Unsynced(cursor) => drop(self.unsynced.remove(&(cursor, watcher.serial))),
@@ -28,10 +28,10 @@ impl HubState {
             }
             SyncState::CatchingUp(_) | SyncState::Compacted | SyncState::Gone => {}
         }
-        let behind = |place| usize::from(!matches!(place, SyncState::Synced | SyncState::Gone));
+        let behind = |state| usize::from(!matches!(state, SyncState::Synced | SyncState::Gone));
         if let Some(stream) = &mut self.streams[watcher.stream_queue.slot] {
-            stream.watchers = stream.watchers + usize::from(place != SyncState::Gone) - usize::from(old != SyncState::Gone);
-            stream.behind = stream.behind + behind(place) - behind(old);
+            stream.watchers = stream.watchers + usize::from(state != SyncState::Gone) - usize::from(old != SyncState::Gone);
+            stream.behind = stream.behind + behind(state) - behind(old);
             match stream.behind {
                 0 => stream.lags_since = None,
                 _ => {
@@ -39,8 +39,8 @@ impl HubState {
                 }
             }
         }
-        self.behind = self.behind + behind(place) - behind(old);
-        self.compacted = self.compacted + usize::from(place == SyncState::Compacted) - usize::from(old == SyncState::Compacted);
+        self.behind = self.behind + behind(state) - behind(old);
+        self.compacted = self.compacted + usize::from(state == SyncState::Compacted) - usize::from(old == SyncState::Compacted);
     }
 
     pub(super) fn remove(&mut self, watcher: &Arc<Watcher>) {
@@ -123,8 +123,8 @@ impl HubState {
     }
 
     pub(super) fn offer_progress(&mut self, outlet: &Arc<StreamQueue>) {
-        let all_joined = self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
-        if all_joined {
+        let all_synced = self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
+        if all_synced {
             // As in etcd, there is no response while the stream's queue is full.
             let _ = outlet.offer(QueueItem::Progress { watch_ids: vec![-1], revision: self.next - 1, newest: self.serial });
         }
@@ -157,8 +157,8 @@ impl HubState {
                 }
             }
         }
-        self.offer_batches(&touched, |shared, watcher, taken| {
-            if !taken {
+        self.offer_batches(&touched, |shared, watcher, accepted| {
+            if !accepted {
                 shared.set_blocked(watcher, from.max(watcher.start));
             }
         })
@@ -179,21 +179,21 @@ impl HubState {
 
     /// Offers the batches built for the `touched` streams and reports each delivery's outcome.
     /// Returns true if any was rejected.
-    pub(super) fn offer_batches(&mut self, touched: &[usize], mut fate: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
+    pub(super) fn offer_batches(&mut self, touched: &[usize], mut on_outcome: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
         let mut any_refused = false;
         for slot in touched {
             let Some(stream) = &mut self.streams[*slot] else { continue };
-            let Some(round) = stream.batch.take() else { continue };
+            let Some(batch) = stream.batch.take() else { continue };
             let outlet = stream.outlet.clone();
             if outlet.has_capacity() {
-                for delivery in &round.deliveries {
-                    fate(self, &delivery.watcher, true);
+                for delivery in &batch.deliveries {
+                    on_outcome(self, &delivery.watcher, true);
                 }
-                outlet.push(QueueItem::EventBatch(round));
+                outlet.push(QueueItem::EventBatch(batch));
             } else {
                 any_refused = true;
-                for delivery in &round.deliveries {
-                    fate(self, &delivery.watcher, false);
+                for delivery in &batch.deliveries {
+                    on_outcome(self, &delivery.watcher, false);
                 }
             }
         }
@@ -211,8 +211,8 @@ impl HubState {
     /// Syncs up to [`SYNC_BATCH`] watchers with cursors from `from` on, serving their missed events
     /// from the recent-event cache. Returns false if there is no such watcher.
     pub(super) fn sync_from_recent(&mut self, from: i64, revision: i64) -> bool {
-        let may = self.unsynced.range((from, 0)..).filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
-        let ready: Vec<((i64, u64), Arc<Watcher>)> = may.take(SYNC_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
+        let candidates = self.unsynced.range((from, 0)..).filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
+        let ready: Vec<((i64, u64), Arc<Watcher>)> = candidates.take(SYNC_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
         let (any, mut any_blocked) = (!ready.is_empty(), false);
         for ((cursor, _), watcher) in ready {
             let missed: Vec<Arc<Event>> = self
@@ -222,9 +222,9 @@ impl HubState {
                 .cloned()
                 .collect();
             if !missed.is_empty() {
-                let mut round = EventBatch::new(revision, self.pending_since(&watcher, &missed));
-                round.push(Delivery { watcher: watcher.clone(), events: missed.into() });
-                if watcher.stream_queue.offer(QueueItem::EventBatch(round)).is_err() {
+                let mut batch = EventBatch::new(revision, self.pending_since(&watcher, &missed));
+                batch.push(Delivery { watcher: watcher.clone(), events: missed.into() });
+                if watcher.stream_queue.offer(QueueItem::EventBatch(batch)).is_err() {
                     self.set_blocked(&watcher, cursor);
                     any_blocked = true;
                     continue;
@@ -248,9 +248,9 @@ fn push_delivery(
 ) {
     let slot = watcher.stream_queue.slot;
     let Some(stream) = &mut streams[slot] else { return };
-    let round = stream.batch.get_or_insert_with(|| {
+    let batch = stream.batch.get_or_insert_with(|| {
         touched.push(slot);
         EventBatch::new(revision, since)
     });
-    round.push(Delivery { watcher: watcher.clone(), events });
+    batch.push(Delivery { watcher: watcher.clone(), events });
 }

@@ -4,12 +4,12 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn compacted_history_cancels_and_keeps_the_id() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     for _ in 0..10 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
-    scene.history.compact(5);
-    let mut stream = scene.stream();
+    fixture.history.compact(5);
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { start_revision: 4, watch_id: 9, ..create("a") });
     stream.create(CreateRequest { start_revision: 5, ..create("a") });
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
@@ -39,15 +39,15 @@ async fn compacted_history_cancels_and_keeps_the_id() {
 
 #[tokio::test(start_paused = true)]
 async fn compacted_history_cancels_even_while_it_is_cached() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
     for _ in 0..4 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
     assert_eq!(collect(&mut stream, 5).await, [2, 3, 4, 5], "they are now in the recent-event cache");
-    scene.history.compact(4);
+    fixture.history.compact(4);
     stream.create(CreateRequest { start_revision: 2, watch_id: 9, ..create("a") });
     assert!(next(&mut stream).await.created);
     let canceled = next(&mut stream).await;
@@ -56,44 +56,44 @@ async fn compacted_history_cancels_even_while_it_is_cached() {
 
 #[tokio::test(start_paused = true)]
 async fn an_installed_snapshot_loses_nothing_or_cancels() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(create("k"));
     assert!(next(&mut stream).await.created);
-    scene.history.jump(5000, -1);
+    fixture.history.jump(5000, -1);
     assert_eq!(collect(&mut stream, 5001).await, (2..=5001).collect::<Vec<_>>());
-    scene.settle().await;
-    scene.history.jump(100, 5050);
+    fixture.settle().await;
+    fixture.history.jump(100, 5050);
     let response = next(&mut stream).await;
     assert!(response.canceled && response.compact_revision == 5050, "{response:?}");
     stream.create(create("k"));
     assert!(next(&mut stream).await.created);
-    scene.history.jump(1, 5050);
+    fixture.history.jump(1, 5050);
     assert_eq!(collect(&mut stream, 5102).await, [5102]);
 }
 
 /// There is no await between writing and compacting, so the dispatcher cannot run in between.
 #[tokio::test(start_paused = true)]
 async fn events_compacted_immediately_are_still_delivered() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
     for _ in 0..100 {
-        let first = scene.history.put("a");
-        let last = scene.history.put("a");
-        scene.history.compact(last);
-        scene.history.erase();
+        let first = fixture.history.put("a");
+        let last = fixture.history.put("a");
+        fixture.history.compact(last);
+        fixture.history.erase();
         assert_eq!(collect(&mut stream, last).await, [first, last]);
-        scene.settle().await;
-        scene.history.erase();
-        assert_eq!(scene.history.oldest(), last, "delivered events are not pinned");
+        fixture.settle().await;
+        fixture.history.erase();
+        assert_eq!(fixture.history.oldest(), last, "delivered events are not pinned");
     }
     // This holds from the creation of a watch.
     stream.create(create("b"));
-    let last = scene.history.put("b").max(scene.history.put("b"));
-    scene.history.compact(last);
-    scene.history.erase();
+    let last = fixture.history.put("b").max(fixture.history.put("b"));
+    fixture.history.compact(last);
+    fixture.history.erase();
     assert!(next(&mut stream).await.created);
     assert_eq!(collect(&mut stream, last).await, [last - 1, last]);
 }
@@ -101,23 +101,23 @@ async fn events_compacted_immediately_are_still_delivered() {
 /// A briefly slow reader is not cancelled; a stalled one does not block GC beyond the grace period.
 #[tokio::test(start_paused = true)]
 async fn gc_waits_a_grace_period_for_a_full_queue() {
-    for (pause, overtaken) in [(1, false), (10, true)] {
-        let scene = Fixture::new();
-        let mut stream = scene.stream();
+    for (stall_secs, overtaken) in [(1, false), (10, true)] {
+        let fixture = Fixture::new();
+        let mut stream = fixture.stream();
         stream.create(create("a"));
         assert!(next(&mut stream).await.created);
         let large = "x".repeat(1 << 20);
         for _ in 0..5 {
-            scene.history.write(&[("a", Some(&large))]);
-            scene.settle().await;
+            fixture.history.write(&[("a", Some(&large))]);
+            fixture.settle().await;
         }
-        assert_eq!(scene.hub.counts().lagging, 1);
-        scene.history.compact(6);
-        scene.history.erase();
-        assert!(scene.history.oldest() < 2);
-        tokio::time::sleep(Duration::from_secs(pause)).await;
-        scene.history.erase();
-        assert_eq!(scene.history.oldest() == 6, overtaken);
+        assert_eq!(fixture.hub.counts().lagging, 1);
+        fixture.history.compact(6);
+        fixture.history.erase();
+        assert!(fixture.history.oldest() < 2);
+        tokio::time::sleep(Duration::from_secs(stall_secs)).await;
+        fixture.history.erase();
+        assert_eq!(fixture.history.oldest() == 6, overtaken);
         assert_eq!(revisions(&next(&mut stream).await), [2]);
         if overtaken {
             let canceled = next(&mut stream).await;
@@ -130,27 +130,27 @@ async fn gc_waits_a_grace_period_for_a_full_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_or_stopped_dispatcher_pins_nothing() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    let kept = || *scene.history.kept.lock();
-    scene.history.broken.store(true, Ordering::SeqCst);
-    scene.history.put("a");
-    scene.settle().await;
+    let kept = || *fixture.history.kept.lock();
+    fixture.history.broken.store(true, Ordering::SeqCst);
+    fixture.history.put("a");
+    fixture.settle().await;
     assert_eq!(kept(), 2);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(kept(), i64::MAX);
     // It resumes once reads succeed.
-    scene.history.broken.store(false, Ordering::SeqCst);
+    fixture.history.broken.store(false, Ordering::SeqCst);
     assert_eq!(collect(&mut stream, 2).await, [2]);
-    scene.settle().await;
+    fixture.settle().await;
     assert_eq!(kept(), 3);
     drop(stream);
-    scene.history.put("a");
-    scene.settle().await;
+    fixture.history.put("a");
+    fixture.settle().await;
     assert_eq!(kept(), 4, "there are no watchers");
-    scene.cancel.cancel();
-    scene.settle().await;
+    fixture.cancel.cancel();
+    fixture.settle().await;
     assert_eq!(kept(), i64::MAX);
 }

@@ -19,11 +19,11 @@ fn late(observed: &HistogramSnapshot) -> (u64, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
-    let (scene, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
+    let (fixture, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
     let options = Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1 << 20 };
     let stream = |name: &str| {
         let caller = callers.connected(Address::Unix, name.into(), "");
-        WatchStream::open_for(Some(caller), scene.hub.clone(), options)
+        WatchStream::open_for(Some(caller), fixture.hub.clone(), options)
     };
     let (mut slow, mut quick) = (stream("slow"), stream("quick"));
     for stream in [&mut slow, &mut quick] {
@@ -33,13 +33,13 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
     // More than the slow client's queue holds, so it later reads the rest from history.
     let mut last = 0;
     for _ in 0..2 * QUEUE_ITEMS {
-        last = scene.history.put("a");
-        scene.settle().await;
+        last = fixture.history.put("a");
+        fixture.settle().await;
         assert_eq!(next(&mut quick).await.events().len(), 1);
     }
-    let delays = &scene.hub.delays;
+    let delays = &fixture.hub.delays;
     assert_eq!((late(&delays.kept_up.observed()), late(&delays.caught_up.observed())), ((2 * QUEUE_ITEMS as u64, 0), (0, 0)));
-    let waiting = scene.hub.pending_events_by_client();
+    let waiting = fixture.hub.pending_events_by_client();
     assert_eq!(waiting.iter().map(|(client, events)| (&client.host[..], *events)).collect::<Vec<_>>(), [("slow", QUEUE_ITEMS)]);
 
     tokio::time::sleep(10 * LATE_THRESHOLD).await;
@@ -52,28 +52,28 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
 
 #[tokio::test(start_paused = true)]
 async fn historical_events_are_not_late() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     for _ in 0..10 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
     tokio::time::sleep(10 * LATE_THRESHOLD).await;
-    let mut stream = scene.stream();
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { start_revision: 2, ..create("a") });
     assert!(next(&mut stream).await.created);
     collect(&mut stream, 11).await;
-    assert_eq!(late(&scene.hub.delays.caught_up.observed()), (1, 0));
+    assert_eq!(late(&fixture.hub.delays.caught_up.observed()), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_disconnects_with_late_events_counts_as_slow() {
-    let (scene, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
+    let (fixture, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
     let options = Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1 << 20 };
-    let mut stream = WatchStream::open_for(Some(callers.connected(Address::Unix, "@".into(), "ann")), scene.hub.clone(), options);
+    let mut stream = WatchStream::open_for(Some(callers.connected(Address::Unix, "@".into(), "ann")), fixture.hub.clone(), options);
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
-    scene.history.put("a");
+    fixture.history.put("a");
     tokio::time::sleep(10 * LATE_THRESHOLD).await;
     drop(stream);
-    let (told, others) = callers.top_clients(ClientCounter::LateEvents);
-    assert_eq!((told.len(), told[0].1, &told[0].0.user[..], others), (1, 1, "ann", 0));
+    let (top, others) = callers.top_clients(ClientCounter::LateEvents);
+    assert_eq!((top.len(), top[0].1, &top[0].0.user[..], others), (1, 1, "ann", 0));
 }

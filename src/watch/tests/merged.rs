@@ -5,8 +5,8 @@ use crate::watch::WatchStream;
 use crate::watch::merge::MAX_MERGED_BYTES;
 use crate::watch::stream::{INVALID_ID, SLOW_CLIENT_ITEMS};
 
-async fn watching(scene: &Fixture, creates: impl IntoIterator<Item = CreateRequest>) -> WatchStream {
-    let mut stream = scene.stream();
+async fn watching(fixture: &Fixture, creates: impl IntoIterator<Item = CreateRequest>) -> WatchStream {
+    let mut stream = fixture.stream();
     for create in creates {
         stream.create(create);
         assert!(next(&mut stream).await.created);
@@ -15,23 +15,23 @@ async fn watching(scene: &Fixture, creates: impl IntoIterator<Item = CreateReque
 }
 
 /// Writes each value in its own batch and returns the revisions.
-async fn write_batches(scene: &Fixture, count: usize, value: &str) -> Vec<i64> {
+async fn write_batches(fixture: &Fixture, count: usize, value: &str) -> Vec<i64> {
     let mut written = Vec::new();
     for _ in 0..count {
-        written.push(scene.history.write(&[("a", Some(value))]));
-        scene.settle().await;
+        written.push(fixture.history.write(&[("a", Some(value))]));
+        fixture.settle().await;
     }
     written
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_short_backlog_is_sent_as_is_and_a_long_one_is_merged() {
-    let scene = Fixture::new();
-    let mut stream = watching(&scene, [create("a"), create("a")]).await;
-    for revision in write_batches(&scene, SLOW_CLIENT_ITEMS - 1, "v").await {
+    let fixture = Fixture::new();
+    let mut stream = watching(&fixture, [create("a"), create("a")]).await;
+    for revision in write_batches(&fixture, SLOW_CLIENT_ITEMS - 1, "v").await {
         assert_eq!([revisions(&next(&mut stream).await), revisions(&next(&mut stream).await)], [[revision], [revision]]);
     }
-    let written = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
+    let written = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     let responses = [next(&mut stream).await, next(&mut stream).await];
     assert_eq!(responses[0].watch_id + responses[1].watch_id, 1, "one is for each watch");
     for response in responses {
@@ -42,37 +42,37 @@ async fn a_short_backlog_is_sent_as_is_and_a_long_one_is_merged() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_is_slow_until_it_has_caught_up() {
-    let scene = Fixture::new();
-    let mut stream = watching(&scene, [create("a")]).await;
+    let fixture = Fixture::new();
+    let mut stream = watching(&fixture, [create("a")]).await;
     for count in [SLOW_CLIENT_ITEMS, 2, 1] {
-        let written = write_batches(&scene, count, "v").await;
+        let written = write_batches(&fixture, count, "v").await;
         assert_eq!(revisions(&next(&mut stream).await), written);
     }
-    for revision in write_batches(&scene, 2, "v").await {
+    for revision in write_batches(&fixture, 2, "v").await {
         assert_eq!(revisions(&next(&mut stream).await), [revision]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lists_that_many_watches_share_are_not_copied_for_each() {
-    let scene = Fixture::new();
-    let mut stream = watching(&scene, std::iter::repeat_n(create("a"), 500)).await;
+    let fixture = Fixture::new();
+    let mut stream = watching(&fixture, std::iter::repeat_n(create("a"), 500)).await;
     for _ in 0..SLOW_CLIENT_ITEMS {
-        scene.history.write(&[("a", Some("v")); 100]);
-        scene.settle().await;
+        fixture.history.write(&[("a", Some("v")); 100]);
+        fixture.settle().await;
     }
     let (one, other) = (next(&mut stream).await, next(&mut stream).await);
     assert_eq!((one.events().len(), one.events().as_ptr()), (100, other.events().as_ptr()));
-    assert_eq!(scene.hub.counts().pending_events, (SLOW_CLIENT_ITEMS - 1) * 500 * 100);
+    assert_eq!(fixture.hub.counts().pending_events, (SLOW_CLIENT_ITEMS - 1) * 500 * 100);
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_event_overtakes_a_progress_notification() {
-    let scene = Fixture::new();
-    let mut stream = watching(&scene, [create("a")]).await;
-    let before = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
+    let fixture = Fixture::new();
+    let mut stream = watching(&fixture, [create("a")]).await;
+    let before = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     stream.request_progress();
-    let after = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
+    let after = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     assert_eq!(revisions(&next(&mut stream).await), before);
     let progress = next(&mut stream).await;
     assert_eq!((progress.watch_id, Some(&progress.revision)), (INVALID_ID, before.last()));
@@ -81,11 +81,11 @@ async fn no_event_overtakes_a_progress_notification() {
 
 #[tokio::test(start_paused = true)]
 async fn a_merged_response_stays_small_and_no_event_overtakes_a_large_one() {
-    let scene = Fixture::new();
-    let mut stream = watching(&scene, [create("a")]).await;
-    let thirds = write_batches(&scene, 4, &"v".repeat(MAX_MERGED_BYTES * 3 / 10)).await;
-    let large = write_batches(&scene, 1, &"v".repeat(MAX_MERGED_BYTES)).await;
-    let small = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
+    let fixture = Fixture::new();
+    let mut stream = watching(&fixture, [create("a")]).await;
+    let thirds = write_batches(&fixture, 4, &"v".repeat(MAX_MERGED_BYTES * 3 / 10)).await;
+    let large = write_batches(&fixture, 1, &"v".repeat(MAX_MERGED_BYTES)).await;
+    let small = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     for expected in [&thirds[..3], &thirds[3..], &large, &small] {
         assert_eq!(revisions(&next(&mut stream).await), expected);
     }
@@ -93,10 +93,10 @@ async fn a_merged_response_stays_small_and_no_event_overtakes_a_large_one() {
 
 #[tokio::test(start_paused = true)]
 async fn events_with_previous_values_of_unknown_size_stay_apart() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     let previous = CreateRequest { prev_kv: true, ..create("a") };
-    let (mut alone, mut mixed) = (watching(&scene, [previous.clone()]).await, watching(&scene, [previous, create("a")]).await);
-    let written = write_batches(&scene, SLOW_CLIENT_ITEMS, "v").await;
+    let (mut alone, mut mixed) = (watching(&fixture, [previous.clone()]).await, watching(&fixture, [previous, create("a")]).await);
+    let written = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     let mut got = [Vec::new(), Vec::new()];
     for _ in 0..=SLOW_CLIENT_ITEMS {
         let response = next(&mut mixed).await;
@@ -104,5 +104,5 @@ async fn events_with_previous_values_of_unknown_size_stay_apart() {
     }
     assert_eq!(got, [vec![written.clone()], written.iter().map(|revision| vec![*revision]).collect()]);
     assert_eq!(revisions(&next(&mut alone).await), written[..1]);
-    assert_eq!(scene.hub.counts().pending_events, SLOW_CLIENT_ITEMS - 1, "the others wait where they are counted");
+    assert_eq!(fixture.hub.counts().pending_events, SLOW_CLIENT_ITEMS - 1, "the others wait where they are counted");
 }

@@ -4,17 +4,17 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_value_before_the_compact_revision_is_gone_even_if_cached() {
-    let scene = Fixture::new();
-    let mut stream = scene.stream();
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
     stream.create(CreateRequest { prev_kv: true, ..create("a") });
     assert!(next(&mut stream).await.created);
     for _ in 0..4 {
-        scene.history.put("a");
+        fixture.history.put("a");
     }
     let previous = |response: &Response| response.events().iter().map(|event| event.previous().is_some()).collect::<Vec<_>>();
     assert_eq!(previous(&next(&mut stream).await), [false, true, true, true]);
-    scene.history.compact(4);
-    let mut late = scene.stream();
+    fixture.history.compact(4);
+    let mut late = fixture.stream();
     late.create(CreateRequest { prev_kv: true, start_revision: 4, ..create("a") });
     assert!(next(&mut late).await.created);
     assert_eq!(previous(&next(&mut late).await), [false, true]);
@@ -23,12 +23,12 @@ async fn a_value_before_the_compact_revision_is_gone_even_if_cached() {
 /// Each lookup reads every frame that has one of the values.
 #[tokio::test(start_paused = true)]
 async fn previous_values_of_many_events_are_looked_up_together() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     let keys: Vec<String> = (0..1000).map(|number| format!("k{number:04}")).collect();
-    scene.history.write(&keys.iter().map(|key| (key.as_str(), Some("v"))).collect::<Vec<_>>());
-    let deleted = scene.history.write(&keys.iter().map(|key| (key.as_str(), None)).collect::<Vec<_>>());
+    fixture.history.write(&keys.iter().map(|key| (key.as_str(), Some("v"))).collect::<Vec<_>>());
+    let deleted = fixture.history.write(&keys.iter().map(|key| (key.as_str(), None)).collect::<Vec<_>>());
     for fragment in [false, true] {
-        let mut stream = scene.stream();
+        let mut stream = fixture.stream();
         stream.create(CreateRequest { prev_kv: true, fragment, start_revision: deleted, ..prefix("k", "l") });
         assert!(next(&mut stream).await.created);
         let mut values = 0;
@@ -39,22 +39,22 @@ async fn previous_values_of_many_events_are_looked_up_together() {
         }
         nothing_more(&mut stream).await;
     }
-    assert!(scene.history.lookup_calls.load(Ordering::SeqCst) <= 2, "one for each stream at most");
+    assert!(fixture.history.lookup_calls.load(Ordering::SeqCst) <= 2, "one for each stream at most");
 }
 
 #[tokio::test(start_paused = true)]
 async fn previous_values_are_looked_up_once() {
-    let scene = Fixture::new();
-    let mut streams: Vec<WatchStream> = (0..10).map(|_| scene.stream()).collect();
+    let fixture = Fixture::new();
+    let mut streams: Vec<WatchStream> = (0..10).map(|_| fixture.stream()).collect();
     for stream in &mut streams {
         stream.create(CreateRequest { prev_kv: true, ..create("a") });
         assert!(next(stream).await.created);
     }
-    scene.history.put("a");
-    scene.settle().await;
-    scene.history.write(&[("a", Some("w"))]);
-    scene.settle().await;
-    scene.history.write(&[("a", None)]);
+    fixture.history.put("a");
+    fixture.settle().await;
+    fixture.history.write(&[("a", Some("w"))]);
+    fixture.settle().await;
+    fixture.history.write(&[("a", None)]);
     for stream in &mut streams {
         let mut previous = Vec::new();
         while previous.len() < 3 {
@@ -64,5 +64,5 @@ async fn previous_values_are_looked_up_once() {
         }
         assert_eq!(previous, [None, Some(Bytes::from_static(b"v")), Some(Bytes::from_static(b"w"))]);
     }
-    assert_eq!(scene.history.lookups.load(Ordering::SeqCst), 2);
+    assert_eq!(fixture.history.lookups.load(Ordering::SeqCst), 2);
 }

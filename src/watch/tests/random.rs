@@ -14,19 +14,19 @@ async fn random_scenarios_are_complete_and_ordered() {
             state ^= state << 17;
             state % below
         };
-        let scene = Fixture::new();
-        let mut stream = scene.stream();
+        let fixture = Fixture::new();
+        let mut stream = fixture.stream();
         let mut expected: Vec<(i64, String, i64, Vec<i64>)> = Vec::new();
         for step in 0..600 {
             match random(20) {
                 0 => {
                     let key = format!("k{}", random(4));
-                    let start = random(*scene.history.published.borrow() as u64 + 5) as i64;
-                    let from = if start == 0 { *scene.history.published.borrow() + 1 } else { start };
+                    let start = random(*fixture.history.published.borrow() as u64 + 5) as i64;
+                    let from = if start == 0 { *fixture.history.published.borrow() + 1 } else { start };
                     stream.create(CreateRequest { start_revision: start, watch_id: 1000 + step, ..create(&key) });
                     expected.push((1000 + step, key, from, Vec::new()));
                 }
-                1..=3 => scene.settle().await,
+                1..=3 => fixture.settle().await,
                 4..=9 => {
                     let _ = tokio::time::timeout(Duration::from_millis(1), stream.wait()).await;
                     while let Some(response) = stream.pop().await {
@@ -38,7 +38,7 @@ async fn random_scenarios_are_complete_and_ordered() {
                 _ => {
                     let key = format!("k{}", random(4));
                     for _ in 0..=random(3) {
-                        scene.history.put(&key);
+                        fixture.history.put(&key);
                     }
                 }
             }
@@ -49,7 +49,7 @@ async fn random_scenarios_are_complete_and_ordered() {
             watch.3.extend(revisions(&response));
         }
         for (id, key, from, seen) in expected {
-            let records = scene.history.records.lock();
+            let records = fixture.history.records.lock();
             let all = records.iter().filter(|record| record.kv.key == key.as_bytes() && record.revision.main >= from);
             assert_eq!(seen, all.map(|record| record.revision.main).collect::<Vec<_>>(), "seed {seed}, watch {id} from {from}");
         }

@@ -28,10 +28,10 @@ struct Client {
 
 impl Client {
     /// Reads up to `max_responses` responses.
-    async fn read(&mut self, stream: &mut WatchStream, most: usize) {
+    async fn read(&mut self, stream: &mut WatchStream, max_responses: usize) {
         let mut taken = 0;
         // Paused time advances only when all tasks are idle.
-        while taken < most && tokio::time::timeout(Duration::from_millis(1), stream.wait()).await.is_ok() {
+        while taken < max_responses && tokio::time::timeout(Duration::from_millis(1), stream.wait()).await.is_ok() {
             while let Some(response) = stream.pop().await {
                 taken += 1;
                 let watch = &mut self.watches[usize::try_from(response.watch_id).expect("an id")];
@@ -44,26 +44,26 @@ impl Client {
 
     /// Checks that each watch got all its events in order, or a prefix of them if it may have been
     /// cancelled as compacted.
-    fn check(&self, told: &FakeHistory, may_be_overtaken: bool, who: &str) {
-        let records = told.records.lock();
+    fn check(&self, history: &FakeHistory, may_be_overtaken: bool, label: &str) {
+        let records = history.records.lock();
         for (id, watch) in self.watches.iter().enumerate() {
             let wanted = records.iter().filter(|record| record.revision.main >= watch.start && watch.range.contains(&record.kv.key));
             let all: Vec<(i64, i64)> = wanted.map(|record| (record.revision.main, record.revision.sub)).collect();
             let expected = if watch.overtaken && may_be_overtaken { &all[..watch.seen.len().min(all.len())] } else { &all };
-            assert!(watch.seen == *expected, "{who}, watch {id} from {}: {} events of {}", watch.start, watch.seen.len(), all.len());
+            assert!(watch.seen == *expected, "{label}, watch {id} from {}: {} events of {}", watch.start, watch.seen.len(), all.len());
         }
     }
 }
 
-fn write(told: &FakeHistory, first: u64, changes: u64, len: usize) {
-    let main = *told.published.borrow() + 1;
+fn write(history: &FakeHistory, first: u64, changes: u64, len: usize) {
+    let main = *history.published.borrow() + 1;
     let value = Bytes::from(vec![1; len]);
     let record = |sub: u64| {
         let kv = KeyValue { key: key(first + sub), value: value.clone(), create_revision: main, mod_revision: main, version: 1, lease: 0 };
         Record { revision: Revision::new(main, sub as i64), tombstone: false, kv }
     };
-    told.records.lock().extend((0..changes).map(record));
-    told.published.send_replace(main);
+    history.records.lock().extend((0..changes).map(record));
+    history.published.send_replace(main);
 }
 
 /// Streams 0 to 3 always read, 4 to 7 now and then and little, 8 to 11 hardly ever.
@@ -75,10 +75,10 @@ async fn hundreds_of_watches_beyond_all_bounds() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % below
         };
-        let scene = Fixture::new();
-        let mut streams: Vec<(WatchStream, Client)> = (0..12).map(|_| (scene.stream_with(100_000), Client::default())).collect();
+        let fixture = Fixture::new();
+        let mut streams: Vec<(WatchStream, Client)> = (0..12).map(|_| (fixture.stream_with(100_000), Client::default())).collect();
         for step in 0..600u64 {
-            let published = *scene.history.published.borrow();
+            let published = *fixture.history.published.borrow();
             let (stream, client) = &mut streams[step as usize % 12];
             if step < 300 {
                 let (first, second) = (random(KEYS), random(KEYS));
@@ -88,7 +88,7 @@ async fn hundreds_of_watches_beyond_all_bounds() {
                     _ => (key(first), Bytes::from_static(&[0])),
                 };
                 // The watch starts now, or in the past as far as history is there.
-                let oldest = (*scene.history.compacted.lock()).max(2) as u64;
+                let oldest = (*fixture.history.compacted.lock()).max(2) as u64;
                 let start_revision =
                     if random(2) == 0 { 0 } else { (oldest + random(published as u64 + 3 - oldest.min(published as u64))) as i64 };
                 let range = KeyRange::from_request(from.clone(), end.clone()).expect("a range");
@@ -101,15 +101,15 @@ async fn hundreds_of_watches_beyond_all_bounds() {
                 }
             }
             match random(100) {
-                0 => write(&scene.history, random(KEYS), RECENT_EVENTS as u64 + 100, 10),
-                1 => write(&scene.history, random(KEYS), 3, BATCH_BYTES),
-                2 => (0..=CATCH_UP_REVISIONS).for_each(|_| write(&scene.history, random(KEYS), 1, 10)),
-                _ => (0..random(12)).for_each(|_| write(&scene.history, random(KEYS), 1 + random(3), 300)),
+                0 => write(&fixture.history, random(KEYS), RECENT_EVENTS as u64 + 100, 10),
+                1 => write(&fixture.history, random(KEYS), 3, BATCH_BYTES),
+                2 => (0..=CATCH_UP_REVISIONS).for_each(|_| write(&fixture.history, random(KEYS), 1, 10)),
+                _ => (0..random(12)).for_each(|_| write(&fixture.history, random(KEYS), 1 + random(3), 300)),
             }
             if random(40) == 0 {
-                scene.history.compact(*scene.history.published.borrow());
+                fixture.history.compact(*fixture.history.published.borrow());
             }
-            scene.history.erase();
+            fixture.history.erase();
             for (at, (stream, client)) in streams.iter_mut().enumerate() {
                 match at {
                     0..4 => client.read(stream, usize::MAX).await,
@@ -121,12 +121,12 @@ async fn hundreds_of_watches_beyond_all_bounds() {
         }
         for (at, (stream, client)) in streams.iter_mut().enumerate() {
             client.read(stream, usize::MAX).await;
-            scene.settle().await;
+            fixture.settle().await;
             client.read(stream, usize::MAX).await;
-            client.check(&scene.history, at >= 4, &format!("seed {seed}, stream {at}"));
+            client.check(&fixture.history, at >= 4, &format!("seed {seed}, stream {at}"));
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
-        scene.history.erase();
-        assert_eq!(scene.history.oldest(), *scene.history.compacted.lock(), "seed {seed}: nothing is held back for ever");
+        fixture.history.erase();
+        assert_eq!(fixture.history.oldest(), *fixture.history.compacted.lock(), "seed {seed}: nothing is held back for ever");
     }
 }

@@ -24,8 +24,8 @@ pub fn request(command: &Command) -> String {
 
 /// Quotes a key as etcd's log does, truncating a long one.
 pub fn quoted(key: &[u8]) -> String {
-    let told = &key[..key.len().min(MAX_LOGGED_KEY_BYTES)];
-    format!("\"{}{}\"", told.escape_ascii(), if told.len() < key.len() { "..." } else { "" })
+    let shown = &key[..key.len().min(MAX_LOGGED_KEY_BYTES)];
+    format!("\"{}{}\"", shown.escape_ascii(), if shown.len() < key.len() { "..." } else { "" })
 }
 
 #[cfg(test)]

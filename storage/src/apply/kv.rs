@@ -26,14 +26,14 @@ pub fn put_response(parts: &StateParts, revision: i64, previous: Option<Replaced
     match previous.and_then(|previous| previous.kv) {
         None => Response::Put { revision, prev_kv: None },
         Some(MaybeDeferred::Ready(kv)) => Response::Put { revision, prev_kv: Some(kv) },
-        Some(MaybeDeferred::Deferred(question)) => deferred(parts, question, move |mut found| Response::Put { revision, prev_kv: found.kvs.pop() }),
+        Some(MaybeDeferred::Deferred(range)) => deferred(parts, range, move |mut found| Response::Put { revision, prev_kv: found.kvs.pop() }),
     }
 }
 
 /// Builds a deferred response, which is read from the store on demand.
-pub fn deferred(parts: &StateParts, question: PinnedRange, answer: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
+pub fn deferred(parts: &StateParts, range: PinnedRange, build_response: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
     let store = Arc::clone(&parts.store);
-    Response::Later(Later::new(move || Ok(answer(store.read_pinned(&question)?))))
+    Response::Later(Later::new(move || Ok(build_response(store.read_pinned(&range)?))))
 }
 
 /// Applies a put within a write txn, and updates the lease attachments.
@@ -78,8 +78,8 @@ pub fn deleted_response(parts: &StateParts, revision: i64, deleted: DeletedKeys)
     let count = i64::try_from(deleted.count).expect("keys fit in memory");
     match deleted.kvs {
         MaybeDeferred::Ready(prev_kvs) => Response::DeleteRange { revision, deleted: count, prev_kvs },
-        MaybeDeferred::Deferred(question) => {
-            deferred(parts, question, move |found| Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs })
+        MaybeDeferred::Deferred(range) => {
+            deferred(parts, range, move |found| Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs })
         }
     }
 }

@@ -23,8 +23,8 @@ pub fn grant(parts: &StateParts, position: LogPosition, grant: &LeaseGrant) -> A
 pub fn expire(parts: &StateParts, LeaseExpire { id, granted }: &LeaseExpire) -> Result<ApplyResult, StorageError> {
     // Members that applied a grant on an older release recorded its index as 0, so only a later
     // index counts.
-    let is_another = parts.lessor.read().get(*id).is_some_and(|lease| lease.granted > *granted);
-    if is_another { Ok(Err(Rejection::LeaseNotFound)) } else { revoke(parts, *id) }
+    let is_regranted = parts.lessor.read().get(*id).is_some_and(|lease| lease.granted > *granted);
+    if is_regranted { Ok(Err(Rejection::LeaseNotFound)) } else { revoke(parts, *id) }
 }
 
 /// Revokes a lease, and deletes its keys in key order, in one revision.

@@ -113,10 +113,10 @@ pub struct State {
 }
 
 impl State {
-    pub(crate) fn new(parts: StateParts, slow: Option<Duration>) -> Self {
+    pub(crate) fn new(parts: StateParts, slow_threshold: Option<Duration>) -> Self {
         let (revision, auth) = (watch::channel(parts.store.revision()).0, Arc::clone(&parts.auth));
         let (limits, unread) = (Arc::clone(&parts.limits), PublishTimer::default());
-        Self { parts: RwLock::new(Arc::new(parts)), auth, limits, revision, unread, members: watch::channel(0).0, slow_threshold: slow }
+        Self { parts: RwLock::new(Arc::new(parts)), auth, limits, revision, unread, members: watch::channel(0).0, slow_threshold }
     }
 
     pub(crate) fn parts(&self) -> Arc<StateParts> {
@@ -305,18 +305,18 @@ impl State {
             parts.deltas.store(0, Ordering::Relaxed);
         }
         // Such a command may raise the minimum protocol version.
-        let named = proposal.and_then(|proposal| proposal.command.as_ref());
-        let reader = named.filter(|command| command::since(command) != command::FIRST_PROTOCOL).map(|_| self.oldest_reader());
+        let proposed = proposal.and_then(|proposal| proposal.command.as_ref());
+        let reader = proposed.filter(|command| command::since(command) != command::FIRST_PROTOCOL).map(|_| self.oldest_reader());
         let changes_cluster = membership.is_some()
             || matches!(
-                named,
+                proposed,
                 Some(Command::PublishMember(_) | Command::ChangeMember(_) | Command::SetClusterVersion(_) | Command::SetDowngrade(_))
             );
         let mut membership = membership;
         let mut set_membership = || membership.take().into_iter().for_each(|membership| cluster::membership(&parts, position, membership));
         // A `ChangeMember` writes its own record, so only members without one after it are
         // bootstrap members. Other commands may publish, which ends the unit.
-        if !matches!(named, Some(Command::ChangeMember(_))) {
+        if !matches!(proposed, Some(Command::ChangeMember(_))) {
             set_membership();
         }
         let (result, took) = proposal.map(|proposal| self.apply_timed(&parts, position, proposal)).transpose()?.unzip();
@@ -351,7 +351,7 @@ impl State {
         let (took, measures) = (watch.elapsed(), parts.log.measures());
         let Some(kind) = proposal.command.as_ref().and_then(CommandKind::of) else { return Ok((result, (watch, took))) };
         measures.applies[kind as usize].took(matches!(result, Ok(_) | Err(Rejection::Compacted)), took);
-        if let Some(expected) = self.slow_threshold.filter(|slow| took > *slow) {
+        if let Some(expected) = self.slow_threshold.filter(|slow_threshold| took > *slow_threshold) {
             measures.slow.inc();
             let request = proposal.command.as_ref().map(about::request);
             tracing::warn!(

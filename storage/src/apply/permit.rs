@@ -40,29 +40,29 @@ struct Authorizer<'r> {
 /// Authorizes an entry. Call only with auth enabled.
 pub fn check(parts: &StateParts, proposal: &Proposal, command: &Command) -> Result<(), AuthRejection> {
     let auth = parts.auth.view();
-    let asker = Authorizer { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), at_apply: true };
-    authorize(&auth, &asker, &proposal.user, command)
+    let authorizer = Authorizer { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), at_apply: true };
+    authorize(&auth, &authorizer, &proposal.user, command)
 }
 
 /// Authorizes a client request before it is proposed. Call only with auth enabled.
 pub fn precheck(parts: &StateParts, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
     let auth = parts.auth.view();
-    let mut asker = Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
-    let Err(rejection) = authorize(&auth, &asker, user, command) else { return AuthPrecheck::Allowed };
-    asker.at_apply = true;
-    if authorize(&auth, &asker, user, command).is_ok() { AuthPrecheck::Forbidden(rejection) } else { AuthPrecheck::LikelyDenied }
+    let mut authorizer = Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
+    let Err(rejection) = authorize(&auth, &authorizer, user, command) else { return AuthPrecheck::Allowed };
+    authorizer.at_apply = true;
+    if authorize(&auth, &authorizer, user, command).is_ok() { AuthPrecheck::Forbidden(rejection) } else { AuthPrecheck::LikelyDenied }
 }
 
-fn authorize(auth: &AuthView, asker: &Authorizer<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
+fn authorize(auth: &AuthView, authorizer: &Authorizer<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
     // Exhaustive on purpose: a new command must state who may use it.
     match command {
-        Command::Put(put) => asker.put(put),
-        Command::DeleteRange(delete) => asker.delete(delete),
-        Command::Txn(txn) => asker.txn(txn),
+        Command::Put(put) => authorizer.put(put),
+        Command::DeleteRange(delete) => authorizer.delete(delete),
+        Command::Txn(txn) => authorizer.txn(txn),
         // At any auth revision: an expired lease must be revoked, and the leader can't
         // reauthenticate.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) if auth.is_root(user) => Ok(()),
-        Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseExpire(LeaseExpire { id, .. }) => asker.lease(*id),
+        Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseExpire(LeaseExpire { id, .. }) => authorizer.lease(*id),
         // Also at any auth revision, as in etcd.
         Command::AuthEnable(_)
         | Command::AuthDisable(_)
@@ -96,13 +96,13 @@ impl Authorizer<'_> {
     }
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let is_entry = self.at_apply;
-        self.require(|may| if is_entry { may.may_read_by_entry(key, range_end) } else { may.may_read(key, range_end) })
+        let at_apply = self.at_apply;
+        self.require(|may| if at_apply { may.may_read_by_entry(key, range_end) } else { may.may_read(key, range_end) })
     }
 
     fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let is_entry = self.at_apply;
-        self.require(|may| if is_entry { may.may_write_by_entry(key, range_end) } else { may.may_write(key, range_end) })
+        let at_apply = self.at_apply;
+        self.require(|may| if at_apply { may.may_write_by_entry(key, range_end) } else { may.may_write(key, range_end) })
     }
 
     fn put(&self, put: &Put) -> Result<(), AuthRejection> {

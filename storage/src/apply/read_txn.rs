@@ -35,7 +35,7 @@ pub fn read_txn(store: &Store, txn: &Txn, tally: &mut OperationCounts) -> Result
         let revision = store.revision();
         match read_at(store, txn, revision, tally) {
             Err(ReadError::Rejected(Rejection::Compacted)) if store.compact_revision() > revision => continue,
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -63,13 +63,13 @@ fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut OperationCounts)
 
 /// Returns the revision that a range in a txn reads at: `requested`, or the txn's. Unlike outside a
 /// txn, a negative one is validated.
-fn read_revision(store: &Store, asked: i64, revision: i64) -> Result<i64, Rejection> {
-    match asked {
+fn read_revision(store: &Store, requested: i64, revision: i64) -> Result<i64, Rejection> {
+    match requested {
         0 => Ok(revision),
-        _ if asked > revision => Err(Rejection::FutureRevision),
-        _ if asked < store.compact_revision() => Err(Rejection::Compacted),
-        _ if asked < 0 => Ok(revision),
-        _ => Ok(asked),
+        _ if requested > revision => Err(Rejection::FutureRevision),
+        _ if requested < store.compact_revision() => Err(Rejection::Compacted),
+        _ if requested < 0 => Ok(revision),
+        _ => Ok(requested),
     }
 }
 

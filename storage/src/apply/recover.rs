@@ -81,28 +81,28 @@ impl StateRecovery {
     /// Replays the deltas, which are in log order, and returns the state.
     pub fn finish(mut self, log: StateLog, deltas: Vec<(LogPosition, Delta)>) -> Result<StateParts, StorageError> {
         let count = deltas.len();
-        let mut small = NonKeyState::default();
-        deltas.into_iter().try_for_each(|(at, delta)| small.apply(at, delta))?;
+        let mut non_key = NonKeyState::default();
+        deltas.into_iter().try_for_each(|(at, delta)| non_key.apply(at, delta))?;
         self.send_batch();
         drop(self.sender);
         let builder = self.builder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let (log, leased) = (Arc::new(log), builder.has_leases());
-        let store = Arc::new(builder.finish(Arc::clone(&log), small.compact_revision.unwrap_or(-1)));
+        let store = Arc::new(builder.finish(Arc::clone(&log), non_key.compact_revision.unwrap_or(-1)));
         if store.revision() > REVISION_MAX {
             return Err(revision_overflow(store.revision()));
         }
         if leased {
-            store.for_each_leased(&mut |key, lease| small.lessor.attach(lease, Bytes::copy_from_slice(key)));
+            store.for_each_leased(&mut |key, lease| non_key.lessor.attach(lease, Bytes::copy_from_slice(key)));
         }
         Ok(StateParts {
             store,
             log,
-            lessor: RwLock::new(small.lessor),
-            alarms: RwLock::new(small.alarms),
-            cluster: RwLock::new(small.cluster),
-            auth: Arc::new(Auth::new(small.auth)),
-            limits: Arc::new(Limits::new(small.limits)),
-            membership: RwLock::new(small.membership),
+            lessor: RwLock::new(non_key.lessor),
+            alarms: RwLock::new(non_key.alarms),
+            cluster: RwLock::new(non_key.cluster),
+            auth: Arc::new(Auth::new(non_key.auth)),
+            limits: Arc::new(Limits::new(non_key.limits)),
+            membership: RwLock::new(non_key.membership),
             deltas: AtomicUsize::new(count),
         })
     }

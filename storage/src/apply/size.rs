@@ -50,22 +50,22 @@ impl<'t> SizeEffect<'t> {
         // Bytes added and replaced by puts, per limit. Without a put nothing can grow.
         let mut grown: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for (key, bytes) in &self.put {
-            let mut places = sizes.of(key).peekable();
-            if places.peek().is_none() {
+            let mut matches = sizes.of(key).peekable();
+            if matches.peek().is_none() {
                 continue;
             }
             let replaced = if self.deleted.contains(key) { 0 } else { store.bytes_of(key).unwrap_or_default() };
-            for place in places {
-                let (more, less) = grown.entry(place).or_default();
-                (*more, *less) = (*more + bytes, *less + replaced);
+            for position in matches {
+                let (added, removed) = grown.entry(position).or_default();
+                (*added, *removed) = (*added + bytes, *removed + replaced);
             }
         }
-        for (place, (more, replaced)) in grown {
-            let (prefix, most) = sizes.at(place);
+        for (position, (added, replaced)) in grown {
+            let (prefix, max_bytes) = sizes.at(position);
             let end = prefix_end(prefix);
             let deleted = self.deleted.within(prefix, end.as_deref());
-            let less = replaced + deleted.iter().map(|(from, to)| store.bytes_between(from, to.as_deref())).sum::<u64>();
-            if more > less && store.bytes_between(prefix, end.as_deref()) + more - less > *most {
+            let removed = replaced + deleted.iter().map(|(from, to)| store.bytes_between(from, to.as_deref())).sum::<u64>();
+            if added > removed && store.bytes_between(prefix, end.as_deref()) + added - removed > *max_bytes {
                 return Err(Rejection::PrefixFull(prefix.clone()));
             }
         }

@@ -74,8 +74,8 @@ impl IntervalTree {
             side = usize::from((&begin, &end) >= (&node.begin, &node.end));
             (parent, at) = (at, node.children[side]);
         }
-        let greatest = end.clone();
-        self.nodes.push(Node { begin, end, max_end: greatest, is_red: true, parent, children: [NIL; 2] });
+        let max_end = end.clone();
+        self.nodes.push(Node { begin, end, max_end, is_red: true, parent, children: [NIL; 2] });
         match self.nodes.get_mut(parent) {
             Some(parent) => parent.children[side] = new,
             None => self.root = new,
@@ -96,12 +96,12 @@ impl IntervalTree {
     fn balance(&mut self, mut at: usize) {
         while self.is_red(self.nodes[at].parent) {
             let parent = self.nodes[at].parent;
-            let (above, side) = (self.nodes[parent].parent, self.side_of(parent));
-            let uncle = self.nodes[above].children[1 - side];
+            let (grandparent, side) = (self.nodes[parent].parent, self.side_of(parent));
+            let uncle = self.nodes[grandparent].children[1 - side];
             if self.is_red(uncle) {
                 [parent, uncle].into_iter().for_each(|black| self.nodes[black].is_red = false);
-                self.nodes[above].is_red = true;
-                at = above;
+                self.nodes[grandparent].is_red = true;
+                at = grandparent;
                 continue;
             }
             if self.side_of(at) != side {
@@ -110,8 +110,8 @@ impl IntervalTree {
             }
             let parent = self.nodes[at].parent;
             self.nodes[parent].is_red = false;
-            self.nodes[above].is_red = true;
-            self.rotate(above, 1 - side);
+            self.nodes[grandparent].is_red = true;
+            self.rotate(grandparent, 1 - side);
         }
         self.nodes[self.root].is_red = false;
     }
@@ -149,12 +149,12 @@ impl IntervalTree {
     }
 
     fn finds_below(&self, at: usize, key: &[u8], range_end: &[u8]) -> bool {
-        let Some(Node { begin, end, max_end: greatest, children: [left, right], .. }) = self.nodes.get(at) else { return false };
+        let Some(Node { begin, end, max_end, children: [left, right], .. }) = self.nodes.get(at) else { return false };
         let below = |child: &usize| self.finds_below(*child, key, range_end);
         if key < &begin[..] {
             return below(left);
         }
         // etcd descends to the right only if this node starts before the end of the query.
-        end.is_above(key) || (&begin[..] < range_end && greatest.is_above(key) && (below(left) || below(right)))
+        end.is_above(key) || (&begin[..] < range_end && max_end.is_above(key) && (below(left) || below(right)))
     }
 }

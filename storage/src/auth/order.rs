@@ -19,8 +19,8 @@ const MAX_SWAPS: u32 = 12;
 
 /// Sorts by key.
 pub(super) fn sort(permissions: &mut [Permission]) {
-    let (length, patience) = (permissions.len(), usize::BITS - permissions.len().leading_zeros());
-    Sorter(permissions).sort(0, length, patience);
+    let (length, limit) = (permissions.len(), usize::BITS - permissions.len().leading_zeros());
+    Sorter(permissions).sort(0, length, limit);
 }
 
 struct Sorter<'p>(&'p mut [Permission]);
@@ -31,27 +31,27 @@ impl Sorter<'_> {
     }
 
     /// Sorts `begin..end`. Falls back to heapsort after `limit` bad pivots.
-    fn sort(&mut self, mut begin: usize, mut end: usize, mut patience: u32) {
-        let (mut was_balanced, mut was_parted) = (true, true);
+    fn sort(&mut self, mut begin: usize, mut end: usize, mut limit: u32) {
+        let (mut was_balanced, mut was_partitioned) = (true, true);
         loop {
             let length = end - begin;
             if length <= MAX_INSERTION {
                 return self.insertion_sort(begin, end);
             }
-            if patience == 0 {
+            if limit == 0 {
                 return self.heap_sort(begin, length);
             }
             if !was_balanced {
                 self.break_pattern(begin, length);
-                patience -= 1;
+                limit -= 1;
             }
-            let (mut pivot, exchanges) = self.pivot(begin, length);
-            if exchanges == MAX_SWAPS {
+            let (mut pivot, swaps) = self.pivot(begin, length);
+            if swaps == MAX_SWAPS {
                 self.0[begin..end].reverse();
                 pivot = end - 1 - (pivot - begin);
             }
-            let seems_sorted = exchanges == 0 || exchanges == MAX_SWAPS;
-            if was_balanced && was_parted && seems_sorted && self.partial_insertion_sort(begin, end) {
+            let seems_sorted = swaps == 0 || swaps == MAX_SWAPS;
+            if was_balanced && was_partitioned && seems_sorted && self.partial_insertion_sort(begin, end) {
                 return;
             }
             // No element here is less than the one before `begin`. If the pivot equals that one,
@@ -61,14 +61,14 @@ impl Sorter<'_> {
                 continue;
             }
             let middle;
-            (middle, was_parted) = self.partition(begin, end, pivot);
+            (middle, was_partitioned) = self.partition(begin, end, pivot);
             let (left, right) = (middle - begin, end - middle);
             was_balanced = left.min(right) >= length / 8;
             if left < right {
-                self.sort(begin, middle, patience);
+                self.sort(begin, middle, limit);
                 begin = middle + 1;
             } else {
-                self.sort(middle + 1, end, patience);
+                self.sort(middle + 1, end, limit);
                 end = middle;
             }
         }
@@ -86,18 +86,18 @@ impl Sorter<'_> {
 
     /// Returns the pivot's index, and the number of swaps needed to find it.
     fn pivot(&self, begin: usize, length: usize) -> (usize, u32) {
-        let mut exchanges = 0;
-        let mut places = [1, 2, 3].map(|part| begin + length / 4 * part);
+        let mut swaps = 0;
+        let mut indexes = [1, 2, 3].map(|partition| begin + length / 4 * partition);
         if length >= SHORTEST_NINTHER {
-            places = places.map(|place| self.median([place - 1, place, place + 1], &mut exchanges));
+            indexes = indexes.map(|index| self.median([index - 1, index, index + 1], &mut swaps));
         }
-        (self.median(places, &mut exchanges), exchanges)
+        (self.median(indexes, &mut swaps), swaps)
     }
 
-    fn median(&self, [first, second, third]: [usize; 3], exchanges: &mut u32) -> usize {
+    fn median(&self, [first, second, third]: [usize; 3], swaps: &mut u32) -> usize {
         let mut in_order = |one, other| {
             let wrong = self.less(other, one);
-            *exchanges += u32::from(wrong);
+            *swaps += u32::from(wrong);
             if wrong { (other, one) } else { (one, other) }
         };
         let (first, second) = in_order(first, second);
@@ -117,10 +117,10 @@ impl Sorter<'_> {
             }
             self.0.swap(at, at - 1);
             if at - begin >= 2 {
-                (1..at).rev().take_while(|place| self.swap_if_less(*place)).for_each(drop);
+                (1..at).rev().take_while(|index| self.swap_if_less(*index)).for_each(drop);
             }
             if end - at >= 2 {
-                (at + 1..end).take_while(|place| self.swap_if_less(*place)).for_each(drop);
+                (at + 1..end).take_while(|index| self.swap_if_less(*index)).for_each(drop);
             }
         }
         false
@@ -139,7 +139,7 @@ impl Sorter<'_> {
     /// already partitioned.
     fn partition(&mut self, begin: usize, end: usize, pivot: usize) -> (usize, bool) {
         self.0.swap(begin, pivot);
-        let (mut left, mut right, mut was_parted) = (begin + 1, end - 1, true);
+        let (mut left, mut right, mut was_partitioned) = (begin + 1, end - 1, true);
         loop {
             while left <= right && self.less(left, begin) {
                 left += 1;
@@ -149,10 +149,10 @@ impl Sorter<'_> {
             }
             if left > right {
                 self.0.swap(right, begin);
-                return (right, was_parted);
+                return (right, was_partitioned);
             }
             self.0.swap(left, right);
-            (left, right, was_parted) = (left + 1, right - 1, false);
+            (left, right, was_partitioned) = (left + 1, right - 1, false);
         }
     }
 
@@ -180,12 +180,12 @@ impl Sorter<'_> {
     fn break_pattern(&mut self, begin: usize, length: usize) {
         let (mut random, mask) = (length as u64, (length + 1).next_power_of_two() - 1);
         let middle = begin + length / 4 * 2;
-        for place in middle - 1..=middle + 1 {
+        for index in middle - 1..=middle + 1 {
             random ^= random << 13;
             random ^= random >> 7;
             random ^= random << 17;
             let other = random as usize & mask;
-            self.0.swap(place, begin + if other >= length { other - length } else { other });
+            self.0.swap(index, begin + if other >= length { other - length } else { other });
         }
     }
 

@@ -98,9 +98,9 @@ mod tests {
 
     /// All keys of up to three bytes, in order, plus a larger one for open-ended ranges.
     fn all_keys() -> Vec<Vec<u8>> {
-        let letters = [0, b'a', b'b'];
-        let one = || letters.into_iter().map(|letter| vec![letter]);
-        let longer = |keys: Vec<Vec<u8>>| keys.into_iter().flat_map(|key| letters.map(|letter| [&key[..], &[letter]].concat()));
+        let alphabet = [0, b'a', b'b'];
+        let one = || alphabet.into_iter().map(|byte| vec![byte]);
+        let longer = |keys: Vec<Vec<u8>>| keys.into_iter().flat_map(|key| alphabet.map(|byte| [&key[..], &[byte]].concat()));
         let two: Vec<_> = longer(one().collect()).collect();
         let mut keys: Vec<_> = one().chain(two.clone()).chain(longer(two)).chain([vec![b'z']]).collect();
         keys.sort();

@@ -130,8 +130,8 @@ impl AuthView {
     fn grant_with(&self, grant: &RoleGrantPermission, rule: fn(&[Permission], &Permission) -> Vec<Permission>) -> RuleResult {
         let permission = grant.permission.as_ref().ok_or(AuthRejection::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
-        let sound = !key.is_empty() && (range_end.is_empty() || key < range_end || range_end[..] == [0]);
-        if !sound {
+        let is_valid = !key.is_empty() && (range_end.is_empty() || key < range_end || range_end[..] == [0]);
+        if !is_valid {
             return Err(AuthRejection::InvalidAuthManagement);
         }
         let granted = self.granted(&grant.name)?;

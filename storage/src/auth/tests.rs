@@ -53,8 +53,8 @@ fn permissions_are_merged_once() {
 #[test]
 fn everything_is_allowed_with_auth_disabled() {
     let auth = auth();
-    let anybody = auth.view().authorize("", 0).expect("auth is off");
-    assert!(anybody.is_root() && anybody.may_write(&[0], &[0]));
+    let anonymous = auth.view().authorize("", 0).expect("auth is off");
+    assert!(anonymous.is_root() && anonymous.may_write(&[0], &[0]));
     assert_eq!(auth.view().must_be_root("alice"), Ok(()));
     changed(&auth, |view| view.add_user(&UserAdd { name: ROOT.into(), ..UserAdd::default() }));
     changed(&auth, |view| view.grant_role(ROOT, ROOT));

@@ -184,7 +184,7 @@ mod tests {
         let newer = ChangeLimits { set: vec![Limit { kind: 99, ..Limit::default() }], removed: Vec::new() };
         let nowhere = ChangeMember { change: None };
         let alone = ChangeMember { change: Some(change_member::Change::KeepOnly(1)) };
-        for (unfit, carries) in [
+        for (invalid, carries) in [
             (Proposal::default(), EntryPayloadKind::Command),
             (proposal(Command::Txn(deep(NESTED_MAX + 1))), EntryPayloadKind::Command),
             (proposal(Command::Txn(nothing)), EntryPayloadKind::Command),
@@ -192,7 +192,7 @@ mod tests {
             (proposal(Command::ChangeMember(nowhere)), EntryPayloadKind::Members),
             (proposal(Command::ChangeMember(alone)), EntryPayloadKind::Members),
         ] {
-            assert!(matches!(validated(&unfit, carries), Err(InvalidProposal::Unknown(_))), "{unfit:?}");
+            assert!(matches!(validated(&invalid, carries), Err(InvalidProposal::Unknown(_))), "{invalid:?}");
         }
         assert!(EncodedProposal::received(Bytes::from_static(b"\x01garbage"), EntryPayloadKind::Command).is_err());
     }

@@ -44,10 +44,10 @@ impl WorkSignal {
     }
 
     /// Waits for a request, and for at least `delay` unless the thread must stop.
-    fn next(&self, pause: Duration) -> PendingWork {
+    fn next(&self, delay: Duration) -> PendingWork {
         let (mut due, waited) = (self.due.lock(), Stopwatch::start());
         while !due.stop {
-            match pause.checked_sub(waited.elapsed()) {
+            match delay.checked_sub(waited.elapsed()) {
                 Some(left) => drop(self.changed.wait_for(&mut due, left)),
                 None if *due == PendingWork::default() => self.changed.wait(&mut due),
                 None => break,
@@ -58,15 +58,15 @@ impl WorkSignal {
 
     /// Runs `work` on each request until stopped. `work` returns the delay before the next run.
     fn serve(&self, shared: &Shared, work: impl Fn(SyncedFile) -> Duration) {
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         loop {
-            let due = self.next(pause);
+            let due = self.next(delay);
             if shared.failure.borrow().is_some() {
                 return;
             }
             if due.work {
                 let file = shared.disk.read().synced_file();
-                pause = work(file);
+                delay = work(file);
             }
             if due.stop {
                 return;

@@ -66,11 +66,11 @@ pub fn no_space_error(directory: &Path, detail: String) -> StorageError {
 
 impl DbCopy {
     /// Runs passes until the copy has nearly caught up. Returns the bytes copied by the last.
-    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, rest: Throttle<'_>) -> Result<u64, StorageError> {
+    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, throttle: Throttle<'_>) -> Result<u64, StorageError> {
         let mut copied = 0;
         for pass in 0..PASSES_MAX {
-            let rest = if pass < THROTTLED_PASSES { rest } else { &|_| () };
-            copied = self.catch_up(shared, disk, rest)?;
+            let throttle = if pass < THROTTLED_PASSES { throttle } else { &|_| () };
+            copied = self.catch_up(shared, disk, throttle)?;
             if copied <= CUTOVER_BYTES {
                 break;
             }
@@ -80,8 +80,8 @@ impl DbCopy {
 
     /// Copies what the copy lacks and frees what the store has freed. Returns the number
     /// of bytes copied.
-    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, rest: Throttle<'_>) -> Result<u64, StorageError> {
-        let mut pass = Pass { directory: shared.directory.path(), throttle: rest, watch: Stopwatch::start(), batch: 0, bytes: 0 };
+    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, throttle: Throttle<'_>) -> Result<u64, StorageError> {
+        let mut pass = Pass { directory: shared.directory.path(), throttle, watch: Stopwatch::start(), batch: 0, bytes: 0 };
         self.catch_up_log(shared, disk, &mut pass)?;
         self.catch_up_state(shared, disk, &mut pass)?;
         Ok(pass.bytes)

@@ -55,11 +55,11 @@ impl DirectWriter {
             assert_eq!(at, self.end, "records must be contiguous");
         }
         let (kept, length) = (self.tail.len(), self.tail.len() + record.len());
-        let whole = length.next_multiple_of(self.sector);
+        let padded = length.next_multiple_of(self.sector);
         self.buffer.clear();
-        self.buffer.resize(whole + ALIGNMENT, 0);
+        self.buffer.resize(padded + ALIGNMENT, 0);
         let aligned = self.buffer.as_ptr().align_offset(ALIGNMENT);
-        let sectors = &mut self.buffer[aligned..aligned + whole];
+        let sectors = &mut self.buffer[aligned..aligned + padded];
         sectors[..kept].copy_from_slice(&self.tail);
         sectors[kept..length].copy_from_slice(record);
         self.file.write_all_at(sectors, at - kept as u64)?;

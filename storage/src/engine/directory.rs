@@ -55,9 +55,9 @@ impl RecentRemovals {
     }
 
     fn bytes(&self) -> u64 {
-        let mut leaving = self.0.lock();
-        leaving.retain(|_, (_, gone)| gone.is_none_or(|gone| gone.elapsed() < RECLAIM_DELAY));
-        leaving.values().map(|(bytes, _)| bytes).sum()
+        let mut removals = self.0.lock();
+        removals.retain(|_, (_, gone)| gone.is_none_or(|gone| gone.elapsed() < RECLAIM_DELAY));
+        removals.values().map(|(bytes, _)| bytes).sum()
     }
 }
 

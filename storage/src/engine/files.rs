@@ -182,8 +182,8 @@ pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// the rest.
 pub fn truncate_gradually(file: &File) {
     const STEP_BYTES: u64 = 2 << 20;
-    let Some(about) = file.metadata().ok().filter(|about| about.nlink() == 1) else { return };
-    let _ = (0..about.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
+    let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.nlink() == 1) else { return };
+    let _ = (0..metadata.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
 }
 
 /// Whether the error is ENOSPC or EDQUOT.

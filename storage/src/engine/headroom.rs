@@ -74,9 +74,9 @@ impl Headroom {
 
 /// Whether the disk will still be low once only one Db remains, the store or its copy.
 fn is_persistently_low(directory: &Directory, disk: &Disk) -> bool {
-    let beside = directory.other_db_bytes(disk.path());
+    let other_dbs = directory.other_db_bytes(disk.path());
     // Read second, because the other Db may be removed in between.
-    disk_space(directory.path()).is_some_and(|space| Space { free: space.free + beside, ..space }.is_low())
+    disk_space(directory.path()).is_some_and(|space| Space { free: space.free + other_dbs, ..space }.is_low())
 }
 
 /// Replenishes the headroom if much of it is used. Returns its state, and whether it is as large as
@@ -107,11 +107,11 @@ impl DiskWatch {
     pub fn fill_headroom(&self, directory: &Directory, disk: &Disk) -> Headroom {
         let Some(space) = disk_space(directory.path()) else { return Headroom::Available };
         let wanted = space.headroom();
-        let (headroom, is_whole) = replenish(disk, wanted, space.free);
+        let (headroom, is_complete) = replenish(disk, wanted, space.free);
         let is_low = match space.is_low() {
             true => is_persistently_low(directory, disk),
             // A copy of the store may hold the missing space, and will release it.
-            false => !is_whole && directory.other_db_bytes(disk.path()) < wanted,
+            false => !is_complete && directory.other_db_bytes(disk.path()) < wanted,
         };
         self.low.store(is_low, Ordering::Relaxed);
         headroom

@@ -285,8 +285,8 @@ fn record_at(file: &Bytes, at: usize) -> Option<RawRecord> {
 /// durable. So if a later one exists, this one is corrupt or the Db was rolled back.
 fn read(file: &Bytes, id: u64, epoch: u64) -> (JournalContents, usize) {
     let (mut at, mut found) = (0, JournalContents::default());
-    while let Some(([of, during, number, term, next], items)) = record_at(file, at) {
-        if (of, during, number) != (id, epoch, found.records) || !found.take(&items) {
+    while let Some(([journal_id, record_epoch, number, term, next], items)) = record_at(file, at) {
+        if (journal_id, record_epoch, number) != (id, epoch, found.records) || !found.take(&items) {
             break;
         }
         at += HEADER + items.len();
@@ -302,7 +302,7 @@ fn has_later_records(file: &Bytes, end: usize, [id, epoch, records]: RecordId) -
     let (bytes, name) = (&file[..], id.to_le_bytes());
     // The journal id is at offset 8 of each record.
     let ids = (end + 8..bytes.len()).filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
-    ids.filter_map(|at| record_at(file, at - 8)).any(|([_, during, number, ..], _)| (during, number) >= (epoch, records))
+    ids.filter_map(|at| record_at(file, at - 8)).any(|([_, record_epoch, number, ..], _)| (record_epoch, number) >= (epoch, records))
 }
 
 impl JournalContents {
@@ -340,13 +340,13 @@ pub fn decode_key(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError) 
 /// record of the same or a later epoch.
 fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
     match record_at(file, 0) {
-        Some(([of, during, ..], _)) => of != id || during < epoch,
+        Some(([journal_id, record_epoch, ..], _)) => journal_id != id || record_epoch < epoch,
         None => file.iter().all(|byte| *byte == 0),
     }
 }
 
 /// Reads the previous run's journal at `path` and checks that it is complete.
-pub fn read_file(path: &Path, mark: &JournalRef, promised: Option<RecordId>, without_sync: bool) -> Result<JournalContents, StorageError> {
+pub fn read_file(path: &Path, mark: &JournalRef, last_durable: Option<RecordId>, without_sync: bool) -> Result<JournalContents, StorageError> {
     let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
         _ => Ok(file),
@@ -362,7 +362,7 @@ pub fn read_file(path: &Path, mark: &JournalRef, promised: Option<RecordId>, wit
     let failure = file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes).err();
     let bytes = Bytes::from(bytes);
     let (mut found, end) = read(&bytes, mark.id, mark.epoch);
-    let had_more = promised.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
+    let had_more = last_durable.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
     // Without syncs, writes may reach the disk out of order.
     if had_more || !without_sync && has_later_records(&bytes, end, [mark.id, mark.epoch, found.records]) {
         found.lost = Some(format!("{} records can be read, and there were more", found.records));
@@ -370,7 +370,7 @@ pub fn read_file(path: &Path, mark: &JournalRef, promised: Option<RecordId>, wit
         found.lost = Some(error.to_string());
     } else if bytes.len() < JOURNAL_BYTES {
         found.lost = Some(format!("it has {} of its {JOURNAL_BYTES} bytes", bytes.len()));
-    } else if promised.is_some_and(|promised| promised[0] == mark.id && predates(&bytes, promised)) {
+    } else if last_durable.is_some_and(|last_durable| last_durable[0] == mark.id && predates(&bytes, last_durable)) {
         found.lost = Some("it is an older copy".into());
     }
     Ok(found)

@@ -40,14 +40,14 @@ struct RecentSyncs {
 }
 
 impl RecentSyncs {
-    fn is_slow(&self, now: Instant, slow: Duration, long: Duration) -> bool {
-        if self.running.is_some_and(|began| now - began >= long) {
+    fn is_slow(&self, now: Instant, slow: Duration, stall: Duration) -> bool {
+        if self.running.is_some_and(|began| now - began >= stall) {
             return true;
         }
-        let habit = self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
+        let all_slow = self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
         // Ignore slow syncs from long ago.
-        let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < long);
-        habit && fresh
+        let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < stall);
+        all_slow && fresh
     }
 }
 
@@ -59,8 +59,8 @@ impl EngineMetrics {
 
     /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
     /// ended less than `stall` ago, or one sync has been running for `stall`.
-    pub fn is_slow(&self, slow: Duration, long: Duration) -> bool {
-        self.recent.lock().is_slow(Instant::now(), slow, long)
+    pub fn is_slow(&self, slow: Duration, stall: Duration) -> bool {
+        self.recent.lock().is_slow(Instant::now(), slow, stall)
     }
 
     /// Records the end of the running fdatasync and logs it if slow, with etcd's message, which
@@ -107,19 +107,19 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_after_a_streak_or_a_stall() {
-        let (slow, long) = (Duration::from_secs(1), Duration::from_secs(5));
+        let (slow, stall) = (Duration::from_secs(1), Duration::from_secs(5));
         let begin = Instant::now();
         let at = |secs: u64| begin + Duration::from_secs(secs);
         let took = |last: &[(u64, u64)], running: Option<u64>| RecentSyncs {
             running: running.map(at),
             last: last.iter().map(|(began, took)| (at(*began), Duration::from_secs(*took))).collect(),
         };
-        assert!(!took(&[], None).is_slow(at(9), slow, long));
-        assert!(!took(&[(0, 2), (2, 2)], None).is_slow(at(4), slow, long), "two are not a streak");
-        assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(6), slow, long));
-        assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, long), "one was quick");
-        assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, long), "long ago");
-        assert!(!took(&[], Some(0)).is_slow(at(4), slow, long));
-        assert!(took(&[], Some(0)).is_slow(at(5), slow, long));
+        assert!(!took(&[], None).is_slow(at(9), slow, stall));
+        assert!(!took(&[(0, 2), (2, 2)], None).is_slow(at(4), slow, stall), "two are not a streak");
+        assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(6), slow, stall));
+        assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, stall), "one was quick");
+        assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, stall), "long ago");
+        assert!(!took(&[], Some(0)).is_slow(at(4), slow, stall));
+        assert!(took(&[], Some(0)).is_slow(at(5), slow, stall));
     }
 }

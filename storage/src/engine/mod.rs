@@ -433,8 +433,8 @@ impl Engine {
     /// Bytes that will be free once only one Db remains, the store or its copy.
     pub fn eventual_free_bytes(&self) -> Option<u64> {
         let directory = &self.shared().directory;
-        let beside = directory.other_db_bytes(self.shared().disk.read().path());
-        Some(directory.free_bytes()? + beside)
+        let other_dbs = directory.other_db_bytes(self.shared().disk.read().path());
+        Some(directory.free_bytes()? + other_dbs)
     }
 
     /// The size and free space of that file system; `None` if unknown.

@@ -95,29 +95,29 @@ fn open_disk(directory: &Directory, current: &Current, options: &Options) -> Res
 
 fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
     let (directory, current) = Directory::open(path, options.read_only)?;
-    let headway = Arc::clone(&options.progress);
-    headway.begin("opening the data file", 0, 0);
+    let progress = Arc::clone(&options.progress);
+    progress.begin("opening the data file", 0, 0);
     let (number, disk) = open_disk(&directory, &current, &options)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
     let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || damaged(&disk, "journal key", "it can't be decoded"))?;
-    let mut log = load(&disk, RingName::Log, floor, &headway, &mut |_, _| Ok(()))?;
+    let mut log = load(&disk, RingName::Log, floor, &progress, &mut |_, _| Ok(()))?;
     let mut runs = RunAssembler { visit: &mut *visit, parts: HashMap::new(), bytes: 0, bytes_max: options.run_bytes_max, deferred: HashSet::new() };
-    let mut state = load(&disk, RingName::State, None, &headway, &mut |header, body| runs.part(header, body))?;
-    let later = runs.deferred;
+    let mut state = load(&disk, RingName::State, None, &progress, &mut |header, body| runs.part(header, body))?;
+    let deferred = runs.deferred;
     disk.check_watermark()?;
     let synced = disk.synced();
-    headway.begin("checking the data", 0, 0);
-    let (wiped, voided) = plan_repair(&disk, &mut log, &mut state)?;
+    progress.begin("checking the data", 0, 0);
+    let (wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;
     let recovered_log = recover_log(&disk, &mut log, floor)?;
     let next_id = log.max_id.max(state.max_id) + 1;
     let frame_bytes = log.runs.values().chain(state.runs.values()).map(Run::bytes).sum();
     let state_upto = state.runs.values().map(|run| run.header.span.last).max();
-    if voided {
+    if any_replaced {
         visit(RecoveryEvent::Reset)?;
         replay_frames(&disk, &state, &mut |_| true, visit)?;
     } else {
-        replay_frames(&disk, &state, &mut |id| later.contains(&id), visit)?;
+        replay_frames(&disk, &state, &mut |id| deferred.contains(&id), visit)?;
     }
     let states = state.runs.iter().map(|(id, run)| (*id, FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() })).collect();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
@@ -204,13 +204,13 @@ impl RunAssembler<'_> {
         let parts = self.parts.entry(header.id).or_default();
         self.bytes += part.len();
         parts.push((header.part, part));
-        let whole = parts.len() >= header.parts as usize;
-        if !whole && self.bytes <= self.bytes_max {
+        let is_complete = parts.len() >= header.parts as usize;
+        if !is_complete && self.bytes <= self.bytes_max {
             return None;
         }
         let mut parts = self.parts.remove(&header.id).unwrap_or_default();
         self.bytes -= parts.iter().map(|(_, part)| part.len()).sum::<usize>();
-        if !whole {
+        if !is_complete {
             self.deferred.insert(header.id);
             return None;
         }
@@ -222,12 +222,12 @@ impl RunAssembler<'_> {
 type FrameVisitor<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
 
 /// Verifies the frames of a ring and passes the unpurged ones to `on_frame`.
-fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &ProgressTracker, see: FrameVisitor<'_>) -> Result<Ring, StorageError> {
-    let doing = if name == RingName::Log { "reading the log" } else { "reading the data and building the index of keys" };
-    headway.begin(doing, 0, disk.last_slot(name)?.into());
+fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, progress: &ProgressTracker, on_frame: FrameVisitor<'_>) -> Result<Ring, StorageError> {
+    let stage = if name == RingName::Log { "reading the log" } else { "reading the data and building the index of keys" };
+    progress.begin(stage, 0, disk.last_slot(name)?.into());
     let mut ring = Ring { runs: BTreeMap::new(), slots: Slots::default(), max_id: 0 };
     disk.scan(name, |slot, frame| {
-        headway.reached(slot.into(), frame.as_ref().map_or(0, |(_, body)| body.len() as u64));
+        progress.reached(slot.into(), frame.as_ref().map_or(0, |(_, body)| body.len() as u64));
         let purged = |header: &Header| name == RingName::Log && floor.is_some_and(|floor| header.span.last.index <= floor.index);
         ring.max_id = ring.max_id.max(frame.as_ref().map_or(0, |(header, _)| header.id));
         match frame {
@@ -239,7 +239,7 @@ fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, headway: &Progr
                     return Err(disk.damaged(name, slot, format!("run {} has inconsistent headers", header.id)));
                 }
                 run.parts.push(part);
-                see(&header, body)?;
+                on_frame(&header, body)?;
             }
             _ => ring.slots.found(slot, true),
         }
@@ -254,10 +254,10 @@ fn plan_repair(disk: &Disk, log: &mut Ring, state: &mut Ring) -> Result<(Vec<(Ri
     let mut repair = Repair { disk, wiped: Vec::new() };
     repair.wipe_incomplete(RingName::Log, log)?;
     repair.wipe_incomplete(RingName::State, state)?;
-    let void: HashSet<u64> = state.runs.values().flat_map(|run| run.header.replaced.iter().copied()).collect();
-    let voided = void.iter().any(|id| state.runs.contains_key(id));
-    void.into_iter().for_each(|id| repair.wipe(RingName::State, state, id));
-    Ok((repair.wiped, voided))
+    let replaced: HashSet<u64> = state.runs.values().flat_map(|run| run.header.replaced.iter().copied()).collect();
+    let any_replaced = replaced.iter().any(|id| state.runs.contains_key(id));
+    replaced.into_iter().for_each(|id| repair.wipe(RingName::State, state, id));
+    Ok((repair.wiped, any_replaced))
 }
 
 struct Repair<'a> {

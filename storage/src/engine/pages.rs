@@ -59,8 +59,8 @@ pub fn clear_clean_shutdown(directory: &Path) -> io::Result<()> {
 }
 
 fn was_closed(file: &File, directory: &Path) -> bool {
-    let then = fs::read_to_string(directory.join(CLOSED));
-    then.is_ok_and(|then| fingerprint(file).is_ok_and(|now| now == then))
+    let recorded = fs::read_to_string(directory.join(CLOSED));
+    recorded.is_ok_and(|recorded| fingerprint(file).is_ok_and(|now| now == recorded))
 }
 
 /// Identifies a version of a file. It includes the inode, because a copy may not have been synced.

@@ -133,7 +133,7 @@ impl Queue {
     /// Waits for work and takes all of it. With `group_commit`, it also waits until that deadline
     /// for more entries, unless `enough` entries or an urgent job arrive first. Returns `None` when
     /// the queue is closed and empty.
-    pub fn take_batch(&self, company: Option<(Instant, usize)>) -> Option<Batch> {
+    pub fn take_batch(&self, group_commit: Option<(Instant, usize)>) -> Option<Batch> {
         let mut inner = self.inner.lock();
         while inner.jobs.is_empty() {
             if inner.closed {
@@ -141,7 +141,7 @@ impl Queue {
             }
             self.work.wait(&mut inner);
         }
-        if let Some((until, enough)) = company
+        if let Some((until, enough)) = group_commit
             && inner.entries < enough
             && inner.jobs.iter().all(Job::can_wait)
         {

@@ -27,13 +27,13 @@ const EXTENT_UNKNOWN: u32 = 0x2;
 pub fn check(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let Err(error) = read_all(file) else { return Ok(()) };
-    let nowhere: Vec<Range<u64>> = extents(file, length).filter(|(_, flags)| flags & EXTENT_UNKNOWN != 0).map(|(bytes, _)| bytes).collect();
-    if nowhere.is_empty() {
+    let unmapped: Vec<Range<u64>> = extents(file, length).filter(|(_, flags)| flags & EXTENT_UNKNOWN != 0).map(|(bytes, _)| bytes).collect();
+    if unmapped.is_empty() {
         return Err(error);
     }
-    tracing::warn!(%error, nowhere = ?nowhere, "a disk write of these byte ranges failed before this start; continuing without them");
+    tracing::warn!(%error, nowhere = ?unmapped, "a disk write of these byte ranges failed before this start; continuing without them");
     let zeros = vec![0; CHUNK_BYTES];
-    for bytes in nowhere {
+    for bytes in unmapped {
         for at in bytes.clone().step_by(CHUNK_BYTES) {
             file.write_all_at(&zeros[..(bytes.end - at).min(CHUNK_BYTES as u64) as usize], at)?;
         }
@@ -43,9 +43,9 @@ pub fn check(file: &File) -> io::Result<()> {
 }
 
 fn read_all(file: &File) -> io::Result<()> {
-    let (mut piece, mut at) = (vec![0; CHUNK_BYTES], 0);
+    let (mut buffer, mut at) = (vec![0; CHUNK_BYTES], 0);
     loop {
-        match file.read_at(&mut piece, at) {
+        match file.read_at(&mut buffer, at) {
             Ok(0) => return Ok(()),
             Ok(count) => at += count as u64,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -76,14 +76,14 @@ struct Fiemap {
 fn extents(file: &File, length: u64) -> impl Iterator<Item = (Range<u64>, u32)> {
     let mut start = 0;
     std::iter::from_fn(move || {
-        let mut question = Fiemap { start, length: length.checked_sub(start)?, extent_count: 1, ..Fiemap::default() };
+        let mut request = Fiemap { start, length: length.checked_sub(start)?, extent_count: 1, ..Fiemap::default() };
         // SAFETY: `file` keeps the descriptor open, and the struct has the kernel's layout, with
         // the one extent that it declares.
         #[allow(unsafe_code)]
-        let code = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut question) };
-        let bytes = question.extent_start.max(start)..question.extent_start.saturating_add(question.extent_length).min(length);
+        let code = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut request) };
+        let bytes = request.extent_start.max(start)..request.extent_start.saturating_add(request.extent_length).min(length);
         start = bytes.end;
-        (code == 0 && question.mapped_extents == 1 && !bytes.is_empty()).then_some((bytes, question.extent_flags))
+        (code == 0 && request.mapped_extents == 1 && !bytes.is_empty()).then_some((bytes, request.extent_flags))
     })
 }
 

@@ -28,7 +28,7 @@ impl Engine {
     /// # Errors
     /// There is not enough disk space, or an I/O error. The store continues unchanged, unless
     /// [`Engine::failure`] reports otherwise.
-    pub fn relocate(&self, rest: Throttle<'_>) -> Result<(), StorageError> {
+    pub fn relocate(&self, throttle: Throttle<'_>) -> Result<(), StorageError> {
         let shared = self.shared();
         let before = shared.current_db.load(Ordering::Acquire);
         let _alone = shared.relocating.lock();
@@ -37,13 +37,13 @@ impl Engine {
             return Ok(());
         }
         self.ensure_space_for_copy()?;
-        let (of, old) = {
+        let (source_db, old) = {
             // Both change with this lock held.
             let disk = shared.disk.read();
             (shared.current_db.load(Ordering::Acquire), Arc::clone(&disk))
         };
-        let mut copy = DbCopy { incoming: self.begin_install()?, log: HashMap::new(), source_db: of };
-        let missing = copy.catch_up_by_passes(shared, &old, rest)?;
+        let mut copy = DbCopy { incoming: self.begin_install()?, log: HashMap::new(), source_db };
+        let missing = copy.catch_up_by_passes(shared, &old, throttle)?;
         if missing > MAX_CUTOVER_BYTES {
             return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));
         }

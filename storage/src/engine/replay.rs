@@ -27,13 +27,13 @@ impl ReplayedJournal {
 /// Reads the previous run's journal and adds what the Db lacks to `recovered` and to the engine's
 /// queue. The file may have been moved, so `--wal-dir` and the member directory are searched first.
 /// `last_durable` is the newest record noted in `SYNCED`.
-pub fn replay(engine: &Engine, mark: &JournalRef, promised: Option<RecordId>, recovered: &mut Recovered) -> Result<ReplayedJournal, StorageError> {
-    let (options, beside) = (&engine.shared().options, engine.shared().directory.path());
-    let directories = [options.journal_dir.as_deref(), Some(beside)];
+pub fn replay(engine: &Engine, mark: &JournalRef, last_durable: Option<RecordId>, recovered: &mut Recovered) -> Result<ReplayedJournal, StorageError> {
+    let (options, member_dir) = (&engine.shared().options, engine.shared().directory.path());
+    let directories = [options.journal_dir.as_deref(), Some(member_dir)];
     let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
     let moved = moved.find(|path| path.exists());
     let path = moved.as_ref().unwrap_or(&mark.path);
-    let found = read_file(path, mark, promised, options.without_sync)?;
+    let found = read_file(path, mark, last_durable, options.without_sync)?;
     if let Some(detail) = &found.lost {
         let error = StorageError::JournalLost { path: path.clone(), detail: detail.clone() };
         if !options.without_journal {
@@ -51,16 +51,16 @@ pub fn replay(engine: &Engine, mark: &JournalRef, promised: Option<RecordId>, re
 /// Queues what the Db lacks.
 fn queue_missing(engine: &Engine, found: JournalContents, recovered: &mut Recovered) -> Result<(), StorageError> {
     let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
-    let lacking: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
-    if let Some((expected, entry)) = (next..).zip(&lacking).find(|(expected, entry)| entry.position.index != *expected) {
+    let missing: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
+    if let Some((expected, entry)) = (next..).zip(&missing).find(|(expected, entry)| entry.position.index != *expected) {
         let detail = format!("found entry {} where entry {expected} was expected", entry.position.index);
         return Err(StorageError::Damaged { path: engine.directory(), what: "journal".into(), detail });
     }
     if !engine.shared().options.read_only {
-        tracing::info!(entries = lacking.len(), "replaying the journal");
+        tracing::info!(entries = missing.len(), "replaying the journal");
     }
     recovered.vote = found.vote.or(recovered.vote.take());
-    recovered.last = lacking.last().map(|entry| entry.position).or(recovered.last);
+    recovered.last = missing.last().map(|entry| entry.position).or(recovered.last);
     recovered.committed = found.committed.max(recovered.committed).min(recovered.last);
     if let Some(vote) = &recovered.vote {
         engine.save_vote(vote.clone(), Box::new(|_| ()));
@@ -68,7 +68,7 @@ fn queue_missing(engine: &Engine, found: JournalContents, recovered: &mut Recove
     if let Some(committed) = recovered.committed {
         engine.save_committed(committed);
     }
-    engine.append(lacking, Box::new(|_| ()));
+    engine.append(missing, Box::new(|_| ()));
     Ok(())
 }
 

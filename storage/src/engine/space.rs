@@ -57,16 +57,16 @@ pub fn format_mib(bytes: u64) -> String {
 /// The space on the file system containing `path`; `None` if unknown.
 pub fn disk_space(path: &Path) -> Option<Space> {
     let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
-    let mut answer = std::mem::MaybeUninit::<libc::statfs>::zeroed();
+    let mut stats = std::mem::MaybeUninit::<libc::statfs>::zeroed();
     // SAFETY: the path is a valid C string, and `stats` is large enough for the result, which is
     // read only if the call succeeded.
     #[allow(unsafe_code)]
-    let answer = unsafe { (libc::statfs(path.as_ptr(), answer.as_mut_ptr()) == 0).then(|| answer.assume_init())? };
-    let bytes = |blocks: u64| blocks.saturating_mul(answer.f_frsize as u64);
+    let stats = unsafe { (libc::statfs(path.as_ptr(), stats.as_mut_ptr()) == 0).then(|| stats.assume_init())? };
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize as u64);
     // On other file systems root cannot use the difference between the two counts.
-    let keeps_for_root = answer.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
-    let free = if keeps_for_root && may_use_reserved_blocks() { answer.f_bfree } else { answer.f_bavail };
-    Some(Space { total: bytes(answer.f_blocks), free: bytes(free) })
+    let keeps_for_root = stats.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
+    let free = if keeps_for_root && may_use_reserved_blocks() { stats.f_bfree } else { stats.f_bavail };
+    Some(Space { total: bytes(stats.f_blocks), free: bytes(free) })
 }
 
 /// Bytes available to this process on the file system containing `path`; `None` if unknown.

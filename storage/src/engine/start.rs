@@ -39,13 +39,13 @@ impl VerifiedStore {
     pub fn start(self) -> Result<(Engine, Recovered), StorageError> {
         let Self { engine, recovered, writer, wiped, journal } = self;
         let shared = engine.shared();
-        let (directory, headway) = (&shared.directory, &shared.options.progress);
+        let (directory, progress) = (&shared.directory, &shared.options.progress);
         if shared.options.read_only {
             shared.queue.close();
-            headway.end();
+            progress.end();
             return Ok((engine, recovered));
         }
-        headway.begin("opening the data file", 0, 0);
+        progress.begin("opening the data file", 0, 0);
         directory.remove_others(Some(shared.current_db.load(Ordering::Acquire)))?;
         // sled writes a small file when it opens a Db.
         if directory.free_bytes().is_some_and(|free| free < OPEN_BYTES) {
@@ -67,7 +67,7 @@ impl VerifiedStore {
         }
         journal::remove_orphans(directory.path());
         shared.is_open.store(true, Ordering::Relaxed);
-        headway.end();
+        progress.end();
         Ok((engine, recovered))
     }
 }

@@ -108,17 +108,17 @@ impl Writer {
 
     /// Runs until the queue is closed and empty.
     pub fn run(mut self) {
-        let mut last_drain = (Instant::now(), 0);
+        let mut last_batch = (Instant::now(), 0);
         loop {
-            let company = (last_drain.1 >= GROUP_COMMIT_MIN_LAST_BATCH).then(|| (last_drain.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
-            let Some(drain) = self.shared.queue.take_batch(company) else { return self.shut_down() };
-            last_drain = (Instant::now(), drain.entries);
+            let group_commit = (last_batch.1 >= GROUP_COMMIT_MIN_LAST_BATCH).then(|| (last_batch.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
+            let Some(batch) = self.shared.queue.take_batch(group_commit) else { return self.shut_down() };
+            last_batch = (Instant::now(), batch.entries);
             let failed = self.shared.failure.borrow().clone();
             if let Some(error) = failed {
-                drain.jobs.into_iter().for_each(|job| job.fail(&error));
+                batch.jobs.into_iter().for_each(|job| job.fail(&error));
                 continue;
             }
-            self.pending = drain.jobs;
+            self.pending = batch.jobs;
             let error = match catch_unwind(AssertUnwindSafe(|| self.write_batch())) {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error,

@@ -48,7 +48,7 @@ impl Lessor {
 
     /// Removes a lease and returns its keys in order; `None` if there is no such lease.
     pub fn revoke(&mut self, id: i64) -> Option<BTreeSet<Bytes>> {
-        self.leases.remove(&id).map(|held| held.keys)
+        self.leases.remove(&id).map(|entry| entry.keys)
     }
 
     /// Stores a lease's remaining TTL; 0 clears it. An unknown lease is ignored, as in etcd.
@@ -58,10 +58,10 @@ impl Lessor {
     /// every leader clear the checkpoint before a renewal: members of older releases have stored
     /// the wrong TTL.
     pub fn checkpoint(&mut self, id: i64, granted: u64, remaining_ttl_secs: i64) -> Option<Lease> {
-        let held = self.leases.get_mut(&id)?;
-        let is_stale = granted != 0 && held.lease.granted > granted;
-        held.lease.remaining_ttl_secs = if is_stale { held.lease.ttl_secs } else { remaining_ttl_secs };
-        Some(held.lease)
+        let entry = self.leases.get_mut(&id)?;
+        let is_stale = granted != 0 && entry.lease.granted > granted;
+        entry.lease.remaining_ttl_secs = if is_stale { entry.lease.ttl_secs } else { remaining_ttl_secs };
+        Some(entry.lease)
     }
 
     /// Whether the lease exists.
@@ -71,31 +71,31 @@ impl Lessor {
 
     /// Attaches a key. Lease 0 and unknown leases are ignored.
     pub fn attach(&mut self, id: i64, key: Bytes) {
-        if let Some(held) = self.leases.get_mut(&id) {
-            held.keys.insert(key);
+        if let Some(entry) = self.leases.get_mut(&id) {
+            entry.keys.insert(key);
         }
     }
 
     /// Detaches a key. Lease 0 and unknown leases are ignored.
     pub fn detach(&mut self, id: i64, key: &[u8]) {
-        if let Some(held) = self.leases.get_mut(&id) {
-            held.keys.remove(key);
+        if let Some(entry) = self.leases.get_mut(&id) {
+            entry.keys.remove(key);
         }
     }
 
     /// The keys attached to a lease, in order.
     pub fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
-        self.leases.get(&id).map(|held| &held.keys)
+        self.leases.get(&id).map(|entry| &entry.keys)
     }
 
     /// Whether `predicate` holds for the keys of every lease.
-    pub fn all_keys(&self, look: impl Fn(&BTreeSet<Bytes>) -> bool) -> bool {
-        self.leases.values().all(|held| look(&held.keys))
+    pub fn all_keys(&self, predicate: impl Fn(&BTreeSet<Bytes>) -> bool) -> bool {
+        self.leases.values().all(|entry| predicate(&entry.keys))
     }
 
     /// The lease with this id.
     pub fn get(&self, id: i64) -> Option<&Lease> {
-        self.leases.get(&id).map(|held| &held.lease)
+        self.leases.get(&id).map(|entry| &entry.lease)
     }
 
     /// Number of leases.
@@ -110,7 +110,7 @@ impl Lessor {
 
     /// All leases, sorted by id.
     pub fn all(&self) -> Vec<Lease> {
-        self.leases.values().map(|held| held.lease).collect()
+        self.leases.values().map(|entry| entry.lease).collect()
     }
 }
 

@@ -37,7 +37,7 @@ pub struct LimitsView {
 impl LimitsView {
     /// All limits of one kind, by name.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = (&Bytes, u64)> {
-        self.all.iter().filter(move |((its, _), _)| *its == kind as i32).map(|((_, name), most)| (name, *most))
+        self.all.iter().filter(move |((limit_kind, _), _)| *limit_kind == kind as i32).map(|((_, name), most)| (name, *most))
     }
 
     /// The size limits in bytes, by prefix.
@@ -52,8 +52,8 @@ impl LimitsView {
 
     /// Validates a change.
     fn check(&self, change: &ChangeLimits) -> Result<(), LimitRejection> {
-        let is_there = |limit: &Limit| self.all.contains_key(&(limit.kind, limit.name.clone()));
-        if !change.removed.is_empty() && !change.removed.iter().any(is_there) {
+        let exists = |limit: &Limit| self.all.contains_key(&(limit.kind, limit.name.clone()));
+        if !change.removed.is_empty() && !change.removed.iter().any(exists) {
             return Err(LimitRejection::NotFound);
         }
         if change.set.iter().any(|limit| limit.name.len() > NAME_BYTES_MAX) {
@@ -137,10 +137,10 @@ mod tests {
         assert_eq!(limits.generation(), 0);
         let many = (0..LIMITS_MAX).map(|number| limit(Kind::Size, &format!("/{number}/"), 1)).collect();
         assert_eq!(limits.change(&set(many)), Ok(()));
-        let edition = limits.generation();
+        let generation = limits.generation();
         assert_eq!(limits.change(&set(vec![limit(Kind::Writes, "/1/", 1)])), Err(LimitRejection::TooMany));
         assert_eq!(limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])), Ok(()), "it replaces an existing limit");
-        assert_ne!(limits.generation(), edition);
+        assert_ne!(limits.generation(), generation);
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         assert_eq!(limits.change(&set(vec![limit(Kind::User, &long, 2)])), Err(LimitRejection::NameTooLong));
         let remove = |name| ChangeLimits { set: Vec::new(), removed: vec![limit(Kind::Size, name, 0), limit(Kind::Writes, name, 0)] };

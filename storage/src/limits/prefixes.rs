@@ -25,13 +25,13 @@ impl<T> FromIterator<(Bytes, T)> for PrefixMap<T> {
     /// Of equal prefixes the last one wins.
     fn from_iter<I: IntoIterator<Item = (Bytes, T)>>(all: I) -> Self {
         let mut places: Vec<PrefixEntry<T>> = Vec::new();
-        for (prefix, its) in all.into_iter().collect::<BTreeMap<_, _>>() {
+        for (prefix, value) in all.into_iter().collect::<BTreeMap<_, _>>() {
             // In sorted order, a prefix is directly followed by its extensions.
-            let mut outer = places.len().checked_sub(1);
-            while let Some(at) = outer.filter(|at| !prefix.starts_with(&places[*at].prefix)) {
-                outer = places[at].parent;
+            let mut parent = places.len().checked_sub(1);
+            while let Some(at) = parent.filter(|at| !prefix.starts_with(&places[*at].prefix)) {
+                parent = places[at].parent;
             }
-            places.push(PrefixEntry { prefix, parent: outer, value: its });
+            places.push(PrefixEntry { prefix, parent, value });
         }
         Self(places)
     }

@@ -70,10 +70,10 @@ impl StoreBuilder {
     /// Sorts the current batch and queues it for insertion.
     fn sort(&mut self) {
         self.insert_sorted(usize::MAX);
-        let mut gathered = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_CHANGES));
+        let mut batch = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_CHANGES));
         self.batch_bytes = 0;
-        order::sort(&mut gathered);
-        self.sorted = gathered.into_iter();
+        order::sort(&mut batch);
+        self.sorted = batch.into_iter();
     }
 
     /// Inserts up to `count` sorted changes into the tree.

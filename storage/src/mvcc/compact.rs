@@ -109,7 +109,7 @@ impl Store {
         let step = Stopwatch::start();
         let compactions = &self.log.measures().compactions;
         let phase = std::mem::replace(&mut round.phase, CompactionPhase::Idle);
-        let swept = matches!(phase, CompactionPhase::Sweep);
+        let was_gc = matches!(phase, CompactionPhase::Sweep);
         let pause = match phase {
             CompactionPhase::Prune(_) => Some(&compactions.index_step),
             CompactionPhase::Hash(_) | CompactionPhase::Sweep => Some(&compactions.step),
@@ -145,7 +145,7 @@ impl Store {
         if let Some(pause) = pause {
             pause.observe(step.millis());
         }
-        if swept && matches!(round.phase, CompactionPhase::Idle) {
+        if was_gc && matches!(round.phase, CompactionPhase::Idle) {
             let watch = round.watch.take();
             if round.target >= 0 {
                 let took = watch.map(|watch| tracing::field::debug(watch.elapsed()));
@@ -194,14 +194,14 @@ impl Store {
     }
 
     /// Prunes some keys from `from` on, and returns the key to continue from.
-    fn prune(&self, from: &[u8], target: i64, looks: usize) -> Option<Vec<u8>> {
-        let changes = if cfg!(test) { 3 } else { looks.saturating_mul(PRUNE_CHANGES) };
+    fn prune(&self, from: &[u8], target: i64, max_keys: usize) -> Option<Vec<u8>> {
+        let changes = if cfg!(test) { 3 } else { max_keys.saturating_mul(PRUNE_CHANGES) };
         let (mut keys, mut bytes): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
         let mut last = None;
         {
             let index = self.index.read();
             for (passed, entry) in index.tree.iter_from(from).enumerate() {
-                if passed == looks || bytes >= PRUNE_BYTES {
+                if passed == max_keys || bytes >= PRUNE_BYTES {
                     last = Some(entry.key().to_vec());
                     break;
                 }
@@ -215,8 +215,8 @@ impl Store {
         if !keys.is_empty() {
             let mut index = self.index.write();
             for (at, key) in keys.iter().enumerate() {
-                let most = changes.saturating_sub(dead.len());
-                match index.tree.update(key, |entry| entry.prune(target, most, |older| dead.push((at, older)))) {
+                let max_changes = changes.saturating_sub(dead.len());
+                match index.tree.update(key, |entry| entry.prune(target, max_changes, |older| dead.push((at, older)))) {
                     Some(PruneOutcome::Gone) => drop(index.tree.remove(key)),
                     Some(PruneOutcome::More) => {
                         last = Some(key.clone());

@@ -253,17 +253,17 @@ impl IndexEntry {
     /// Removes what compaction at `compact` hides: all changes below the newest one at or below
     /// `compact`, and that one too if it is a tombstone below `compact`. Removes at most
     /// `max_changes` per call, since the index is locked.
-    pub fn prune(&mut self, compact: i64, most: usize, mut died: impl FnMut(ChangeRef)) -> PruneOutcome {
+    pub fn prune(&mut self, compact: i64, max_changes: usize, mut on_removed: impl FnMut(ChangeRef)) -> PruneOutcome {
         let Some(base) = self.change_at(compact) else { return PruneOutcome::Done };
         let base_dies = base.tombstone() && base.main < compact;
         if let Some(older) = &mut self.older {
             let before = older.partition_point(|older| older.revision() < base.revision());
             let hidden = (before + usize::from(base_dies)).min(older.len());
-            for gone in older.changes.drain(..hidden.min(most)) {
+            for gone in older.changes.drain(..hidden.min(max_changes)) {
                 older.value_bytes = older.value_bytes.wrapping_sub(gone.value_len() as u64);
-                died(gone);
+                on_removed(gone);
             }
-            if hidden > most {
+            if hidden > max_changes {
                 return PruneOutcome::More;
             }
             if older.is_empty() {
@@ -273,7 +273,7 @@ impl IndexEntry {
             }
         }
         if base_dies && self.item.revision() == base.revision() {
-            died(base);
+            on_removed(base);
             return PruneOutcome::Gone;
         }
         PruneOutcome::Done

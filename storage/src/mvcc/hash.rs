@@ -50,9 +50,9 @@ impl Store {
 
     fn timed_hash(&self, histogram: &Histogram, revision: i64) -> Result<(u32, i64, i64), ReadError> {
         let watch = Stopwatch::start();
-        let answer = self.hash_kv_in_steps(revision, &mut || {})?;
+        let result = self.hash_kv_in_steps(revision, &mut || {})?;
         histogram.took(watch.elapsed());
-        Ok(answer)
+        Ok(result)
     }
 
     /// The newest compaction whose hash is cached.

@@ -13,9 +13,9 @@ pub const MIN_READ_BATCH_BYTES: usize = 1 << 20;
 impl Store {
     /// Reserves memory for the next batch, and returns its size. The caller must release it.
     pub(super) fn reserve(&self) -> usize {
-        let most = READ_BUDGET_BYTES.min(self.index.read().budget.max_readahead());
-        let piece = |held: usize| (most.saturating_sub(held) / 2).max(MIN_READ_BATCH_BYTES);
-        piece(self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + piece(held))).unwrap_or(0))
+        let budget = READ_BUDGET_BYTES.min(self.index.read().budget.max_readahead());
+        let batch = |held: usize| (budget.saturating_sub(held) / 2).max(MIN_READ_BATCH_BYTES);
+        batch(self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + batch(held))).unwrap_or(0))
     }
 
     /// Releases a reservation made by [`Self::reserve`].

@@ -75,9 +75,9 @@ impl Leaf {
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let wanted = head(key, self.shared);
         let first = self.heads.partition_point(|head| *head < wanted);
-        let alike = self.heads[first..].iter().take_while(|head| **head == wanted).count();
+        let equal_heads = self.heads[first..].iter().take_while(|head| **head == wanted).count();
         let by_key = |entry: &IndexEntry| entry.key().cmp(key);
-        let place = self.entries[first..first + alike].binary_search_by(by_key).map(|at| first + at).map_err(|at| first + at);
+        let place = self.entries[first..first + equal_heads].binary_search_by(by_key).map(|at| first + at).map_err(|at| first + at);
         let Err(at) = place else { return place };
         // A key without the shared prefix may still have the same head as another one, so the
         // neighbours are compared, too.
@@ -163,7 +163,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn every_key_is_found_where_it_belongs(inserted in keys(), removed in keys(), asked in keys()) {
+        fn every_key_is_found_where_it_belongs(inserted in keys(), removed in keys(), probes in keys()) {
             let (mut leaf, mut sorted) = (Leaf::default(), Vec::<Vec<u8>>::new());
             for key in inserted {
                 let place = sorted.binary_search(&key);
@@ -185,7 +185,7 @@ mod tests {
                     prop_assert_eq!(leaf.remove(at).key().to_vec(), sorted.remove(at));
                 }
             }
-            for key in asked.iter().chain(&sorted) {
+            for key in probes.iter().chain(&sorted) {
                 prop_assert_eq!(leaf.find(key), sorted.binary_search(key));
             }
         }

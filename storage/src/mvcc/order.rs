@@ -37,8 +37,8 @@ fn sort_level(changes: &mut [HeadedKv], shared: usize, levels: usize) {
     }
     changes.iter_mut().for_each(|(first, item)| *first = head(item.key(), differs));
     changes.sort_unstable_by_key(|(first, _)| *first);
-    for alike in changes.chunk_by_mut(|(a, _), (b, _)| a == b).filter(|alike| alike.len() > 1) {
-        sort_level(alike, differs, levels - 1);
+    for equal_heads in changes.chunk_by_mut(|(a, _), (b, _)| a == b).filter(|equal_heads| equal_heads.len() > 1) {
+        sort_level(equal_heads, differs, levels - 1);
     }
 }
 

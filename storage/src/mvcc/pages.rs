@@ -40,16 +40,16 @@ impl Readahead {
     /// ahead, which is 0 unless the page needs a disk `read` anyway.
     pub fn on_page(&mut self, start: &[u8], last: &[u8], next: &[u8], read: bool) -> usize {
         let before = self.ends.iter().position(|end| end.last < start && start <= end.next).and_then(|at| self.ends.remove(at));
-        let ahead = match &before {
+        let window = match &before {
             Some(end) if read => (end.window * WINDOW_GROWTH).clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
             Some(end) => end.window,
             None => 0,
         };
         if last.len().max(next.len()) <= MAX_KEY_BYTES {
             self.ends.truncate(MAX_READERS - 1);
-            self.ends.push_front(PageEnd { last: Bytes::copy_from_slice(last), next: Bytes::copy_from_slice(next), window: ahead });
+            self.ends.push_front(PageEnd { last: Bytes::copy_from_slice(last), next: Bytes::copy_from_slice(next), window });
         }
-        if read { ahead } else { 0 }
+        if read { window } else { 0 }
     }
 }
 

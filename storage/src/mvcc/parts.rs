@@ -53,7 +53,7 @@ impl Store {
     /// Partitions the keys with `prefix`, in key order. `length` returns the length of a key's
     /// partition name; if that is the whole key, the key is its own partition. Returns `None` for
     /// more than `max_parts` partitions. Writes may happen between two partitions.
-    pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, most: usize) -> Option<Vec<KeyPartition>> {
+    pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, max_parts: usize) -> Option<Vec<KeyPartition>> {
         let (mut parts, mut from) = (Vec::new(), prefix.to_vec());
         loop {
             let index = self.index.read();
@@ -62,7 +62,7 @@ impl Store {
                 let Some(key) = index.tree.iter_from(&from).next().map(|entry| entry.key()).filter(|key| key.starts_with(prefix)) else {
                     return Some(parts);
                 };
-                if parts.len() == most {
+                if parts.len() == max_parts {
                     return None;
                 }
                 let name = key[..length(key).clamp(prefix.len(), key.len())].to_vec();
@@ -113,9 +113,9 @@ mod tests {
     }
 
     /// Sums the records of the selected keys.
-    fn expected(records: &[Record], is_among: impl Fn(&[u8]) -> bool) -> KeyTotals {
+    fn expected(records: &[Record], is_included: impl Fn(&[u8]) -> bool) -> KeyTotals {
         let mut sum = KeyTotals::default();
-        for (place, record) in records.iter().enumerate().filter(|(_, record)| is_among(&record.kv.key)) {
+        for (place, record) in records.iter().enumerate().filter(|(_, record)| is_included(&record.kv.key)) {
             let bytes = (record.kv.key.len() + record.kv.value.len()) as u64;
             sum += KeyTotals { keys: 0, bytes: 0, revisions: 1, history: bytes };
             let is_last = records.get(place + 1).is_none_or(|next| next.kv.key != record.kv.key);
@@ -138,8 +138,8 @@ mod tests {
             ["/registry", "/registry/events/", "/registry/nodes/", "/registry/pods/"].map(|name| (name.to_owned(), name == "/registry"))
         );
         for part in &parts {
-            let is_among = |key: &[u8]| if part.is_key { key == part.name } else { key.starts_with(&part.name) };
-            assert_eq!(part.sum, expected(&records, is_among), "{part:?}");
+            let is_included = |key: &[u8]| if part.is_key { key == part.name } else { key.starts_with(&part.name) };
+            assert_eq!(part.sum, expected(&records, is_included), "{part:?}");
         }
         assert_eq!(store.prefix_total(b"").sum, expected(&records, |_| true));
         assert_eq!(store.prefix_total(b"/").sum, parts.iter().map(|part| part.sum).sum());

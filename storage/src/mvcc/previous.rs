@@ -20,10 +20,10 @@ impl Store {
     /// kept from it.
     pub fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
         let pin = self.pin();
-        let mut places = Vec::with_capacity(wanted.len());
-        for some in wanted.chunks(KEYS_PER_LOCK) {
+        let mut locations = Vec::with_capacity(wanted.len());
+        for chunk in wanted.chunks(KEYS_PER_LOCK) {
             let index = self.index.read();
-            places.extend(some.iter().map(|(key, revision)| {
+            locations.extend(chunk.iter().map(|(key, revision)| {
                 let readable = (pin.compact_revision()..=pin.revision()).contains(revision);
                 let seen = index.tree.get(key).filter(|_| readable)?.seen_at(*revision)?;
                 Some(match seen {
@@ -33,10 +33,10 @@ impl Store {
                 })
             }));
         }
-        let on_disk = |place: &Option<ValueLocation>| if let Some(ValueLocation::Disk(revision)) = place { Some(*revision) } else { None };
-        let revisions: Vec<Revision> = places.iter().filter_map(on_disk).collect();
+        let on_disk = |location: &Option<ValueLocation>| if let Some(ValueLocation::Disk(revision)) = location { Some(*revision) } else { None };
+        let revisions: Vec<Revision> = locations.iter().filter_map(on_disk).collect();
         let mut read = self.log.read(&revisions)?.into_iter();
-        let values = places.into_iter().map(|place| match place? {
+        let values = locations.into_iter().map(|location| match location? {
             ValueLocation::Memory(kv) => Some(kv),
             ValueLocation::Disk(_) => Some(read.next()??.kv),
         });

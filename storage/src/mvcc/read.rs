@@ -83,9 +83,9 @@ impl Store {
         let revision = now.map_or(pin.revision(), |now| if now.sub < 0 { now.main - 1 } else { now.main });
         let at = match range.revision {
             ..=0 => now.unwrap_or(Revision::new(revision, i64::MAX)),
-            asked if asked > pin.revision() => return Err(Rejection::FutureRevision),
-            asked if asked < pin.compact_revision() => return Err(Rejection::Compacted),
-            asked => Revision::new(asked, i64::MAX),
+            requested if requested > pin.revision() => return Err(Rejection::FutureRevision),
+            requested if requested < pin.compact_revision() => return Err(Rejection::Compacted),
+            requested => Revision::new(requested, i64::MAX),
         };
         let count = self.index.read().count(&range.key, &range.range_end, counted_at(at));
         Ok(PinnedRange { range: range.clone(), at, revision, count, _pin: pin })
@@ -93,8 +93,8 @@ impl Store {
 
     /// Number of keys in the range, regardless of the limit. May need a full scan, which is too
     /// slow for the apply thread.
-    pub(super) fn count_of(&self, question: &PinnedRange) -> i64 {
-        question.count.unwrap_or_else(|| self.count(&question.range.key, &question.range.range_end, counted_at(question.at)))
+    pub(super) fn count_of(&self, pinned_range: &PinnedRange) -> i64 {
+        pinned_range.count.unwrap_or_else(|| self.count(&pinned_range.range.key, &pinned_range.range.range_end, counted_at(pinned_range.at)))
     }
 
     /// Reads a range at a pinned revision, under short read locks.
@@ -129,43 +129,43 @@ impl Store {
     }
 
     /// Reads a pinned range inline if it has few keys and all are cached; otherwise defers it.
-    pub(super) fn read_or_defer(&self, question: PinnedRange) -> Result<MaybeDeferred<RangeResult>, StorageError> {
-        let Some(count) = question.count else { return Ok(MaybeDeferred::Deferred(question)) };
-        if question.range.count_only {
-            return self.read_pinned(&question).map(MaybeDeferred::Ready);
+    pub(super) fn read_or_defer(&self, pinned_range: PinnedRange) -> Result<MaybeDeferred<RangeResult>, StorageError> {
+        let Some(count) = pinned_range.count else { return Ok(MaybeDeferred::Deferred(pinned_range)) };
+        if pinned_range.range.count_only {
+            return self.read_pinned(&pinned_range).map(MaybeDeferred::Ready);
         }
-        let keys = usize::try_from(count).unwrap_or(usize::MAX).min(question.keys_max());
+        let keys = usize::try_from(count).unwrap_or(usize::MAX).min(pinned_range.keys_max());
         if keys > MAX_INLINE_KEYS {
-            return Ok(MaybeDeferred::Deferred(question));
+            return Ok(MaybeDeferred::Deferred(pinned_range));
         }
-        let found = self.gather(&mut question.walk(), BatchLimits::of_keys(question.keys_max()), wants_values(&question.range));
-        if found.iter().any(RangeKey::is_partial) { Ok(MaybeDeferred::Deferred(question)) } else { self.finish(&question, found).map(MaybeDeferred::Ready) }
+        let found = self.gather(&mut pinned_range.walk(), BatchLimits::of_keys(pinned_range.keys_max()), wants_values(&pinned_range.range));
+        if found.iter().any(RangeKey::is_partial) { Ok(MaybeDeferred::Deferred(pinned_range)) } else { self.finish(&pinned_range, found).map(MaybeDeferred::Ready) }
     }
 
     /// Reads a pinned range. For a page of a paginated read, also prefetches the following values.
-    pub fn read_pinned(&self, question: &PinnedRange) -> Result<RangeResult, StorageError> {
-        let PinnedRange { range, revision, .. } = question;
+    pub fn read_pinned(&self, pinned_range: &PinnedRange) -> Result<RangeResult, StorageError> {
+        let PinnedRange { range, revision, .. } = pinned_range;
         if range.count_only {
-            return Ok(RangeResult { revision: *revision, kvs: Vec::new(), more: false, count: self.count_of(question) });
+            return Ok(RangeResult { revision: *revision, kvs: Vec::new(), more: false, count: self.count_of(pinned_range) });
         }
-        let mut walk = question.walk();
-        let mut found = self.gather(&mut walk, BatchLimits::of_keys(question.keys_max()), wants_values(range));
-        let ahead = self.page_readahead(question, &walk, &found);
+        let mut walk = pinned_range.walk();
+        let mut found = self.gather(&mut walk, BatchLimits::of_keys(pinned_range.keys_max()), wants_values(range));
+        let ahead = self.page_readahead(pinned_range, &walk, &found);
         if ahead > 0 {
-            self.prefetch(question.walk(), usize::MAX, ahead)?;
-            found = self.gather(&mut question.walk(), BatchLimits::of_keys(question.keys_max()), true);
+            self.prefetch(pinned_range.walk(), usize::MAX, ahead)?;
+            found = self.gather(&mut pinned_range.walk(), BatchLimits::of_keys(pinned_range.keys_max()), true);
         }
-        self.finish(question, found)
+        self.finish(pinned_range, found)
     }
 
     /// Returns the bytes to read ahead, if these keys are a page.
-    fn page_readahead(&self, question: &PinnedRange, walk: &ScanCursor, found: &[RangeKey]) -> usize {
-        let limit = question.limit();
+    fn page_readahead(&self, pinned_range: &PinnedRange, walk: &ScanCursor, found: &[RangeKey]) -> usize {
+        let limit = pinned_range.limit();
         let (Some(last), Some(next)) = (limit.checked_sub(1).and_then(|last| found.get(last)), found.get(limit)) else { return 0 };
-        if walk.next.is_none() || question.keys_max() == usize::MAX {
+        if walk.next.is_none() || pinned_range.keys_max() == usize::MAX {
             return 0;
         }
-        self.readahead_bytes(&question.range.key, &last.kv.key, &next.kv.key, found)
+        self.readahead_bytes(&pinned_range.range.key, &last.kv.key, &next.kv.key, found)
     }
 
     fn readahead_bytes(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
@@ -175,8 +175,8 @@ impl Store {
 
     /// Builds the result from the keys found. Filters, sort order and limit are evaluated before
     /// any value is read.
-    fn finish(&self, question: &PinnedRange, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
-        let (range, limit) = (&question.range, question.limit());
+    fn finish(&self, pinned_range: &PinnedRange, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
+        let (range, limit) = (&pinned_range.range, pinned_range.limit());
         if range.sort_target() == SortTarget::Value {
             self.fetch(&mut found)?;
         } else if range.is_filtered() || !wants_values(range) || range.sort_target() != SortTarget::Key {
@@ -196,16 +196,16 @@ impl Store {
         }
         let mut kvs = kvs(found);
         strip(range, &mut kvs);
-        Ok(RangeResult { revision: question.revision, kvs, more, count: self.count_of(question) })
+        Ok(RangeResult { revision: pinned_range.revision, kvs, more, count: self.count_of(pinned_range) })
     }
 
     /// Starts to read a range in chunks at one pinned revision, for RangeStream. The chunks follow
     /// each other in key order, and each is sorted by itself if a target is named. Filters and
     /// limit are ignored.
     pub fn cursor(&self, range: &Range) -> Result<RangeCursor<'_>, ReadError> {
-        let question = self.pin_range(range, None)?;
-        let count = self.count_of(&question);
-        Ok(RangeCursor { store: self, walk: question.walk(), pinned_range: question, count })
+        let pinned_range = self.pin_range(range, None)?;
+        let count = self.count_of(&pinned_range);
+        Ok(RangeCursor { store: self, walk: pinned_range.walk(), pinned_range, count })
     }
 }
 
@@ -280,14 +280,14 @@ impl RangeCursor<'_> {
     /// The next `keys_max` keys, in the range's sort order; empty at the end.
     pub fn next(&mut self, keys_max: usize) -> Result<Vec<KeyValue>, ReadError> {
         let (range, mut begin) = (&self.pinned_range.range, self.walk.clone());
-        let (portion, values) = (BatchLimits::of_keys(keys_max), wants_values(range));
-        let mut found = self.store.gather(&mut self.walk, portion, values);
+        let (limits, values) = (BatchLimits::of_keys(keys_max), wants_values(range));
+        let mut found = self.store.gather(&mut self.walk, limits, values);
         if let (Some(start), Some(last), Some(next)) = (&begin.next, found.last(), &self.walk.next) {
             // Each message of a stream is read with its own cursor, so it is treated like a page.
             let ahead = self.store.readahead_bytes(start, &last.kv.key, next, &found);
             if ahead > 0 {
                 self.store.prefetch(begin.clone(), usize::MAX, ahead)?;
-                found = self.store.gather(&mut begin, portion, values);
+                found = self.store.gather(&mut begin, limits, values);
             }
         }
         if values {

@@ -54,7 +54,7 @@ impl CacheUsage {
 
     /// Whether a limit is exceeded; with `slack`, whether it is exceeded by more than an eighth.
     pub fn exceeds(&self, budget: CacheBudget, slack: bool) -> bool {
-        let above = |bytes: u64, most: u64| bytes > most + if slack { most / 8 } else { 0 };
+        let above = |bytes: u64, limit: u64| bytes > limit + if slack { limit / 8 } else { 0 };
         above(self.all, budget.0) || above(self.unread, MAX_UNREAD_BYTES)
     }
 }

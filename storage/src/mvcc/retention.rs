@@ -68,9 +68,9 @@ impl Store {
     /// Passes the main revision, key and size of the same changes to `visit`, without buffering,
     /// until it returns false. Returns the revision to continue from. `visit` must be quick: it may
     /// block writes.
-    pub fn visit_history(&self, from: i64, to: i64, see: &mut dyn FnMut(i64, &[u8], usize) -> bool) -> Result<i64, ReadError> {
+    pub fn visit_history(&self, from: i64, to: i64, visit: &mut dyn FnMut(i64, &[u8], usize) -> bool) -> Result<i64, ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
-        Ok(self.log.walk(from, to.min(pin.revision()), |_, record| see(record.revision.main, record.key, record.bytes()))?)
+        Ok(self.log.walk(from, to.min(pin.revision()), |_, record| visit(record.revision.main, record.key, record.bytes()))?)
     }
 
     /// Pins every change from `from` on, hidden or not; `None` if some of them are gone.

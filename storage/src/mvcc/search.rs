@@ -55,10 +55,10 @@ impl Store {
     /// # Errors
     /// The revision is compacted, or in the future.
     pub fn search(self: &Arc<Self>, range: &Range) -> Result<RangeSearch, ReadError> {
-        let question = self.pin_range(range, None)?;
-        let walk = question.walk();
-        let (store, elsewhere) = (Arc::clone(self), Vec::new());
-        Ok(RangeSearch { store, _pinned: question, walk, keys: 0, last: Vec::new(), uncached: elsewhere, uncached_bytes: 0 })
+        let pinned = self.pin_range(range, None)?;
+        let walk = pinned.walk();
+        let (store, uncached) = (Arc::clone(self), Vec::new());
+        Ok(RangeSearch { store, _pinned: pinned, walk, keys: 0, last: Vec::new(), uncached, uncached_bytes: 0 })
     }
 }
 
@@ -95,9 +95,9 @@ impl RangeSearch {
 
     /// Scans the next keys. `filter` must be quick, because it blocks writers. Selected keys are
     /// passed to `visit` if their values are cached, and queued for [`Self::read`] if not.
-    pub fn scan_next(&mut self, wants: &mut dyn FnMut(&[u8]) -> bool, see: &mut dyn FnMut(&SearchHit<'_>)) {
-        let Self { store, walk, keys, last, uncached: elsewhere, uncached_bytes: elsewhere_bytes, .. } = self;
-        let (mut here, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
+    pub fn scan_next(&mut self, filter: &mut dyn FnMut(&[u8]) -> bool, visit: &mut dyn FnMut(&SearchHit<'_>)) {
+        let Self { store, walk, keys, last, uncached, uncached_bytes, .. } = self;
+        let (mut cached, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         store.visit(walk, &mut |key, seen| {
             if bytes >= SCAN_STEP_BYTES {
                 return false;
@@ -107,24 +107,24 @@ impl RangeSearch {
             last.extend_from_slice(key);
             let place = *keys;
             *keys += 1;
-            if wants(key) {
+            if filter(key) {
                 let (revision, length) = match seen {
                     KeyVersion::Current(item) if item.resident().is_some() => {
-                        here.push((place, item.clone()));
+                        cached.push((place, item.clone()));
                         return true;
                     }
                     KeyVersion::Current(item) => (item.revision(), item.value_len()),
                     KeyVersion::ChangeRef(older) => (older.revision(), older.value_len()),
                 };
-                elsewhere.push((revision, place));
-                *elsewhere_bytes += length;
+                uncached.push((revision, place));
+                *uncached_bytes += length;
             }
             true
         });
-        for (place, item) in here {
+        for (place, item) in cached {
             let kv = item.kv();
             let (create_revision, mod_revision, version, lease) = (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
-            see(&SearchHit { place, key: &kv.key, value: &kv.value, create_revision, mod_revision, version, lease });
+            visit(&SearchHit { place, key: &kv.key, value: &kv.value, create_revision, mod_revision, version, lease });
         }
     }
 
@@ -133,7 +133,7 @@ impl RangeSearch {
     ///
     /// # Errors
     /// The disk fails, or a snapshot has replaced this state.
-    pub fn read(&mut self, see: &mut dyn FnMut(&SearchHit<'_>), goes_on: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
+    pub fn read(&mut self, visit: &mut dyn FnMut(&SearchHit<'_>), should_continue: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
         let wanted = std::mem::take(&mut self.uncached);
         self.uncached_bytes = 0;
         let visited = self.store.log.visit_while(
@@ -141,9 +141,9 @@ impl RangeSearch {
             &mut |place, record| {
                 let (key, value, mod_revision) = (record.key, record.value, record.revision.main);
                 let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
-                see(&SearchHit { place, key, value, create_revision, mod_revision, version, lease });
+                visit(&SearchHit { place, key, value, create_revision, mod_revision, version, lease });
             },
-            goes_on,
+            should_continue,
         )?;
         // Pinned records can't be compacted, so a missing one is corruption.
         visited.lost.map_or(Ok(visited.is_complete), |revision| Err(missing(revision).into()))

@@ -39,11 +39,11 @@ impl<'a> Spans<'a> {
     }
 
     fn add(&mut self, mut start: &'a [u8], mut end: SpanEnd<'a>) {
-        if let Some((before, its)) = self.last_from(start).filter(|(_, its)| its.is_above(start)) {
-            (start, end) = (before, end.max(its));
+        if let Some((before, span_end)) = self.last_from(start).filter(|(_, span_end)| span_end.is_above(start)) {
+            (start, end) = (before, end.max(span_end));
         }
-        while let Some((next, its)) = self.0.range(start..).next().map(|(next, its)| (*next, *its)).filter(|(next, _)| end.is_above(next)) {
-            end = end.max(its);
+        while let Some((next, span_end)) = self.0.range(start..).next().map(|(next, span_end)| (*next, *span_end)).filter(|(next, _)| end.is_above(next)) {
+            end = end.max(span_end);
             self.0.remove(next);
         }
         self.0.insert(start, end);
@@ -62,11 +62,11 @@ impl<'a> Spans<'a> {
     /// The intersection with the range from `start` to `end`, as half-open ranges; `None` is
     /// unbounded.
     pub fn within(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
-        let first = self.last_from(start).filter(|(_, its)| its.is_above(start)).map(|(_, its)| (start, its));
-        let others = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded)).map(|(from, its)| (*from, *its));
+        let first = self.last_from(start).filter(|(_, span_end)| span_end.is_above(start)).map(|(_, span_end)| (start, span_end));
+        let others = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded)).map(|(from, span_end)| (*from, *span_end));
         let mut parts = Vec::new();
-        for (from, its) in first.into_iter().chain(others).take_while(|(from, _)| end.is_none_or(|end| *from < end)) {
-            let to = match its {
+        for (from, span_end) in first.into_iter().chain(others).take_while(|(from, _)| end.is_none_or(|end| *from < end)) {
+            let to = match span_end {
                 SpanEnd { open: true, .. } => None,
                 SpanEnd { included: true, key, .. } => Some(successor(key)),
                 SpanEnd { key, .. } => Some(key.to_vec()),

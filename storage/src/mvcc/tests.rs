@@ -51,7 +51,7 @@ fn range(key: &str, end: &str) -> Range {
 fn resolved(store: &Store, found: MaybeDeferred<Vec<KeyValue>>) -> Vec<KeyValue> {
     match found {
         MaybeDeferred::Ready(kvs) => kvs,
-        MaybeDeferred::Deferred(question) => store.read_pinned(&question).expect("readable").kvs,
+        MaybeDeferred::Deferred(deferred) => store.read_pinned(&deferred).expect("readable").kvs,
     }
 }
 
@@ -103,7 +103,7 @@ impl Fixture {
         self.log.begin(LogPosition { term: 1, index: self.index });
         let before = self.at(self.revision);
         let mut sub = 0;
-        let mut answers: Vec<(MaybeDeferred<Vec<KeyValue>>, Vec<KeyValue>)> = Vec::new();
+        let mut results: Vec<(MaybeDeferred<Vec<KeyValue>>, Vec<KeyValue>)> = Vec::new();
         let log = self.log.clone();
         let store = std::mem::replace(&mut self.store, StoreBuilder::new(0).finish(log, -1));
         let mut txn = store.write();
@@ -112,25 +112,25 @@ impl Fixture {
                 Change::Put(put) => {
                     let got = txn.put(put).expect("storage").expect("accepted");
                     let got = match got.and_then(|got| got.kv) {
-                        Some(MaybeDeferred::Deferred(question)) => MaybeDeferred::Deferred(question),
+                        Some(MaybeDeferred::Deferred(deferred)) => MaybeDeferred::Deferred(deferred),
                         Some(MaybeDeferred::Ready(kv)) => MaybeDeferred::Ready(vec![kv]),
                         None => MaybeDeferred::Ready(Vec::new()),
                     };
-                    answers.push((got, self.model_put(put, sub).into_iter().collect()));
+                    results.push((got, self.model_put(put, sub).into_iter().collect()));
                     sub += 1;
                 }
                 Change::Delete(delete) => {
                     let expected = self.model_delete(delete, sub);
                     sub += i64::try_from(expected.len()).expect("small");
-                    answers.push((txn.delete_range(delete).expect("storage").kvs, expected));
+                    results.push((txn.delete_range(delete).expect("storage").kvs, expected));
                 }
             }
             let all = Range { key: "\0".into(), range_end: "\0".into(), ..Range::default() };
             let inside = match txn.range(&all).expect("range") {
                 MaybeDeferred::Ready(inside) => MaybeDeferred::Ready(inside.kvs),
-                MaybeDeferred::Deferred(question) => MaybeDeferred::Deferred(question),
+                MaybeDeferred::Deferred(deferred) => MaybeDeferred::Deferred(deferred),
             };
-            answers.push((inside, self.at(self.revision + 1).into_values().collect()));
+            results.push((inside, self.at(self.revision + 1).into_values().collect()));
             let outside = store.range(&all).expect("range");
             assert_eq!((outside.kvs, outside.count), (before.values().cloned().collect(), i64::try_from(before.len()).expect("small")));
         }
@@ -139,7 +139,7 @@ impl Fixture {
         self.store = store;
         self.log.end();
         // Each result shows the state at its own change, whenever it is read.
-        for (got, expected) in answers {
+        for (got, expected) in results {
             assert_eq!(resolved(&self.store, got), expected);
         }
     }
@@ -284,71 +284,71 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..ProptestConfig::with_cases(64) })]
     #[test]
     fn behaves_like_the_model(steps in prop::collection::vec(step(), 1..40), memory in prop::sample::select(vec![0, 50, 1 << 30])) {
-        let mut bench = Fixture::new(memory);
+        let mut fixture = Fixture::new(memory);
         let mut hashes = BTreeMap::new();
         for step in steps {
             match step {
-                Step::Entry(changes) => bench.entry(&changes),
-                Step::Flush => bench.log.flush(),
+                Step::Entry(changes) => fixture.entry(&changes),
+                Step::Flush => fixture.log.flush(),
                 Step::Compact(back) => {
-                    let revision = bench.revision - i64::from(back);
-                    if revision > bench.compacted.max(0) {
-                        bench.compact(revision);
+                    let revision = fixture.revision - i64::from(back);
+                    if revision > fixture.compacted.max(0) {
+                        fixture.compact(revision);
                         hashes.clear();
                     }
                 }
                 Step::Work(steps) => {
                     for _ in 0..steps {
-                        bench.store.compact_step().expect("storage");
+                        fixture.store.compact_step().expect("storage");
                     }
                 }
-                Step::Restart => bench.restart(),
-                Step::Crash => bench.crash(),
-                Step::Check => bench.check(),
+                Step::Restart => fixture.restart(),
+                Step::Crash => fixture.crash(),
+                Step::Check => fixture.check(),
             }
             // The hash of a revision depends neither on frames nor on pruning, as long as the
             // compact revision stays the same.
-            let cached: Vec<i64> = bench.store.hashes.lock().iter().map(|cached| cached.revision).collect();
-            for at in [bench.revision - 1, bench.revision] {
-                if !cached.contains(&at) && at > bench.compacted.max(0) {
-                    let hash = bench.store.hash_kv(at).expect("readable").0;
+            let cached: Vec<i64> = fixture.store.hashes.lock().iter().map(|cached| cached.revision).collect();
+            for at in [fixture.revision - 1, fixture.revision] {
+                if !cached.contains(&at) && at > fixture.compacted.max(0) {
+                    let hash = fixture.store.hash_kv(at).expect("readable").0;
                     prop_assert_eq!(*hashes.entry(at).or_insert(hash), hash);
                 }
             }
         }
-        bench.crash();
-        bench.check();
-        bench.work();
-        bench.check();
-        bench.restart();
-        bench.check();
-        bench.work();
-        bench.check();
+        fixture.crash();
+        fixture.check();
+        fixture.work();
+        fixture.check();
+        fixture.restart();
+        fixture.check();
+        fixture.work();
+        fixture.check();
     }
 }
 
 #[test]
 fn an_empty_store_is_at_one() {
-    let mut bench = Fixture::new(1 << 20);
-    assert_eq!((bench.store.revision(), bench.store.compact_revision()), (1, -1));
-    bench.entry(&[]);
-    bench.delete("a", "");
-    assert_eq!(bench.store.revision(), 1);
-    bench.store.compact(0).expect("once");
-    assert_eq!(bench.store.compact(0), Err(Rejection::Compacted));
-    assert_eq!(bench.store.compact(2), Err(Rejection::FutureRevision));
-    bench.put("a", "1");
-    assert_eq!(bench.store.revision(), 2);
-    bench.put("a", "2");
-    assert_eq!(bench.store.revision(), 3);
+    let mut fixture = Fixture::new(1 << 20);
+    assert_eq!((fixture.store.revision(), fixture.store.compact_revision()), (1, -1));
+    fixture.entry(&[]);
+    fixture.delete("a", "");
+    assert_eq!(fixture.store.revision(), 1);
+    fixture.store.compact(0).expect("once");
+    assert_eq!(fixture.store.compact(0), Err(Rejection::Compacted));
+    assert_eq!(fixture.store.compact(2), Err(Rejection::FutureRevision));
+    fixture.put("a", "1");
+    assert_eq!(fixture.store.revision(), 2);
+    fixture.put("a", "2");
+    assert_eq!(fixture.store.revision(), 3);
 }
 
 #[test]
 fn ignore_keeps_value_or_lease() {
-    let mut bench = Fixture::new(0);
-    bench.entry(&[Change::Put(Put { lease: 7, ..put("a", "one") })]);
-    bench.log.begin(LogPosition { term: 1, index: 2 });
-    let mut txn = bench.store.write();
+    let mut fixture = Fixture::new(0);
+    fixture.entry(&[Change::Put(Put { lease: 7, ..put("a", "one") })]);
+    fixture.log.begin(LogPosition { term: 1, index: 2 });
+    let mut txn = fixture.store.write();
     let missing = txn.put(&Put { ignore_value: true, ..put("x", "") }).expect("storage");
     assert!(matches!(missing, Err(Rejection::KeyNotFound)));
     assert!(!txn.changed());
@@ -362,12 +362,12 @@ fn ignore_keeps_value_or_lease() {
 
 #[test]
 fn limit_sort_and_filters_are_etcds() {
-    let mut bench = Fixture::new(1 << 20);
+    let mut fixture = Fixture::new(1 << 20);
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("b", "9")] {
-        bench.put(key, value);
+        fixture.put(key, value);
     }
     let keys = |range: &Range| {
-        let result = bench.store.range(range).expect("readable");
+        let result = fixture.store.range(range).expect("readable");
         (result.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect::<String>(), result.more, result.count)
     };
     let all = range("a", "\0");
@@ -386,30 +386,30 @@ fn limit_sort_and_filters_are_etcds() {
     assert_eq!(keys(&Range { max_create_revision: 2, ..all.clone() }), ("a".into(), false, 3));
     assert_eq!(keys(&Range { count_only: true, limit: 1, ..all.clone() }), (String::new(), false, 3));
     assert_eq!(keys(&range("c", "a")), (String::new(), false, 0));
-    let names = bench.store.range(&Range { keys_only: true, ..all.clone() }).expect("readable");
+    let names = fixture.store.range(&Range { keys_only: true, ..all.clone() }).expect("readable");
     assert!(names.kvs.iter().all(|kv| kv.value.is_empty() && kv.version > 0));
-    let future = bench.store.range(&Range { revision: 6, ..all });
+    let future = fixture.store.range(&Range { revision: 6, ..all });
     assert!(matches!(future, Err(ReadError::Rejected(Rejection::FutureRevision))));
 }
 
 #[test]
 fn hash_is_etcds() {
-    let mut bench = Fixture::new(1 << 20);
-    bench.put("foo", "bar");
+    let mut fixture = Fixture::new(1 << 20);
+    fixture.put("foo", "bar");
     let mut bytes = b"key".to_vec();
     bytes.extend_from_slice(&2i64.to_be_bytes());
     bytes.push(b'_');
     bytes.extend_from_slice(&0i64.to_be_bytes());
     bytes.extend_from_slice(b"\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar");
-    assert_eq!(bench.store.hash_kv(0).expect("readable"), (crc32c::crc32c(&bytes), -1, 2));
-    bench.delete("foo", "");
+    assert_eq!(fixture.store.hash_kv(0).expect("readable"), (crc32c::crc32c(&bytes), -1, 2));
+    fixture.delete("foo", "");
     bytes.extend_from_slice(&3i64.to_be_bytes());
     bytes.push(b'_');
     bytes.extend_from_slice(&0i64.to_be_bytes());
     bytes.extend_from_slice(b"t\x0a\x03foo");
-    assert_eq!(bench.store.hash_kv(3).expect("readable").0, crc32c::crc32c(&bytes));
-    let before = bench.store.hash_kv(3).expect("readable");
-    bench.compact(3);
-    bench.work();
-    assert_eq!(bench.store.hash_kv(3).expect("cached"), before);
+    assert_eq!(fixture.store.hash_kv(3).expect("readable").0, crc32c::crc32c(&bytes));
+    let before = fixture.store.hash_kv(3).expect("readable");
+    fixture.compact(3);
+    fixture.work();
+    assert_eq!(fixture.store.hash_kv(3).expect("cached"), before);
 }

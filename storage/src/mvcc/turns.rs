@@ -48,15 +48,15 @@ pub struct CountDeltas {
 }
 
 impl Block {
-    fn key(&self, turn: &CountDelta) -> &[u8] {
-        &self.keys[turn.begin as usize..turn.end as usize]
+    fn key(&self, delta: &CountDelta) -> &[u8] {
+        &self.keys[delta.begin as usize..delta.end as usize]
     }
 
-    fn push(&mut self, main: i64, key: &[u8], birth: bool) {
+    fn push(&mut self, main: i64, key: &[u8], created: bool) {
         let place = |length: usize| u32::try_from(length).expect("a block of keys is far below 4 GiB");
         let begin = place(self.keys.len());
         self.keys.extend_from_slice(key);
-        self.deltas.push(CountDelta { main, begin, end: place(self.keys.len()), sum: if birth { 1 } else { -1 } });
+        self.deltas.push(CountDelta { main, begin, end: place(self.keys.len()), sum: if created { 1 } else { -1 } });
         if self.deltas.len() == 1 {
             self.first = main;
         }
@@ -70,27 +70,27 @@ impl Block {
     /// Sums the deltas in [`start`, `end`) above `at` by a linear scan, so their order doesn't
     /// matter. `added` returns one delta's value.
     fn scan(&self, start: &[u8], end: &[u8], at: i64, mut added: impl FnMut(usize) -> i64) -> i64 {
-        let turns = self.deltas.iter().enumerate().filter(|(_, turn)| turn.main > at && in_range(self.key(turn), start, end));
-        turns.map(|(place, _)| added(place)).sum()
+        let deltas = self.deltas.iter().enumerate().filter(|(_, delta)| delta.main > at && in_range(self.key(delta), start, end));
+        deltas.map(|(place, _)| added(place)).sum()
     }
 
     /// Sorts the deltas by key, and converts their values to prefix sums.
     fn sort(&mut self) {
-        let mut turns = std::mem::take(&mut self.deltas);
-        turns.sort_by(|a, b| self.key(a).cmp(self.key(b)));
+        let mut deltas = std::mem::take(&mut self.deltas);
+        deltas.sort_by(|a, b| self.key(a).cmp(self.key(b)));
         let mut sum = 0;
-        for turn in &mut turns {
-            sum += turn.sum;
-            turn.sum = sum;
+        for delta in &mut deltas {
+            sum += delta.sum;
+            delta.sum = sum;
         }
-        turns.shrink_to_fit();
-        self.deltas = turns;
+        deltas.shrink_to_fit();
+        self.deltas = deltas;
         self.keys.shrink_to_fit();
     }
 
     /// The sum of all deltas with keys below `key`. The block must be sorted.
     fn sum_below(&self, key: &[u8]) -> i64 {
-        let upto = self.deltas.partition_point(|turn| self.key(turn) < key);
+        let upto = self.deltas.partition_point(|delta| self.key(delta) < key);
         upto.checked_sub(1).map_or(0, |last| i64::from(self.deltas[last].sum))
     }
 
@@ -117,8 +117,8 @@ impl CountDeltas {
     }
 
     /// Records that a key was `created` or deleted.
-    pub fn record(&mut self, main: i64, key: &[u8], birth: bool) {
-        self.open.push(main, key, birth);
+    pub fn record(&mut self, main: i64, key: &[u8], created: bool) {
+        self.open.push(main, key, created);
         if self.open.deltas.len() < BLOCK_DELTAS && self.open.keys.len() < BLOCK_BYTES {
             return;
         }
@@ -152,15 +152,15 @@ mod tests {
 
     #[test]
     fn counts_like_a_list_of_deltas() {
-        let (mut turns, mut all, mut seed) = (CountDeltas::new(5), Vec::new(), 1u64);
+        let (mut deltas, mut all, mut seed) = (CountDeltas::new(5), Vec::new(), 1u64);
         let mut next = |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         for round in 0..5000 {
-            let (main, key, birth) = (6 + round / 3, format!("k{:03}", next(700)), next(2) == 0);
-            turns.record(main, key.as_bytes(), birth);
-            all.push((main, key, birth));
+            let (main, key, created) = (6 + round / 3, format!("k{:03}", next(700)), next(2) == 0);
+            deltas.record(main, key.as_bytes(), created);
+            all.push((main, key, created));
         }
         for _ in 0..300 {
             let (start, end, at) = (format!("k{:03}", next(700)), format!("k{:03}", next(720)), 5 + next(1700) as i64);
@@ -169,35 +169,35 @@ mod tests {
                 continue;
             }
             let later = all.iter().filter(|(main, key, _)| *main > at && in_range(key.as_bytes(), start.as_bytes(), end));
-            let expected: i64 = later.map(|(_, _, birth)| if *birth { 1 } else { -1 }).sum();
-            assert_eq!(turns.since(start.as_bytes(), end, at), Some(expected), "[{start}, {end:?}) since {at}");
+            let expected: i64 = later.map(|(_, _, created)| if *created { 1 } else { -1 }).sum();
+            assert_eq!(deltas.since(start.as_bytes(), end, at), Some(expected), "[{start}, {end:?}) since {at}");
         }
-        assert_eq!(turns.since(b"a", b"z", 4), None);
+        assert_eq!(deltas.since(b"a", b"z", 4), None);
     }
 
     #[test]
     fn evicted_revisions_return_none() {
-        let mut turns = CountDeltas::new(0);
+        let mut deltas = CountDeltas::new(0);
         let long = "k".repeat(10_000);
         for main in 1..=5000 {
-            turns.record(main, long.as_bytes(), main % 2 == 1);
+            deltas.record(main, long.as_bytes(), main % 2 == 1);
         }
-        assert!(turns.bytes <= MAX_TOTAL_BYTES);
-        assert_eq!(turns.since(b"a", b"z", 0), None);
-        assert_eq!(turns.since(b"a", b"z", turns.floor - 1), None);
-        let even = turns.floor + turns.floor % 2;
-        assert_eq!((turns.since(b"a", b"z", even), turns.since(b"a", b"z", even + 1)), (Some(0), Some(-1)));
+        assert!(deltas.bytes <= MAX_TOTAL_BYTES);
+        assert_eq!(deltas.since(b"a", b"z", 0), None);
+        assert_eq!(deltas.since(b"a", b"z", deltas.floor - 1), None);
+        let even = deltas.floor + deltas.floor % 2;
+        assert_eq!((deltas.since(b"a", b"z", even), deltas.since(b"a", b"z", even + 1)), (Some(0), Some(-1)));
     }
     /// A key may be as long as a request, so a thousand of them would take a gigabyte.
     #[test]
     fn long_keys_take_bounded_memory() {
-        let mut turns = CountDeltas::new(0);
+        let mut deltas = CountDeltas::new(0);
         let long = vec![b'k'; 1_400_000];
         for main in 1..=300 {
-            turns.record(main, &long, main % 2 == 1);
-            let held: usize = turns.sorted.iter().chain([&turns.open]).map(|block| block.keys.capacity()).sum();
+            deltas.record(main, &long, main % 2 == 1);
+            let held: usize = deltas.sorted.iter().chain([&deltas.open]).map(|block| block.keys.capacity()).sum();
             assert!(held <= MAX_TOTAL_BYTES + 2 * long.len(), "{held} bytes after {main} deltas");
         }
-        assert_eq!(turns.since(b"a", b"z", 299), Some(-1));
+        assert_eq!(deltas.since(b"a", b"z", 299), Some(-1));
     }
 }

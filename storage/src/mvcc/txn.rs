@@ -160,8 +160,8 @@ impl WriteTxn<'_> {
     /// even if it is read later.
     pub fn range(&mut self, range: &Range) -> Result<MaybeDeferred<RangeResult>, ReadError> {
         self.tally.ranges += 1;
-        let question = self.store.pin_range(range, Some(self.now()))?;
-        Ok(self.store.read_or_defer(question)?)
+        let pinned = self.store.pin_range(range, Some(self.now()))?;
+        Ok(self.store.read_or_defer(pinned)?)
     }
 
     /// Whether all keys of a range satisfy `test`. If there is no key, `test` is called once with

@@ -107,12 +107,12 @@ impl RangeKey {
 impl Store {
     /// Passes the next keys to `visitor` under one short read lock, until it returns false. The
     /// scan resumes at the key that it returned false for.
-    pub(super) fn visit(&self, walk: &mut ScanCursor, see: &mut dyn FnMut(&[u8], KeyVersion<'_>) -> bool) {
+    pub(super) fn visit(&self, walk: &mut ScanCursor, visitor: &mut dyn FnMut(&[u8], KeyVersion<'_>) -> bool) {
         let Some(next) = walk.next.take() else { return };
         let index = self.index.read();
         if walk.end.is_empty() {
             if let Some(seen) = index.tree.get(&next).and_then(|entry| entry.seen(walk.at))
-                && !see(&next, seen)
+                && !visitor(&next, seen)
             {
                 drop(index);
                 walk.next = Some(next);
@@ -123,7 +123,7 @@ impl Store {
             if !in_range(entry.key(), &next, &walk.end) {
                 return;
             }
-            if passed == CHUNK_KEYS || entry.seen(walk.at).is_some_and(|seen| !see(entry.key(), seen)) {
+            if passed == CHUNK_KEYS || entry.seen(walk.at).is_some_and(|seen| !visitor(entry.key(), seen)) {
                 walk.next = Some(Bytes::copy_from_slice(entry.key()));
                 return;
             }
@@ -132,23 +132,23 @@ impl Store {
 
     /// Collects the next keys of a range from the index alone. At the end of the range `walk.next`
     /// is `None`. Without `values` the values may be missing.
-    pub(super) fn gather(&self, walk: &mut ScanCursor, portion: BatchLimits, values: bool) -> Vec<RangeKey> {
-        let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, portion.cached_bytes);
-        while walk.next.is_some() && found.len() < portion.keys && bytes < bytes_max {
+    pub(super) fn gather(&self, walk: &mut ScanCursor, limits: BatchLimits, values: bool) -> Vec<RangeKey> {
+        let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, limits.cached_bytes);
+        while walk.next.is_some() && found.len() < limits.keys && bytes < bytes_max {
             self.visit(walk, &mut |key, seen| {
-                if found.len() == portion.keys || bytes >= bytes_max {
+                if found.len() == limits.keys || bytes >= bytes_max {
                     return false;
                 }
                 let value = match &seen {
                     KeyVersion::Current(item) => item.value_len(),
                     KeyVersion::ChangeRef(older) => older.value_len(),
                 };
-                let one = RangeKey::of(key, &seen, values);
-                if one.is_partial() {
-                    bytes_max = portion.disk_bytes;
+                let range_key = RangeKey::of(key, &seen, values);
+                if range_key.is_partial() {
+                    bytes_max = limits.disk_bytes;
                 }
                 bytes += key.len() + if values { value } else { 0 } + KEY_OVERHEAD_BYTES;
-                found.push(one);
+                found.push(range_key);
                 true
             });
         }
@@ -159,19 +159,19 @@ impl Store {
     /// caller has pinned history.
     pub(super) fn load_metadata(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let (mut places, mut wanted) = (Vec::new(), Vec::new());
-        for (place, one) in found.iter().enumerate() {
-            if let Unloaded::Record(revision) = one.missing {
+        for (place, range_key) in found.iter().enumerate() {
+            if let Unloaded::Record(revision) = range_key.missing {
                 places.push(place);
                 wanted.push(revision);
             }
         }
         self.log.visit(&wanted, &mut |at, record| {
-            let one = &mut found[places[at]];
-            let key = std::mem::take(&mut one.kv.key);
-            one.kv = KeyValue { key, ..record.record(|_| Bytes::new()).kv };
-            one.missing = Unloaded::Value(record.revision, record.value.len());
+            let range_key = &mut found[places[at]];
+            let key = std::mem::take(&mut range_key.kv.key);
+            range_key.kv = KeyValue { key, ..record.record(|_| Bytes::new()).kv };
+            range_key.missing = Unloaded::Value(record.revision, record.value.len());
         })?;
-        let lost = found.iter().find_map(|one| if let Unloaded::Record(revision) = one.missing { Some(revision) } else { None });
+        let lost = found.iter().find_map(|range_key| if let Unloaded::Record(revision) = range_key.missing { Some(revision) } else { None });
         lost.map_or(Ok(()), |revision| Err(missing(revision)))
     }
 
@@ -180,7 +180,7 @@ impl Store {
     pub(super) fn load(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let wanted: Vec<Revision> = found
             .iter()
-            .filter_map(|one| match one.missing {
+            .filter_map(|range_key| match range_key.missing {
                 Unloaded::Nothing => None,
                 Unloaded::Value(revision, _) | Unloaded::Record(revision) => Some(revision),
             })
@@ -189,9 +189,9 @@ impl Store {
             return Ok(());
         }
         let records = self.log.read(&wanted)?.into_iter().zip(wanted);
-        for (one, (record, revision)) in found.iter_mut().filter(|one| one.is_partial()).zip(records) {
+        for (range_key, (record, revision)) in found.iter_mut().filter(|range_key| range_key.is_partial()).zip(records) {
             let Record { kv, .. } = record.ok_or_else(|| missing(revision))?;
-            *one = RangeKey { kv, missing: Unloaded::Nothing };
+            *range_key = RangeKey { kv, missing: Unloaded::Nothing };
         }
         Ok(())
     }
@@ -199,8 +199,8 @@ impl Store {
     /// Reads everything that isn't cached, and caches the keys' newest values if they fit.
     pub(super) fn fetch(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
         let (mut places, mut wanted, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (place, one) in found.iter().enumerate() {
-            if let Unloaded::Value(revision, length) = one.missing {
+        for (place, range_key) in found.iter().enumerate() {
+            if let Unloaded::Value(revision, length) = range_key.missing {
                 places.push(place);
                 wanted.push(revision);
                 bytes += length;
@@ -246,7 +246,7 @@ impl Store {
 
     /// Reads these newest values into the cache, each frame once. `visitor` gets each with its
     /// index in `wanted`.
-    fn load_into_cache(&self, wanted: &[Revision], see: &mut dyn FnMut(usize, &PackedKv)) -> Result<(), StorageError> {
+    fn load_into_cache(&self, wanted: &[Revision], visitor: &mut dyn FnMut(usize, &PackedKv)) -> Result<(), StorageError> {
         let (mut batch, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         // The budget doesn't count values until they are admitted.
         let reserved = if wanted.len() > SMALL_READ_KEYS { self.reserve() } else { 0 };
@@ -254,7 +254,7 @@ impl Store {
             let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
             let meta = KvMeta { revision: record.revision, create_revision, version, lease };
             let item = PackedKv::put(record.key, &meta, record.value).mark_read();
-            see(place, &item);
+            visitor(place, &item);
             batch.push((place, item));
             bytes += record.key.len() + record.value.len();
             if batch.len() == ADMISSION_BATCH_KEYS || bytes >= reserved.max(MIN_READ_BATCH_BYTES) {
@@ -278,8 +278,8 @@ impl Store {
     }
 
     /// The next keys; empty at the end. Without `values` the values may be missing.
-    pub(super) fn walk(&self, walk: &mut ScanCursor, portion: BatchLimits, values: bool) -> Result<Vec<KeyValue>, StorageError> {
-        let mut found = self.gather(walk, portion, values);
+    pub(super) fn walk(&self, walk: &mut ScanCursor, limits: BatchLimits, values: bool) -> Result<Vec<KeyValue>, StorageError> {
+        let mut found = self.gather(walk, limits, values);
         if values {
             self.load(&mut found)?
         } else {
@@ -291,7 +291,7 @@ impl Store {
 
 /// The keys and values found. They must be fully loaded.
 pub(super) fn kvs(found: Vec<RangeKey>) -> Vec<KeyValue> {
-    found.into_iter().map(|one| one.kv).collect()
+    found.into_iter().map(|range_key| range_key.kv).collect()
 }
 
 /// The error for a record that is indexed but in no frame.

@@ -50,31 +50,31 @@ impl Store {
 
     /// Whether a range is small and fully cached, so that it can be read inline. The read ends
     /// after `cutoff` keys.
-    pub fn can_read_inline(&self, range: &Range, enough: usize) -> bool {
+    pub fn can_read_inline(&self, range: &Range, cutoff: usize) -> bool {
         let at = if range.revision > 0 { range.revision } else { self.revision() };
         let values = wants_values(range);
         let index = self.index.read();
         if range.range_end.is_empty() {
-            let part = index.tree.get(&range.key).and_then(|entry| Some(KeyCost::of(entry.key(), &entry.seen_at(at)?, values)));
-            return range.count_only || part.is_none_or(|part| part.in_memory);
+            let cost = index.tree.get(&range.key).and_then(|entry| Some(KeyCost::of(entry.key(), &entry.seen_at(at)?, values)));
+            return range.count_only || cost.is_none_or(|cost| cost.in_memory);
         }
         // A count at a revision that the count deltas don't cover needs a full scan.
         if index.count(&range.key, &range.range_end, at).is_none() {
             return false;
         }
         let (mut keys, mut bytes) = (0, 0);
-        for (passed, entry) in index.tree.iter_from(&range.key).enumerate() {
-            if range.count_only || keys >= enough || !in_range(entry.key(), &range.key, &range.range_end) {
+        for (scanned, entry) in index.tree.iter_from(&range.key).enumerate() {
+            if range.count_only || keys >= cutoff || !in_range(entry.key(), &range.key, &range.range_end) {
                 break;
             }
             if let Some(seen) = entry.seen_at(at) {
-                let part = KeyCost::of(entry.key(), &seen, values);
-                (keys, bytes) = (keys + 1, bytes + part.bytes);
-                if !part.in_memory || keys > MAX_INLINE_KEYS || bytes > MAX_INLINE_BYTES {
+                let cost = KeyCost::of(entry.key(), &seen, values);
+                (keys, bytes) = (keys + 1, bytes + cost.bytes);
+                if !cost.in_memory || keys > MAX_INLINE_KEYS || bytes > MAX_INLINE_BYTES {
                     return false;
                 }
             }
-            if passed == MAX_SCANNED_KEYS {
+            if scanned == MAX_SCANNED_KEYS {
                 return false;
             }
         }
@@ -83,15 +83,15 @@ impl Store {
 
     /// Approximate size of the response to a range, up to its limit. Stops counting at `cutoff`,
     /// and reads nothing from disk.
-    pub fn estimate_bytes(&self, range: &Range, enough: usize) -> usize {
+    pub fn estimate_bytes(&self, range: &Range, cutoff: usize) -> usize {
         let values = wants_values(range);
         let mut walk = self.walk_from(range);
         let mut left = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let mut bytes = 0;
-        while walk.next.is_some() && left > 0 && bytes < enough {
+        while walk.next.is_some() && left > 0 && bytes < cutoff {
             let before = bytes;
             self.visit(&mut walk, &mut |key, seen| {
-                if left == 0 || bytes >= enough {
+                if left == 0 || bytes >= cutoff {
                     return false;
                 }
                 (left, bytes) = (left - 1, bytes + KeyCost::of(key, &seen, values).bytes);

@@ -35,8 +35,8 @@ impl LeaderLogClaim<'_> {
         // Log Matching: logs that agree on one entry agree on all before it, unless a term was
         // reused.
         let same = first.and_then(|first| self.entries.get(usize::try_from(committed.index.checked_sub(first)?).ok()?));
-        let told = [self.previous, self.committed, self.entries.last().map(|entry| entry.log_id), same.map(|entry| entry.log_id)];
-        !told.iter().flatten().all(|id| can_share_log(id, committed))
+        let claimed = [self.previous, self.committed, self.entries.last().map(|entry| entry.log_id), same.map(|entry| entry.log_id)];
+        !claimed.iter().flatten().all(|id| can_share_log(id, committed))
     }
 }
 

@@ -16,9 +16,9 @@ use std::sync::mpsc;
 /// # Errors
 /// The store can't be opened, or the disk fails.
 pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError> {
-    let (mut frames, headway): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.progress.clone());
-    let (engine, _) = Engine::open(directory, options, &mut |shown| {
-        match shown {
+    let (mut frames, progress): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.progress.clone());
+    let (engine, _) = Engine::open(directory, options, &mut |event| {
+        match event {
             RecoveryEvent::Frame(id, frame) => frames.push((id, frame.span)),
             RecoveryEvent::Reset => frames.clear(),
         }
@@ -30,12 +30,12 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
         tracing::info!(current_db_size_bytes = before.file_bytes, current_db_size_in_use_bytes = before.frame_bytes, "defragmenting");
         frames.sort_unstable_by_key(|(id, _)| id.0);
         let mut incoming = engine.begin_install()?;
-        headway.begin("copying the data into a smaller file", 0, frames.len() as u64);
+        progress.begin("copying the data into a smaller file", 0, frames.len() as u64);
         for (done, (id, span)) in (1..).zip(frames) {
             let body = engine.read_state(id)?.ok_or_else(|| damaged(directory, "state frame", "it is missing"))?;
             let bytes = body.len() as u64;
             incoming.put_state(StateFrame { span, body })?;
-            headway.reached(done, bytes);
+            progress.reached(done, bytes);
         }
         incoming.finish()?;
         let (done, switched) = mpsc::sync_channel(1);

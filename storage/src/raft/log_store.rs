@@ -273,12 +273,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let told = |entry: &Entry| {
+        let note_membership = |entry: &Entry| {
             if entry.payload.membership.is_some() {
                 self.sole.changing(entry.log_id.index);
             }
         };
-        let entries: Vec<LogEntry> = entries.into_iter().inspect(told).map(|entry| encode(&entry)).collect();
+        let entries: Vec<LogEntry> = entries.into_iter().inspect(note_membership).map(|entry| encode(&entry)).collect();
         self.engine.append(entries, Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))));
         Ok(())
     }

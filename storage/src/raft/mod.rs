@@ -109,8 +109,8 @@ fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<Sta
     let mut recovery = Recovery::new();
     let mut parts = StateRecovery::new(options.memory_bytes)?;
     let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
-    let headway = Arc::clone(&engine_options.progress);
-    let verified = Engine::verify(directory, engine_options, &mut |shown| match shown {
+    let progress = Arc::clone(&engine_options.progress);
+    let verified = Engine::verify(directory, engine_options, &mut |event| match event {
         RecoveryEvent::Frame(id, frame) => recovery.frame(id, frame, &mut |record| parts.record(record)),
         RecoveryEvent::Reset => {
             (recovery, parts) = (Recovery::new(), StateRecovery::new(options.memory_bytes)?);
@@ -118,7 +118,7 @@ fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<Sta
         }
     })?;
     let VerifiedStore { engine, recovered, .. } = &verified;
-    headway.begin("sorting the index of keys", 0, 0);
+    progress.begin("sorting the index of keys", 0, 0);
     let (applied, deltas, frames) = recovery.finish()?;
     let vote = match &recovered.vote {
         None => None,

@@ -153,13 +153,13 @@ impl StateMachine {
     /// unless the log that its receiver would need next is purged.
     fn take(&self) -> Snapshot {
         let store = self.state.store();
-        let weight = self.engine.usage().frame_bytes.saturating_sub(self.engine.log_bytes());
+        let size_estimate = self.engine.usage().frame_bytes.saturating_sub(self.engine.log_bytes());
         let mut taken = self.taken.lock();
         let (_, floor) = self.engine.log_bounds();
         if let Some(taken) = taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
             && let Some(pin) = taken.pin.upgrade()
         {
-            let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, weight);
+            let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, size_estimate);
             return Snapshot { meta: taken.meta.clone(), snapshot: SnapshotPayload::Outgoing(outgoing) };
         }
         let (meta, applied) = self.meta();
@@ -168,7 +168,7 @@ impl StateMachine {
         let pin = Arc::new(store.pin());
         let image: Bytes = self.state.parts().image().encode_to_vec().into();
         *taken = Some(CachedSnapshot { meta: meta.clone(), position, image: image.clone(), pin: Arc::downgrade(&pin) });
-        let outgoing = Outgoing::new(store, pin, image, position, weight);
+        let outgoing = Outgoing::new(store, pin, image, position, size_estimate);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
 }
@@ -196,9 +196,9 @@ fn is_expensive(proposal: &Proposal) -> bool {
 /// Runs blocking work on the current thread, while the runtime moves this thread's other tasks
 /// elsewhere.
 pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
-    let many =
+    let is_multi_thread =
         tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread);
-    if many { tokio::task::block_in_place(work) } else { work() }
+    if is_multi_thread { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// Makes the state durable up to the position applied when the builder was created. Apply continues

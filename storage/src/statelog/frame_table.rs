@@ -92,7 +92,7 @@ impl FrameTable {
     /// Counts the deltas of all frames of a store that was just opened.
     pub(super) fn recount_deltas(&mut self, image: Option<u64>) {
         self.image = image;
-        let of = |void: bool| self.frames.values().filter(|info| info.obsolete(image) == void).map(|info| info.delta_bytes).sum();
+        let of = |obsolete: bool| self.frames.values().filter(|info| info.obsolete(image) == obsolete).map(|info| info.delta_bytes).sum();
         (self.obsolete, self.valid) = (of(true), of(false));
     }
 

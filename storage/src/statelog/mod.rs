@@ -176,19 +176,19 @@ impl StateLog {
     /// them reach the disk first.
     pub(crate) fn try_flush(&self) -> bool {
         let mut open = self.open.lock();
-        let settled = !open.in_unit();
-        if settled {
+        let flushed = !open.in_unit();
+        if flushed {
             self.flush_open(&mut open);
         }
-        settled
+        flushed
     }
 
     /// Stops all writes before the engine switches to another state, in which this one's frames
     /// would be misread. It waits for a running GC step. Afterwards this state's frames may be
     /// gone.
     pub(crate) fn retire(&self) {
-        let mut sweep = self.gc.lock();
-        sweep.retired = true;
+        let mut gc = self.gc.lock();
+        gc.retired = true;
         self.open.lock().retired = true;
     }
 

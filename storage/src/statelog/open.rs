@@ -97,7 +97,7 @@ impl OpenFrame {
             span.last_revision = last.revision.main;
         }
         self.summary.records += unit.locations.len();
-        self.locations.extend(unit.locations.drain(..).map(|place| RecordLocation { offset: place.offset + shift, ..place }));
+        self.locations.extend(unit.locations.drain(..).map(|location| RecordLocation { offset: location.offset + shift, ..location }));
         self.applied = Some(unit.position);
         if unit.delta_bytes > 0 {
             self.summary.last_delta = Some(unit.position.index);
@@ -158,22 +158,22 @@ impl OpenFrame {
 
     /// The first revision in the buffer, in an ended unit or in the open one.
     pub fn first(&self) -> Option<Revision> {
-        self.locations.first().or(self.unit.locations.first()).map(|place| place.revision)
+        self.locations.first().or(self.unit.locations.first()).map(|location| location.revision)
     }
 
     /// The record of a revision, in an ended unit or in the open one.
     pub fn find(&self, revision: Revision) -> Option<RecordRef<'_>> {
-        let place = |places: &[RecordLocation]| places.binary_search_by_key(&revision, |place| place.revision).ok().map(|at| places[at]);
-        if let Some(place) = place(&self.locations) {
-            return record_at(&self.body, place);
+        let location = |locations: &[RecordLocation]| locations.binary_search_by_key(&revision, |location| location.revision).ok().map(|at| locations[at]);
+        if let Some(location) = location(&self.locations) {
+            return record_at(&self.body, location);
         }
-        record_at(&self.unit.body, place(&self.unit.locations)?)
+        record_at(&self.unit.body, location(&self.unit.locations)?)
     }
 
     /// The records of ended units with `revision.main >= main`, in order.
     pub fn from(&self, main: i64) -> impl Iterator<Item = RecordRef<'_>> {
-        let start = self.locations.partition_point(|place| place.revision.main < main);
-        self.locations[start..].iter().filter_map(|place| record_at(&self.body, *place))
+        let start = self.locations.partition_point(|location| location.revision.main < main);
+        self.locations[start..].iter().filter_map(|location| record_at(&self.body, *location))
     }
 }
 
@@ -185,6 +185,6 @@ fn empty<T>(buffer: &mut Vec<T>, kept: usize) {
     }
 }
 
-fn record_at(body: &[u8], place: RecordLocation) -> Option<RecordRef<'_>> {
-    RecordRefs::of_change(&body[place.offset..place.offset + place.len]).next()?.ok()
+fn record_at(body: &[u8], location: RecordLocation) -> Option<RecordRef<'_>> {
+    RecordRefs::of_change(&body[location.offset..location.offset + location.len]).next()?.ok()
 }

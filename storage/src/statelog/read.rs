@@ -40,8 +40,8 @@ impl StateLog {
 
     /// Passes the records of exactly these revisions to `visit` in any order, each with its index
     /// in `revisions`, without retaining them. Compacted records are skipped.
-    pub fn visit(&self, revisions: &[Revision], see: &mut dyn FnMut(usize, &RecordRef<'_>)) -> Result<(), StorageError> {
-        self.visit_while(numbered(revisions), see, &mut || true).map(drop)
+    pub fn visit(&self, revisions: &[Revision], visit: &mut dyn FnMut(usize, &RecordRef<'_>)) -> Result<(), StorageError> {
+        self.visit_while(numbered(revisions), visit, &mut || true).map(drop)
     }
 
     /// Passes the records of these revisions to `visit`, each with its paired number.
@@ -49,10 +49,10 @@ impl StateLog {
     pub fn visit_while(
         &self,
         wanted: Vec<(Revision, usize)>,
-        see: &mut dyn FnMut(usize, &RecordRef<'_>),
-        goes_on: &mut dyn FnMut() -> bool,
+        visit: &mut dyn FnMut(usize, &RecordRef<'_>),
+        should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<VisitOutcome, StorageError> {
-        self.find(wanted, &mut |_, found| found.iter().for_each(|(place, record)| see(*place, record)), goes_on)
+        self.find(wanted, &mut |_, found| found.iter().for_each(|(index, record)| visit(*index, record)), should_continue)
     }
 
     /// Passes all wanted records of a frame to `visit` at once, with the frame's body if it can be
@@ -60,14 +60,14 @@ impl StateLog {
     fn find(
         &self,
         mut wanted: Vec<(Revision, usize)>,
-        see: &mut dyn FnMut(Option<&Bytes>, &Found<'_>),
-        goes_on: &mut dyn FnMut() -> bool,
+        visit: &mut dyn FnMut(Option<&Bytes>, &Found<'_>),
+        should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<VisitOutcome, StorageError> {
         wanted.sort_unstable();
-        self.find_open(&mut wanted, see);
+        self.find_open(&mut wanted, visit);
         let (mut wanted, mut lost) = (&wanted[..], None);
         while let Some((revision, _)) = wanted.first() {
-            if !goes_on() {
+            if !should_continue() {
                 return Ok(VisitOutcome { is_complete: false, lost });
             }
             let Some((info, body)) = self.body_of(|table| table.holding(revision.main))? else {
@@ -83,7 +83,7 @@ impl StateLog {
                 lost =
                     wanted.iter().zip(there).find(|((revision, _), there)| Some(*revision) != *there).map(|((revision, _), _)| *revision);
             }
-            see(Some(&body), &found);
+            visit(Some(&body), &found);
             wanted = &wanted[here..];
         }
         Ok(VisitOutcome { is_complete: true, lost })
@@ -92,23 +92,23 @@ impl StateLog {
     /// Removes from `wanted` what is in the open frame, which has the newest revisions.
     /// Records that leave the open frame meanwhile stay in `wanted`, and are found through the
     /// table afterwards.
-    fn find_open(&self, wanted: &mut Vec<(Revision, usize)>, see: &mut dyn FnMut(Option<&Bytes>, &Found<'_>)) {
+    fn find_open(&self, wanted: &mut Vec<(Revision, usize)>, visit: &mut dyn FnMut(Option<&Bytes>, &Found<'_>)) {
         let Some(first) = self.open.lock().first() else { return };
         let from = wanted.partition_point(|(revision, _)| *revision < first);
         let newest = wanted.split_off(from);
-        for sought in newest.chunks(LOOKUP_BATCH_SIZE) {
+        for batch in newest.chunks(LOOKUP_BATCH_SIZE) {
             let mut records: Vec<(usize, Record)> = Vec::new();
             {
                 let open = self.open.lock();
-                for (revision, place) in sought {
+                for (revision, index) in batch {
                     match open.find(*revision) {
-                        Some(record) => records.push((*place, copy_record(&record))),
-                        None => wanted.push((*revision, *place)),
+                        Some(record) => records.push((*index, copy_record(&record))),
+                        None => wanted.push((*revision, *index)),
                     }
                 }
             }
             // The lock is released first, because `visit` may take other locks.
-            see(None, &records.iter().map(|(place, record)| (*place, RecordRef::of(record))).collect::<Vec<_>>());
+            visit(None, &records.iter().map(|(index, record)| (*index, RecordRef::of(record))).collect::<Vec<_>>());
         }
     }
 
@@ -170,14 +170,14 @@ impl StateLog {
     /// frame's body, until it returns false. Returns the main revision of the declined record, or
     /// `to + 1`. Records of the open frame have no body, and apply is blocked while they are
     /// visited.
-    pub fn walk(&self, from: i64, to: i64, mut see: impl FnMut(Option<&Bytes>, &RecordRef<'_>) -> bool) -> Result<i64, StorageError> {
+    pub fn walk(&self, from: i64, to: i64, mut visit: impl FnMut(Option<&Bytes>, &RecordRef<'_>) -> bool) -> Result<i64, StorageError> {
         // No record is below revision 1, so `next` is at least 1: where nothing was ever written,
         // the last revision on disk counts as 0 and must lie below `next`.
         let mut next = from.max(1);
         while next <= to {
             let mut end = |body: Option<&Bytes>, record: RecordRef<'_>| {
                 let main = record.revision.main;
-                (main >= next && (main > to || !see(body, &record))).then(|| main.min(to + 1))
+                (main >= next && (main > to || !visit(body, &record))).then(|| main.min(to + 1))
             };
             if let Some((info, body)) = self.body_of(|table| table.holding_or_after(next))? {
                 if info.span.first_revision > to {
@@ -215,8 +215,8 @@ fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, 
         let record = record.ok()?;
         // Both sequences ascend, so one pass is enough.
         while wanted.next_if(|(revision, _)| *revision < record.revision).is_some() {}
-        while let Some((_, place)) = wanted.next_if(|(revision, _)| *revision == record.revision) {
-            found.push((*place, record));
+        while let Some((_, index)) = wanted.next_if(|(revision, _)| *revision == record.revision) {
+            found.push((*index, record));
         }
         if wanted.peek().is_none() {
             break;
@@ -230,7 +230,7 @@ fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, 
 fn extract(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record>]) {
     let bytes: usize = found.iter().map(|(_, record)| record.bytes()).sum();
     if let Some(body) = body.filter(|body| bytes >= body.len() / 2) {
-        found.iter().for_each(|(place, record)| records[*place] = Some(record.record(|part| body.slice_ref(part))));
+        found.iter().for_each(|(index, record)| records[*index] = Some(record.record(|part| body.slice_ref(part))));
         return;
     }
     let mut copy = Vec::with_capacity(bytes);
@@ -239,7 +239,7 @@ fn extract(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record
         copy.extend_from_slice(record.value);
     }
     let mut copy = Bytes::from(copy);
-    found.iter().for_each(|(place, record)| records[*place] = Some(record.record(|part| copy.split_to(part.len()))));
+    found.iter().for_each(|(index, record)| records[*index] = Some(record.record(|part| copy.split_to(part.len()))));
 }
 
 /// Copies a record into its own allocation.

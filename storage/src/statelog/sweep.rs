@@ -64,8 +64,8 @@ struct MergedFrame {
 
 impl FrameInfo {
     /// Whether more than 1/`divisor` of the records or of the bytes is dead.
-    fn is_dead(&self, image: Option<u64>, share: usize) -> bool {
-        self.dead * share > self.records || self.dead_bytes(image) * share > self.bytes
+    fn is_dead(&self, image: Option<u64>, divisor: usize) -> bool {
+        self.dead * divisor > self.records || self.dead_bytes(image) * divisor > self.bytes
     }
 
     fn is_all_garbage(&self, image: Option<u64>) -> bool {
@@ -75,8 +75,8 @@ impl FrameInfo {
     fn is_worth_rewriting(&self, image: Option<u64>, thorough: bool) -> bool {
         // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
-        let share = if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
-        self.is_dead(image, share) || self.is_all_garbage(image)
+        let divisor = if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
+        self.is_dead(image, divisor) || self.is_all_garbage(image)
     }
 
     /// Whether the frame can be freed without reading it: it is all garbage and has no records, so
@@ -99,19 +99,19 @@ impl StateLog {
     /// next call starts a new one. `try_flush` must be called once before each cycle.
     pub fn compact_step(&self, alive: &dyn Fn(&Record) -> bool) -> Result<bool, StorageError> {
         self.frames.wait_for_queue();
-        let mut sweep = self.gc.lock();
-        if sweep.retired {
+        let mut gc = self.gc.lock();
+        if gc.retired {
             return Ok(false);
         }
-        if sweep.next == 0 {
+        if gc.next == 0 {
             self.table.write().reset_obsolete_bytes();
-            sweep.thorough = std::mem::take(&mut sweep.wanted);
+            gc.thorough = std::mem::take(&mut gc.wanted);
         }
-        let (chosen, next) = choose(&self.table.read(), sweep.next, sweep.thorough);
+        let (chosen, next) = choose(&self.table.read(), gc.next, gc.thorough);
         if !chosen.is_empty() {
             self.rewrite(chosen, alive)?;
         }
-        sweep.next = next.unwrap_or(0);
+        gc.next = next.unwrap_or(0);
         Ok(next.is_some())
     }
 
@@ -183,20 +183,20 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
         let Some(info) = table.from_index(next).filter(|info| !table.is_last(info)) else {
             return (drop_if_pointless(chosen, table, thorough), None);
         };
-        let rest = info.surviving_bytes(table.image);
+        let surviving_bytes = info.surviving_bytes(table.image);
         let to_read = if info.can_free_unread(table.image) { 0 } else { info.bytes };
         let fits = info.is_worth_rewriting(table.image, thorough) || info.bytes < SMALL_BYTES;
-        let full = bytes + rest > FULL_BYTES || read + to_read > READ_PER_STEP || chosen.len() == MERGES_PER_STEP;
+        let full = bytes + surviving_bytes > FULL_BYTES || read + to_read > READ_PER_STEP || chosen.len() == MERGES_PER_STEP;
         if !chosen.is_empty() && (!fits || full) {
-            let settled = drop_if_pointless(std::mem::take(&mut chosen), table, thorough);
-            if !settled.is_empty() {
-                return (settled, Some(next));
+            let selected = drop_if_pointless(std::mem::take(&mut chosen), table, thorough);
+            if !selected.is_empty() {
+                return (selected, Some(next));
             }
             (bytes, read) = (0, 0);
         }
         if fits {
             chosen.push(info);
-            bytes += rest;
+            bytes += surviving_bytes;
             read += to_read;
         }
         next = info.span.first.index + 1;
@@ -235,8 +235,8 @@ impl MergedFrame {
         alive: &dyn Fn(&Record) -> bool,
     ) -> Result<(), StorageError> {
         let mut units = Units::new(body);
-        let judge = |located: LocatedChange| (matches!(&located.change, Change::Record(record) if alive(record)), located);
-        let changes: Vec<(bool, LocatedChange)> = units.by_ref().map(judge).collect();
+        let classify = |located: LocatedChange| (matches!(&located.change, Change::Record(record) if alive(record)), located);
+        let changes: Vec<(bool, LocatedChange)> = units.by_ref().map(classify).collect();
         if units.broken() {
             return Err(damaged(info.id, "its units are malformed"));
         }

@@ -101,7 +101,7 @@ enum NextChunk {
 }
 
 impl Outgoing {
-    pub(crate) fn new(store: Arc<Store>, pin: Arc<Pin>, image: Bytes, position: LogPosition, weight: u64) -> Self {
+    pub(crate) fn new(store: Arc<Store>, pin: Arc<Pin>, image: Bytes, position: LogPosition, size_estimate: u64) -> Self {
         let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
             store,
@@ -114,7 +114,7 @@ impl Outgoing {
             frames: 0,
             records: 0,
             units: 0,
-            size_estimate: weight,
+            size_estimate,
             ready,
             sent: 0,
         }
@@ -139,12 +139,12 @@ impl Outgoing {
     /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
         let follows = held.precedes(self.position, self.pin.compact_revision()) && held.revision <= self.pin.revision();
-        let may = matches!(self.next, NextChunk::Head) && follows && held.is_plausible();
-        if may {
+        let can_resume = matches!(self.next, NextChunk::Head) && follows && held.is_plausible();
+        if can_resume {
             (self.from, self.units) = (held.revision + 1, held.units);
             (self.frames, self.records) = (held.frames, held.records);
         }
-        may
+        can_resume
     }
 
     /// The next chunk; `None` after the last. It blocks.

@@ -52,12 +52,12 @@ impl ResultSink for ResultCollector {
         self.results.lock().push((sequence, result));
     }
     fn token_changed(&self, position: LogPosition, change: TokenChange<'_>) {
-        let told = match change {
+        let text = match change {
             TokenChange::Issued { user, token } => format!("{user}={token}"),
             TokenChange::UserRevoked(user) => format!("{user}="),
             TokenChange::AllRevoked => "=".into(),
         };
-        self.tokens.lock().push((position.index, told));
+        self.tokens.lock().push((position.index, text));
     }
     fn advanced(&self, applied: LogPosition) {
         self.advanced.lock().push(applied);
@@ -143,15 +143,15 @@ impl Member {
     }
 
     /// Applies one command on behalf of a user and returns its result.
-    pub async fn apply_as(&mut self, asker: Identity<'_>, command: Kind) -> ApplyResult {
-        self.apply_all(vec![(asker, command)]).await.remove(0)
+    pub async fn apply_as(&mut self, identity: Identity<'_>, command: Kind) -> ApplyResult {
+        self.apply_all(vec![(identity, command)]).await.remove(0)
     }
 
     /// Applies commands as one batch, as openraft does under load, and returns their results.
     pub async fn apply_all(&mut self, commands: Vec<(Identity<'_>, Kind)>) -> Vec<ApplyResult> {
         let count = commands.len();
-        let entry = |(index, (asker, command)): (u64, (Identity<'_>, Kind))| {
-            let payload = Payload { command: Some(proposal_as(asker, index, command)), membership: None };
+        let entry = |(index, (identity, command)): (u64, (Identity<'_>, Kind))| {
+            let payload = Payload { command: Some(proposal_as(identity, index, command)), membership: None };
             Entry::new(log_id(LogPosition { term: 1, index }), payload)
         };
         let entries: Vec<Entry> = (self.next..).zip(commands).map(entry).collect();

@@ -67,16 +67,16 @@ impl ObservedState {
 
     /// A short summary that shows where the two differ.
     pub fn difference(&self, other: &Self) -> String {
-        let short = |told: &Self| {
-            let keys: Vec<String> = told.keys[0].iter().map(|kv| format!("{:?}@{}", kv.key, kv.mod_revision)).collect();
+        let short = |states: &Self| {
+            let keys: Vec<String> = states.keys[0].iter().map(|kv| format!("{:?}@{}", kv.key, kv.mod_revision)).collect();
             format!(
                 "revision {}, compacted {}, hash {:08x}, history {:08x}, leases {:?}, old keys {}, keys {}",
-                told.revision,
-                told.compact_revision,
-                told.hash,
-                told.history,
-                told.leases,
-                told.keys[1].len(),
+                states.revision,
+                states.compact_revision,
+                states.hash,
+                states.history,
+                states.leases,
+                states.keys[1].len(),
                 keys.join(" ")
             )
         };
@@ -110,10 +110,10 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
         }
     }
     tracer.synced().await;
-    let Tracer { member, states: told, compactions, installs, resumed, .. } = tracer;
+    let Tracer { member, states, compactions, installs, resumed, .. } = tracer;
     member.opened.engine.close().expect("a healthy disk");
     drop(member);
-    Trace { ops: record::stop(), states: told, compactions, installs, resumed }
+    Trace { ops: record::stop(), states, compactions, installs, resumed }
 }
 
 /// One of a few keys, so that each is written many times.

@@ -86,11 +86,11 @@ impl ChildProcess {
 
     /// Reads up to `lines` lines, until the timeout expires or the child exits.
     #[allow(clippy::disallowed_methods)] // The clock only chooses when to kill.
-    fn read_reports(&self, said: &mut Reported, lines: u64, time: Duration) {
+    fn read_reports(&self, reported: &mut Reported, lines: u64, time: Duration) {
         let end = Instant::now() + time;
         for _ in 0..lines {
             match self.lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                Ok(line) => said.record(&line),
+                Ok(line) => reported.record(&line),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return,
             }
         }
@@ -98,10 +98,10 @@ impl ChildProcess {
 
     /// Kills the child and reads its remaining lines. Unless `quiet`, the child must not have
     /// failed by itself.
-    fn kill(mut self, said: &mut Reported, quiet: bool) {
+    fn kill(mut self, reported: &mut Reported, quiet: bool) {
         let _ = self.child.kill();
         let output = self.child.wait_with_output().expect("the child's end");
-        self.lines.iter().for_each(|line| said.record(&line));
+        self.lines.iter().for_each(|line| reported.record(&line));
         let words = String::from_utf8_lossy(&output.stderr);
         assert!(quiet || !words.contains("panicked"), "the child failed:\n{words}");
     }
@@ -132,16 +132,16 @@ fn a_killed_member_keeps_what_it_acknowledged() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("member");
     let mut rng = Rng::new(seed());
-    let mut said = Reported::default();
+    let mut reported = Reported::default();
     for round in 0..number("RUSD_ROUNDS", 8) {
         let work = ChildProcess::start(&path, rng.next(), "");
         let (lines, time) = kill_point(&mut rng);
-        work.read_reports(&mut said, lines, time);
-        work.kill(&mut said, false);
-        said.compare(&workload::survivors(&path), round);
+        work.read_reports(&mut reported, lines, time);
+        work.kill(&mut reported, false);
+        reported.compare(&workload::survivors(&path), round);
     }
-    println!("{} acknowledged steps, all there", said.acks);
-    assert!(said.acks > 0, "the child did nothing");
+    println!("{} acknowledged steps, all there", reported.acks);
+    assert!(reported.acks > 0, "the child did nothing");
 }
 
 #[test]
@@ -150,12 +150,12 @@ fn a_kill_at_any_step_of_an_install_leaves_the_old_or_the_new_store() {
     for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("member");
-        let mut said = Reported::default();
+        let mut reported = Reported::default();
         let work = ChildProcess::start(&path, 11, &format!("switch: {step}"));
-        work.read_reports(&mut said, u64::MAX, Duration::from_secs(60));
-        work.kill(&mut said, false);
+        work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
+        work.kill(&mut reported, false);
         let survivors = workload::survivors(&path);
-        said.compare(&survivors, 0);
+        reported.compare(&survivors, 0);
         assert_eq!(survivors.installed, ["pointed", "done"].contains(&step), "killed after {step:?}");
         assert_eq!(workload::databases(&path), 1, "the other one is removed");
     }
@@ -167,13 +167,13 @@ fn a_kill_at_any_step_of_a_move_leaves_the_same_store() {
     for step in ["begun", "synced", "pointed", "done"] {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("member");
-        let mut said = Reported::default();
+        let mut reported = Reported::default();
         // The first move comes at once, when there is little to move; a later round has more.
         for round in 0..3 {
             let work = ChildProcess::start(&path, 11 + round, &format!("move: {step}"));
-            work.read_reports(&mut said, u64::MAX, Duration::from_secs(60));
-            work.kill(&mut said, false);
-            said.compare(&workload::survivors(&path), round);
+            work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
+            work.kill(&mut reported, false);
+            reported.compare(&workload::survivors(&path), round);
             assert_eq!(workload::databases(&path), 1, "the other one is removed");
         }
     }

@@ -83,7 +83,7 @@ mod members {
 
         let last = LogPosition { term: 1, index: member.next - 1 };
         assert_eq!(member.opened.state.membership_position(), Some(last));
-        let told = |member: &Member| {
+        let observed = |member: &Member| {
             let state = &member.opened.state;
             (state.members().iter().map(|one| (one.id, one.name.clone())).collect::<Vec<_>>(), state.cluster_version(), state.is_removed(1))
         };
@@ -93,9 +93,9 @@ mod members {
             }
             member = member.restart(directory.path()).await;
             let last_position = member.opened.state.membership_position();
-            assert_eq!(told(&member).1, "3.7.0", "from the log, then from frames");
-            assert!(told(&member).2 && last_position == Some(last));
-            assert!(told(&member).0.contains(&(2, "two".into())));
+            assert_eq!(observed(&member).1, "3.7.0", "from the log, then from frames");
+            assert!(observed(&member).2 && last_position == Some(last));
+            assert!(observed(&member).0.contains(&(2, "two".into())));
         }
     }
 }
@@ -114,8 +114,8 @@ async fn a_proposal_counts_in_the_term_it_was_made_for_and_in_no_other() {
         member.apply_payload(payload).await.expect("an entry of term 1");
         assert_eq!(member.value("k").as_deref(), value, "meant for term {term}");
     }
-    let told: Vec<u64> = member.answers.results.lock().iter().map(|(sequence, _)| *sequence).collect();
-    assert_eq!((told, member.revision()), (vec![1, 0], 3), "an ignored proposal reports no result");
+    let observed: Vec<u64> = member.answers.results.lock().iter().map(|(sequence, _)| *sequence).collect();
+    assert_eq!((observed, member.revision()), (vec![1, 0], 3), "an ignored proposal reports no result");
 }
 
 #[tokio::test]

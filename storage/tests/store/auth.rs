@@ -88,13 +88,13 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
     member.apply_as(("root", now), Kind::UserDelete(UserDelete { name: "alice".into() })).await.expect("root may");
     member.apply_as(("alice", now + 2), Kind::AuthDisable(AuthDisable {})).await.expect_err("she is gone");
     member.apply_as(("root", now), Kind::AuthDisable(AuthDisable {})).await.expect("root may");
-    let told =
-        [(0, "alice=one"), (2, "alice="), (3, "alice=two"), (4, "alice="), (6, "=")].map(|(after, told)| (index + after, told.to_string()));
-    assert_eq!(*member.answers.tokens.lock(), told);
+    let token_changes =
+        [(0, "alice=one"), (2, "alice="), (3, "alice=two"), (4, "alice="), (6, "=")].map(|(after, token_changes)| (index + after, token_changes.to_string()));
+    assert_eq!(*member.answers.tokens.lock(), token_changes);
 
     // Log replay reports them again; recovery from frames doesn't.
     let member = member.restart(directory.path()).await;
-    assert_eq!(*member.answers.tokens.lock(), told);
+    assert_eq!(*member.answers.tokens.lock(), token_changes);
     let mut member = member;
     member.settle().await;
     let member = member.restart(directory.path()).await;

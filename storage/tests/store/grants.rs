@@ -32,7 +32,7 @@ fn answers(may: &Permissions) -> String {
 #[tokio::test]
 async fn a_grant_makes_of_a_role_what_it_makes_in_etcd() {
     let other = std::env::var("AUTHRULES").ok().map(|path| std::fs::read_to_string(path).expect("a file of answers"));
-    let said = other.as_deref().unwrap_or(include_str!("grants.txt"));
+    let expected_text = other.as_deref().unwrap_or(include_str!("grants.txt"));
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = Member::open(directory.path());
     let user = || "u".to_owned();
@@ -41,7 +41,7 @@ async fn a_grant_makes_of_a_role_what_it_makes_in_etcd() {
         member.apply(Kind::RoleAdd(RoleAdd { name: role.into() })).await.expect("auth is off");
         member.apply(Kind::UserGrantRole(UserGrantRole { user: user(), role: role.into() })).await.expect("auth is off");
     }
-    for (number, line) in said.lines().enumerate() {
+    for (number, line) in expected_text.lines().enumerate() {
         let words: Vec<&str> = line.split(' ').collect();
         let role = words[1].to_owned();
         if words[0] == "role" {

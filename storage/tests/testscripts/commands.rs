@@ -172,11 +172,11 @@ fn limit(words: &mut Args<'_>) -> Kind {
 }
 
 /// The log command that a line describes; `None` if the line isn't a command of the log.
-pub fn of(told: &Told, words: &mut Args<'_>, name: &str) -> Option<Kind> {
+pub fn of(script_command: &Told, words: &mut Args<'_>, name: &str) -> Option<Kind> {
     Some(match name {
         "put" => Kind::Put(put(words)),
         "del" => Kind::DeleteRange(delete(words)),
-        "txn" => Kind::Txn(txn(&told.below)),
+        "txn" => Kind::Txn(txn(&script_command.below)),
         "compact" => Kind::Compact(Compact { revision: words.number() }),
         "grant" => Kind::LeaseGrant(LeaseGrant { id: words.number(), ttl_secs: words.number() }),
         "revoke" => Kind::LeaseRevoke(LeaseRevoke { id: words.number() }),

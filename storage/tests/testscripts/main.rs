@@ -36,13 +36,13 @@ const RUN_MODES: [RunMode; 4] = [RunMode::AsWritten, RunMode::NothingResident, R
 
 /// Does one of three things in turn: a kill and log replay; a snapshot transfer to a new member; or
 /// a restart from frames.
-async fn disturb(teller: &mut Runner, turn: usize) {
+async fn disturb(runner: &mut Runner, turn: usize) {
     match turn % 3 {
-        0 => teller.restart().await,
-        1 => teller.transfer_snapshot().await,
+        0 => runner.restart().await,
+        1 => runner.transfer_snapshot().await,
         _ => {
-            teller.settle().await;
-            teller.restart().await;
+            runner.settle().await;
+            runner.restart().await;
         }
     }
 }
@@ -60,13 +60,13 @@ fn script_paths() -> Vec<PathBuf> {
     found
 }
 
-async fn run_script(script: &Script, telling: RunMode) -> Vec<String> {
-    let mut teller = Runner::new(if telling == RunMode::NothingResident { 0 } else { 1 << 20 });
+async fn run_script(script: &Script, mode: RunMode) -> Vec<String> {
+    let mut runner = Runner::new(if mode == RunMode::NothingResident { 0 } else { 1 << 20 });
     let mut answers = Vec::new();
     for (at, block) in script.blocks.iter().enumerate() {
-        answers.push(teller.block(&block.commands).await);
-        if let RunMode::Disturbed(first) = telling {
-            disturb(&mut teller, at + first).await;
+        answers.push(runner.block(&block.commands).await);
+        if let RunMode::Disturbed(first) = mode {
+            disturb(&mut runner, at + first).await;
         }
     }
     answers
@@ -82,11 +82,11 @@ async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
         std::fs::write(&path, script.text()).expect("a writable story");
     }
     let mut wrong = Vec::new();
-    for telling in RUN_MODES.into_iter().filter(|telling| *telling == RunMode::AsWritten || !script.once) {
-        let answers = run_script(&script, telling).await;
+    for mode in RUN_MODES.into_iter().filter(|mode| *mode == RunMode::AsWritten || !script.once) {
+        let answers = run_script(&script, mode).await;
         for (block, answer) in script.blocks.iter().zip(answers) {
             if block.answer != answer {
-                wrong.push(format!("{} ({telling:?})\n{}----\n{}but now:\n{answer}", path.display(), block.commands.text(), block.answer));
+                wrong.push(format!("{} ({mode:?})\n{}----\n{}but now:\n{answer}", path.display(), block.commands.text(), block.answer));
             }
         }
     }
@@ -99,10 +99,10 @@ async fn scripts_match_their_golden_output() {
     let only = std::env::var("RUSD_STORY").unwrap_or_default();
     let stories = script_paths();
     assert!(stories.len() > 20, "only {} stories were found", stories.len());
-    let told: Vec<_> =
+    let tasks: Vec<_> =
         stories.into_iter().filter(|path| path.to_string_lossy().contains(&only)).map(|path| tokio::spawn(check(path, rewrite))).collect();
     let mut wrong = Vec::new();
-    for story in told {
+    for story in tasks {
         wrong.extend(story.await.expect("the script doesn't panic"));
     }
     assert!(wrong.is_empty(), "{} answers differ\n\n{}", wrong.len(), wrong.join("\n"));

@@ -76,8 +76,8 @@ impl Runner {
         answer
     }
 
-    async fn command(&mut self, told: &Command) -> String {
-        let mut words = Args::of(&told.line);
+    async fn command(&mut self, script_command: &Command) -> String {
+        let mut words = Args::of(&script_command.line);
         let mut name = words.next();
         // `as USER [at=AUTH_REVISION] COMMAND`, and `login USER TOKEN [at=AUTH_REVISION]`. The
         // default is the current auth revision.
@@ -89,14 +89,14 @@ impl Runner {
         if name == "as" {
             (user, name) = (words.name(), words.next());
         }
-        let answer = if let Some(command) = commands::of(told, &mut words, name) {
+        let answer = if let Some(command) = commands::of(script_command, &mut words, name) {
             show::result(&self.member().apply_as((&user, auth_revision), command).await)
         } else if name == "member" {
             self.change(commands::change(&mut words)).await
         } else if let Some(answer) = self.step(name, &mut words).await {
             answer
         } else {
-            self.query(name, &mut words).unwrap_or_else(|| panic!("{:?} is no command", told.line))
+            self.query(name, &mut words).unwrap_or_else(|| panic!("{:?} is no command", script_command.line))
         };
         words.end();
         answer

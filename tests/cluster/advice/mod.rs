@@ -55,9 +55,9 @@ async fn a_member_whose_disk_is_not_mounted_finds_its_data_again() {
     cluster.kill(2);
     let (data_dir, disk) = (cluster.members[2].data_dir.clone(), cluster.root().join("disk"));
     fs::rename(&data_dir, &disk).expect("unmounted");
-    let said = log_of_failed_start(&mut cluster, 2).await;
-    let (asked, removed) = (said.find("is mounted"), said.find("replace it"));
-    assert!(asked.is_some() && asked < removed, "{said}");
+    let logged = log_of_failed_start(&mut cluster, 2).await;
+    let (asked, removed) = (logged.find("is mounted"), logged.find("replace it"));
+    assert!(asked.is_some() && asked < removed, "{logged}");
     let _ = fs::remove_dir_all(&data_dir);
     fs::rename(&disk, &data_dir).expect("mounted");
     cluster.start(2);
@@ -70,8 +70,8 @@ async fn a_member_that_has_lost_its_data_is_replaced() {
     let mut cluster = three().await;
     cluster.kill(2);
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    let said = log_of_failed_start(&mut cluster, 2).await;
-    obey(&mut cluster, 2, &[0, 1], &said).await;
+    let logged = log_of_failed_start(&mut cluster, 2).await;
+    obey(&mut cluster, 2, &[0, 1], &logged).await;
     healthy(&cluster, &[0, 1, 2]).await;
 }
 
@@ -84,18 +84,18 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
         cluster.kill(member);
         fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
     }
-    let said = log_of_failed_start(&mut cluster, 1).await;
-    assert!(said.contains("first start a member that has its data with --force-new-cluster"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 1).await;
+    assert!(logged.contains("first start a member that has its data with --force-new-cluster"), "{logged}");
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
     cluster.wait_ready(0).await;
     let listed = cluster.initial_cluster.clone();
-    obey(&mut cluster, 1, &[0], &said).await;
+    obey(&mut cluster, 1, &[0], &logged).await;
     // The third member keeps its original flags.
     cluster.initial_cluster = listed;
-    let said = log_of_failed_start(&mut cluster, 2).await;
-    obey(&mut cluster, 2, &[0, 1], &said).await;
+    let logged = log_of_failed_start(&mut cluster, 2).await;
+    obey(&mut cluster, 2, &[0, 1], &logged).await;
     healthy(&cluster, &[0, 1, 2]).await;
     // The leftover flag is reported as already applied.
     cluster.members[0].flags.retain(|flag| flag != FORCE);
@@ -130,17 +130,17 @@ async fn a_removed_member_comes_back() {
     assert_eq!(cluster.members[2].process().wait().await.code(), Some(0));
     assert!(cluster.log(2).contains("To rejoin"), "{}", cluster.log(2));
     cluster.kill(2);
-    let said = log_of_failed_start(&mut cluster, 2).await;
-    assert!(said.contains("data-dir used by this member must be removed"), "{said}");
-    obey(&mut cluster, 2, &[0, 1], &said).await;
+    let logged = log_of_failed_start(&mut cluster, 2).await;
+    assert!(logged.contains("data-dir used by this member must be removed"), "{logged}");
+    obey(&mut cluster, 2, &[0, 1], &logged).await;
     healthy(&cluster, &[0, 1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_differs_is_replaced() {
     let (mut cluster, _) = altered_cluster(&["--feature-gates=InitialCorruptCheck=true"]).await;
-    let said = log_of_failed_start(&mut cluster, 1).await;
-    obey(&mut cluster, 1, &[0, 2], &said).await;
+    let logged = log_of_failed_start(&mut cluster, 1).await;
+    obey(&mut cluster, 1, &[0, 2], &logged).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     put(&cluster, 1, "after").await;
 }
@@ -165,8 +165,8 @@ async fn the_only_member_that_is_damaged_is_restored() {
     let backup = save(&cluster, "backup.db");
     cluster.kill(0);
     fs::write(cluster.members[0].data_dir.join("member/identity.json"), "{}").expect("it writes");
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("restore from a backup if there is no quorum without it"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("restore from a backup if there is no quorum without it"), "{logged}");
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -188,8 +188,8 @@ async fn an_etcd_without_its_database_is_restored() {
     cluster.members[0].binary = rusd();
     let (database, disk) = (cluster.members[0].data_dir.join("member/snap/db"), cluster.root().join("disk"));
     fs::rename(&database, &disk).expect("unmounted");
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("Check that its disk is mounted") && said.contains("restore a snapshot to an empty --data-dir"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("Check that its disk is mounted") && logged.contains("restore a snapshot to an empty --data-dir"), "{logged}");
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -222,8 +222,8 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
     assert_eq!(added.code, Some(0), "{added:?}");
     cluster.kill(0);
     let etcd = std::mem::replace(&mut cluster.members[0].binary, rusd());
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("start this etcd once more, and stop it with SIGTERM"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("start this etcd once more, and stop it with SIGTERM"), "{logged}");
     cluster.members[0].binary = etcd;
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -242,8 +242,8 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     // The other two still have a quorum.
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("start without the flag. To remove them anyway, stop them first"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("start without the flag. To remove them anyway, stop them first"), "{logged}");
     cluster.members[0].flags.retain(|flag| flag != FORCE);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -254,8 +254,8 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     // At first its data dir is misspelled.
     let right = cluster.members[0].data_dir.clone();
     cluster.members[0].data_dir.set_extension("wrong");
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("holds none. Check that its disk is mounted and that --data-dir is right"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("holds none. Check that its disk is mounted and that --data-dir is right"), "{logged}");
     cluster.members[0].data_dir = right;
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -272,8 +272,8 @@ async fn in_the_place_of_a_learner_a_voter_goes_on() {
     cluster.wait_ready(learner).await;
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[learner].flags.push(FORCE.into());
-    let said = log_of_failed_start(&mut cluster, learner).await;
-    assert!(said.contains("use the data dir of a voter"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, learner).await;
+    assert!(logged.contains("use the data dir of a voter"), "{logged}");
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -285,13 +285,13 @@ async fn two_incarnations(theirs: bool) {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1], &backup).await;
-    let said = log_of_failed_start(&mut cluster, 2).await;
+    let logged = log_of_failed_start(&mut cluster, 2).await;
     if theirs {
-        assert!(said.contains("If theirs are, keep a copy of this data dir, and replace it"), "{said}");
-        obey(&mut cluster, 2, &[0, 1], &said).await;
+        assert!(logged.contains("If theirs are, keep a copy of this data dir, and replace it"), "{logged}");
+        obey(&mut cluster, 2, &[0, 1], &logged).await;
         return healthy(&cluster, &[0, 1, 2]).await;
     }
-    assert!(said.contains("stop the others and start this member with --force-new-cluster"), "{said}");
+    assert!(logged.contains("stop the others and start this member with --force-new-cluster"), "{logged}");
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[2].flags.push(FORCE.into());
     cluster.start(2);
@@ -376,8 +376,8 @@ async fn only_one_remembers(it_counts: bool) {
     for _ in 0..60 {
         put(&cluster, 0, "instead").await;
     }
-    let said = log_of_failed_start(&mut cluster, 2).await;
-    assert!(said.contains("has committed entries up to") && said.contains("keep this data dir"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 2).await;
+    assert!(logged.contains("has committed entries up to") && logged.contains("keep this data dir"), "{logged}");
     if it_counts {
         (0..2).for_each(|member| cluster.kill(member));
         cluster.members[2].flags.push(FORCE.into());
@@ -386,7 +386,7 @@ async fn only_one_remembers(it_counts: bool) {
         must_have(&cluster, &[2], &["forgotten"]).await;
         return healthy(&cluster, &[2]).await;
     }
-    obey(&mut cluster, 2, &[0, 1], &said).await;
+    obey(&mut cluster, 2, &[0, 1], &logged).await;
     must_have(&cluster, &[0, 1, 2], &["instead"]).await;
     healthy(&cluster, &[0, 1, 2]).await;
 }
@@ -406,8 +406,8 @@ async fn what_only_one_remembers_is_given_up() {
 async fn a_taken_port_is_replaced() {
     let mut cluster = Cluster::prepare(1, &[]);
     let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.members[0].client_port)).expect("a port");
-    let said = log_of_failed_start(&mut cluster, 0).await;
-    assert!(said.contains("--listen-client-urls chooses another port"), "{said}");
+    let logged = log_of_failed_start(&mut cluster, 0).await;
+    assert!(logged.contains("--listen-client-urls chooses another port"), "{logged}");
     let port = ports::free();
     cluster.members[0].flags.push(format!("--listen-client-urls=http://127.0.0.1:{port}"));
     cluster.start(0);

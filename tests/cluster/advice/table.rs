@@ -122,21 +122,21 @@ fn texts(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let lines: Vec<&str> = source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let (source, mut texts, mut open) = (lines.join("\n"), Vec::new(), None::<String>);
-    let mut letters = source.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match (&mut open, letter) {
-            (Some(text), '\\') => match letters.next() {
+    let mut chars = source.chars().peekable();
+    while let Some(ch) = chars.next() {
+        match (&mut open, ch) {
+            (Some(text), '\\') => match chars.next() {
                 // A line continuation: skip the next line's indentation.
-                Some('\n') => while letters.next_if(|letter| letter.is_whitespace()).is_some() {},
+                Some('\n') => while chars.next_if(|ch| ch.is_whitespace()).is_some() {},
                 Some(escaped) => text.push(escaped),
                 None => {}
             },
             (Some(_), '"') => texts.extend(open.take()),
-            (Some(text), letter) => text.push(letter),
+            (Some(text), ch) => text.push(ch),
             (None, '"') => open = Some(String::new()),
             // A character literal may hold a quote or a backslash.
-            (None, '\'') if letters.peek() == Some(&'"') => drop(letters.next()),
-            (None, '\'') if letters.next_if_eq(&'\\').is_some() => drop(letters.next()),
+            (None, '\'') if chars.peek() == Some(&'"') => drop(chars.next()),
+            (None, '\'') if chars.next_if_eq(&'\\').is_some() => drop(chars.next()),
             (None, _) => {}
         }
     }
@@ -155,11 +155,11 @@ fn remedies() -> Vec<(String, String)> {
             open.extend(std::fs::read_dir(&path).expect("it lists").flatten().map(|entry| entry.path()));
         } else if name.ends_with(".rs") {
             let all = texts(&std::fs::read_to_string(&path).expect("it reads"));
-            let tells = |text: &String| {
+            let is_remedy = |text: &String| {
                 let small = text.to_lowercase();
                 small.contains(' ') && REMEDY_PHRASES.iter().any(|word| small.contains(word)) && !FACTS.iter().any(|fact| text.contains(fact))
             };
-            found.extend(all.into_iter().filter(tells).map(|text| (name.clone(), text)));
+            found.extend(all.into_iter().filter(is_remedy).map(|text| (name.clone(), text)));
         }
     }
     found

@@ -51,12 +51,12 @@ impl Reply {
     }
 }
 
-fn whole<T: Normalize>(result: Result<Response<T>, Status>, untie: impl FnOnce(&mut T), reply: impl FnOnce(T) -> Reply) -> Reply {
+fn whole<T: Normalize>(result: Result<Response<T>, Status>, normalize_ties: impl FnOnce(&mut T), reply: impl FnOnce(T) -> Reply) -> Reply {
     match result {
         Ok(response) => {
             let mut answer = response.into_inner();
             answer.normal();
-            untie(&mut answer);
+            normalize_ties(&mut answer);
             reply(answer)
         }
         Err(status) => Reply::Other(Outcome::Refusal(status.code(), status.message().to_string())),

@@ -143,8 +143,8 @@ impl Scenario {
             }
             (self.compacted, self.compacting) = (revision, !physical);
         }
-        let words = if physical { " and wait" } else { "" };
-        self.both.all(&format!("compact {revision}{words}"), vec![CompactionRequest { revision, physical }.into()]).await;
+        let suffix = if physical { " and wait" } else { "" };
+        self.both.all(&format!("compact {revision}{suffix}"), vec![CompactionRequest { revision, physical }.into()]).await;
     }
 
     async fn restart(&mut self) {
@@ -232,7 +232,7 @@ impl Scenario {
         let mut seen = Seen::both();
         let count = self.random.random_range(1..6);
         (self.generator.revision, self.generator.oldest) = (self.both.revision, self.compacted);
-        let mut told = Vec::new();
+        let mut watches = Vec::new();
         for _ in 0..count {
             let mut create = self.generator.watch(self.compacted.max(1));
             create.start_revision = create.start_revision.min(self.both.revision);
@@ -240,7 +240,7 @@ impl Scenario {
             if self.random.random_bool(0.3) {
                 (create.key, create.range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
             }
-            told.push(format!("{create:?}"));
+            watches.push(format!("{create:?}"));
             streams.send(RequestUnion::CreateRequest(create)).await;
             // etcd may send a progress notification that it had queued before the next watch was
             // created, as if it were true of that watch, too.
@@ -248,7 +248,7 @@ impl Scenario {
                 streams.0[1].send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
             }
         }
-        self.both.note(format!("watch {}", told.join(", ")));
+        self.both.note(format!("watch {}", watches.join(", ")));
         for (stream, seen) in streams.0.iter_mut().zip(&mut seen) {
             while seen.created < count {
                 seen.take(stream).await;

@@ -35,7 +35,7 @@ impl Acceptor {
         let provider = settings.suites.provider();
         seed_rng_early(provider.secure_random);
         let files = settings.pair.as_ref().ok_or(TlsError::NoPair)?;
-        let shown = Arc::new(CertResolver::new(files, &provider)?);
+        let presented = Arc::new(CertResolver::new(files, &provider)?);
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings.versions))?;
         let verifier = match settings.requires_client_cert() {
             // Without a file Go uses the system's trust store, which would admit any holder of a
@@ -48,13 +48,13 @@ impl Acceptor {
             Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
             None => builder.with_no_client_auth(),
         };
-        let mut config = builder.with_cert_resolver(shown.clone());
+        let mut config = builder.with_cert_resolver(presented.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         // A resumed session isn't verified again, so a client that was revoked meanwhile would be
         // accepted.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), presented: shown, verifier, check_addresses: settings.check_addresses })
+        Ok(Self { config: Arc::new(config), presented, verifier, check_addresses: settings.check_addresses })
     }
 
     /// Returns when the current server certificate expires.
@@ -71,17 +71,17 @@ impl Acceptor {
 
     pub(crate) async fn accept(&self, socket: Buffered, address: Address) -> Result<Stream, RejectedConnection> {
         let mut server_name = String::new();
-        let shaken = async {
+        let handshake = async {
             let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
             start.client_hello().server_name().unwrap_or_default().clone_into(&mut server_name);
             start.into_stream(self.config.clone()).await
         };
-        let stream = match refusal::run_handshake(shaken).await {
+        let stream = match refusal::run_handshake(handshake).await {
             Ok(stream) => stream,
             Err((error, refused)) => return Err(RejectedConnection { server_name, ..self.refused(address, &error, refused) }),
         };
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let certificate = shown.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = presented.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
         let remote = RemotePeer { address, certificate };
         if let (true, Some(certificate), Address::Tcp(from)) = (self.check_addresses, &remote.certificate, address)
             && let Err(error) = addresses::check(certificate, from.ip()).await
@@ -121,6 +121,6 @@ fn hung_up(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
-pub(super) fn versions(spoken: Versions) -> Vec<&'static SupportedProtocolVersion> {
-    [(spoken.tls13, &TLS13), (spoken.tls12, &TLS12)].into_iter().filter(|(is_spoken, _)| *is_spoken).map(|(_, version)| version).collect()
+pub(super) fn versions(enabled: Versions) -> Vec<&'static SupportedProtocolVersion> {
+    [(enabled.tls13, &TLS13), (enabled.tls12, &TLS12)].into_iter().filter(|(is_enabled, _)| *is_enabled).map(|(_, version)| version).collect()
 }

@@ -22,20 +22,20 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
         let valid: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         return Err(format!("x509: certificate is valid for {}, not {from}", valid.join(", ")));
     }
-    let leads_here = |host: &String| {
+    let resolves_to_remote = |host: &String| {
         let lookup = tokio::net::lookup_host((host.clone(), 0));
         async move { lookup.await.is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == from)) }.boxed()
     };
-    let is_called_so = async {
+    let system_name_matches = async {
         let name = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&from)).await;
         matches!(name, Ok(Ok(name)) if matches_name(hosts, name.trim_end_matches('.')))
     };
-    let has_such_a_name = async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };
+    let ptr_name_matches = async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };
     let names = hosts.iter().filter(|host| !host.starts_with("*."));
-    let mut answers: FuturesUnordered<_> = names.map(leads_here).chain([is_called_so.boxed(), has_such_a_name.boxed()]).collect();
+    let mut lookups: FuturesUnordered<_> = names.map(resolves_to_remote).chain([system_name_matches.boxed(), ptr_name_matches.boxed()]).collect();
     // One hanging lookup must not keep out a member that another name admits.
-    while let Some(fits) = answers.next().await {
-        if fits {
+    while let Some(matches) = lookups.next().await {
+        if matches {
             return Ok(());
         }
     }

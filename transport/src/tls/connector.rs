@@ -37,25 +37,25 @@ impl Connector {
     pub fn new(settings: &Settings) -> Result<Self, TlsError> {
         let provider = settings.suites.provider();
         let verifier = Verifier::new(settings, &provider)?;
-        let shown = settings.client_pair.as_ref().or(settings.pair.as_ref()).map(|files| CertResolver::new(files, &provider)).transpose()?;
-        let shown = shown.map(Arc::new);
+        let presented = settings.client_pair.as_ref().or(settings.pair.as_ref()).map(|files| CertResolver::new(files, &provider)).transpose()?;
+        let presented = presented.map(Arc::new);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(settings.versions))?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
-        let mut config = match &shown {
-            Some(shown) => builder.with_client_cert_resolver(shown.clone()),
+        let mut config = match &presented {
+            Some(presented) => builder.with_client_cert_resolver(presented.clone()),
             None => builder.with_no_client_auth(),
         };
         // A server doesn't verify a resumed session again, so a client that was revoked meanwhile
         // would be accepted.
         config.resumption = Resumption::disabled();
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), presented: shown, verifier })
+        Ok(Self { tls: TlsConnector::from(Arc::new(config)), presented, verifier })
     }
 
     /// Returns the client's certificates, and the CAs that are trusted for servers.
     pub fn in_use(&self) -> Vec<CertificateInUse> {
-        self.presented.iter().flat_map(|shown| shown.in_use()).chain(self.verifier.in_use()).collect()
+        self.presented.iter().flat_map(|presented| presented.in_use()).chain(self.verifier.in_use()).collect()
     }
 
     /// Performs the handshake with a server whose certificate is for `host`. With `grpc` it offers
@@ -66,8 +66,8 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let protocols = if grpc { vec![b"h2".to_vec()] } else { Vec::new() };
         let stream = self.tls.with_alpn(protocols).connect(name, socket).await.map_err(words::to_go_error)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let certificate = shown.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = presented.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
         Ok(Stream::tls(TlsStream::Client(stream), RemotePeer { address, certificate }))
     }
 }

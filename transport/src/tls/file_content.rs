@@ -16,8 +16,8 @@ impl FileContent {
     /// Inspects a file.
     pub fn of(file: &[u8]) -> Self {
         let (blocks, broken) = pem::read(file);
-        let otherwise = broken.into_iter().next().unwrap_or_else(|| if blocks.is_empty() { of_bytes(file).into() } else { String::new() });
-        Self { labels: blocks.into_iter().map(|block| block.label).collect(), fallback: otherwise }
+        let fallback = broken.into_iter().next().unwrap_or_else(|| if blocks.is_empty() { of_bytes(file).into() } else { String::new() });
+        Self { labels: blocks.into_iter().map(|block| block.label).collect(), fallback }
     }
 
     /// Go's message for a missing certificate, key or CA.
@@ -112,8 +112,8 @@ mod tests {
             (pkcs12, "openssl pkcs12 -nodes -in a.pem"),
             (b"hello".to_vec(), "no line -----BEGIN"),
         ] {
-            let told = FileContent::of(&file).describe("certificate", Path::new("a.pem"));
-            assert!(told.contains(part), "{told:?} of {}", String::from_utf8_lossy(&file));
+            let description = FileContent::of(&file).describe("certificate", Path::new("a.pem"));
+            assert!(description.contains(part), "{description:?} of {}", String::from_utf8_lossy(&file));
         }
     }
 }

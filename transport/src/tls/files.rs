@@ -34,11 +34,11 @@ impl<T> Reloading<T> {
 
     /// Reads the files for the first time. If that fails, `fallback` is used until they can be
     /// read.
-    pub fn new_or(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static, otherwise: T) -> Self {
+    pub fn new_or(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static, fallback: T) -> Self {
         let identities = stamps(&paths);
         let content = read(&paths).unwrap_or_else(|error| {
             tracing::warn!(%error, "this file can't be used yet");
-            otherwise
+            fallback
         });
         Self { paths, read: Box::new(read), cached: RwLock::new((identities, Arc::new(content))) }
     }
@@ -52,22 +52,22 @@ impl<T> Reloading<T> {
     /// so far, the previous content stays in use.
     pub fn get(&self) -> Arc<T> {
         let now = stamps(&self.paths);
-        let known = self.cached.read();
-        if known.0 == now {
-            return known.1.clone();
+        let cached = self.cached.read();
+        if cached.0 == now {
+            return cached.1.clone();
         }
-        drop(known);
+        drop(cached);
         let read = (self.read)(&self.paths);
-        let mut known = self.cached.write();
+        let mut cached = self.cached.write();
         match read {
-            Ok(content) => *known = (now, Arc::new(content)),
+            Ok(content) => *cached = (now, Arc::new(content)),
             Err(error) => {
                 tracing::warn!(%error, files = ?self.paths, "these files have changed and can't be used; what they held before still counts");
                 // Warn only once.
-                known.0 = now;
+                cached.0 = now;
             }
         }
-        known.1.clone()
+        cached.1.clone()
     }
 }
 
@@ -78,12 +78,12 @@ impl<T> std::fmt::Debug for Reloading<T> {
 }
 
 fn stamps(paths: &[PathBuf]) -> Vec<FileStamp> {
-    let identity = |path: &PathBuf| {
+    let stamp = |path: &PathBuf| {
         let file = std::fs::metadata(path).ok()?;
         let (device, inode, size) = (file.dev().cast_signed(), file.ino().cast_signed(), file.size().cast_signed());
         Some([device, inode, size, file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()])
     };
-    paths.iter().map(identity).collect()
+    paths.iter().map(stamp).collect()
 }
 
 /// Reads a whole file.

@@ -19,9 +19,9 @@ pub struct CertificateInUse {
 }
 
 impl CertificateInUse {
-    fn new(certificate: &Certificate, file: &Path, vouches: bool) -> Self {
-        let ends = (certificate.valid_secs.1, certificate.not_after());
-        Self { file: file.to_owned(), is_trusted_ca: vouches, subject: certificate.subject(), expiry: ends }
+    fn new(certificate: &Certificate, file: &Path, is_trusted_ca: bool) -> Self {
+        let expiry = (certificate.valid_secs.1, certificate.not_after());
+        Self { file: file.to_owned(), is_trusted_ca, subject: certificate.subject(), expiry }
     }
 }
 

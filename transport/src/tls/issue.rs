@@ -64,8 +64,8 @@ impl Subject {
 
     /// Whether both have the same name and hosts, in any order.
     pub fn is_equivalent(&self, other: &Self) -> bool {
-        let sorted = |owner: &Self| {
-            let mut hosts: Vec<String> = owner.hosts.iter().map(|host| host.to_lowercase()).collect();
+        let sorted = |subject: &Self| {
+            let mut hosts: Vec<String> = subject.hosts.iter().map(|host| host.to_lowercase()).collect();
             hosts.sort();
             hosts
         };
@@ -156,16 +156,16 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// A host name is invalid, or members wouldn't accept the certificate.
-    pub fn issue(&self, owner: &Subject, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
-        let hosts = if owner.hosts.is_empty() { vec![CLIENT_ONLY_ADDRESS.to_owned()] } else { owner.hosts.clone() };
+    pub fn issue(&self, subject: &Subject, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
+        let hosts = if subject.hosts.is_empty() { vec![CLIENT_ONLY_ADDRESS.to_owned()] } else { subject.hosts.clone() };
         let mut params = dated(CertificateParams::new(hosts)?, days);
         let last = OffsetDateTime::from_unix_timestamp(self.certificate.valid_secs.1).unwrap_or(params.not_after);
         params.not_after = params.not_after.min(last);
-        params.distinguished_name.push(DnType::CommonName, owner.name.clone());
+        params.distinguished_name.push(DnType::CommonName, subject.name.clone());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Members are both server and client on peer connections.
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !owner.hosts.is_empty() {
+        if !subject.hosts.is_empty() {
             params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = !self.certificate.key_id().is_empty();
@@ -173,7 +173,7 @@ impl CertificateAuthority {
         let read = Certificate::parse(made.der()).map_err(|malformed| IssueError::Refused(malformed.to_string()))?;
         let (roots, now_secs) = (Roots::new([self.certificate.clone()]), OffsetDateTime::now_utc().unix_timestamp());
         verify(&read, &[], &roots, None, now_secs)?;
-        for host in &owner.hosts {
+        for host in &subject.hosts {
             // A wildcard matches any name.
             verify(&read, &[], &roots, Some(&host.replacen('*', "any", 1)), now_secs)?;
         }

@@ -85,8 +85,8 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<CertKeyPair, Tls
     let chain = pem::certificates(&file);
     let Some(first) = chain.first() else {
         let holds = |file: &[u8], what: fn(&pem::Block) -> bool| pem::blocks(file).iter().any(what);
-        let are_exchanged = holds(&file, pem::Block::is_private_key) && holds(&content(key)?, pem::Block::is_certificate);
-        return Err(match are_exchanged {
+        let are_swapped = holds(&file, pem::Block::is_private_key) && holds(&content(key)?, pem::Block::is_certificate);
+        return Err(match are_swapped {
             true => TlsError::Swapped { certificate: certificate.clone(), key: key.clone() },
             false => TlsError::NoPem { what: "certificate", path: certificate.clone(), found: FileContent::of(&file) },
         });
@@ -107,8 +107,8 @@ fn private_key(path: &Path, provider: &CryptoProvider) -> Result<Arc<dyn Signing
     let (path, file) = (path.to_owned(), content(path)?);
     let Some(block) = pem::private_key(&file) else { return Err(TlsError::NoPem { what: "key", path, found: FileContent::of(&file) }) };
     let der = || block.content.clone();
-    let ways = [PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Sec1(der().into())];
-    let loaded = ways.into_iter().find_map(|way| provider.key_provider.load_private_key(way).ok());
+    let encodings = [PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Sec1(der().into())];
+    let loaded = encodings.into_iter().find_map(|encoding| provider.key_provider.load_private_key(encoding).ok());
     match loaded.or_else(|| Some(Arc::new(ShortRsaKey::new(&block.content)?))) {
         Some(key) => Ok(key),
         None if block.is_encrypted() => Err(TlsError::EncryptedKey { path }),
@@ -143,13 +143,13 @@ mod tests {
             ("certificate nothing", "certificate: it is empty"),
         ] {
             let all = go_results("certificates-files");
-            let answer = all.iter().find(|answer| answer["sample"] == sample).expect(sample);
+            let sample_result = all.iter().find(|sample_result| sample_result["sample"] == sample).expect(sample);
             let paths = ["certificate", "key"].map(|name| {
-                std::fs::write(directory.path().join(name), answer["value"][name].as_str().expect("a text")).expect("it writes");
+                std::fs::write(directory.path().join(name), sample_result["value"][name].as_str().expect("a text")).expect("it writes");
                 directory.path().join(name)
             });
             let error = read(&paths, &provider).err().expect(sample).to_string();
-            assert!(error.starts_with(answer["error"].as_str().expect("Go refuses it")) && error.contains(part), "{sample}: {error}");
+            assert!(error.starts_with(sample_result["error"].as_str().expect("Go refuses it")) && error.contains(part), "{sample}: {error}");
         }
     }
 
@@ -157,17 +157,17 @@ mod tests {
     fn pairs_are_accepted_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let provider = Suites::default().provider();
-        for answer in go_results("certificates-files").iter().filter(|answer| answer["value"]["key"].is_string()) {
+        for sample_result in go_results("certificates-files").iter().filter(|sample_result| sample_result["value"]["key"].is_string()) {
             let paths = ["certificate", "key"].map(|name| {
                 let path = directory.path().join(name);
-                std::fs::write(&path, answer["value"][name].as_str().expect("a text")).expect("it writes");
+                std::fs::write(&path, sample_result["value"][name].as_str().expect("a text")).expect("it writes");
                 path
             });
-            let (read, go) = (read(&paths, &provider), answer["error"].as_str());
+            let (read, go) = (read(&paths, &provider), sample_result["error"].as_str());
             // A certificate that can't be parsed may be presented: the verifier decides.
             let is_odd = go.is_some_and(|error| error.starts_with("x509: "));
-            let only_looks_different = LIKE_OTHERS.iter().any(|name| answer["sample"] == *name);
-            assert_eq!(read.is_ok(), go.is_none() || is_odd || only_looks_different, "{answer}\n{:?}", read.err());
+            let only_looks_different = LIKE_OTHERS.iter().any(|name| sample_result["sample"] == *name);
+            assert_eq!(read.is_ok(), go.is_none() || is_odd || only_looks_different, "{sample_result}\n{:?}", read.err());
         }
     }
 }

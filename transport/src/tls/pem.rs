@@ -83,11 +83,11 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
             let Some((label, after)) = begun.split_once(DASHES) else { continue };
             rest = Some(after.trim_matches(is_blank)).filter(|after| !after.is_empty());
             open = Some((Block { label: label.to_owned(), headers: Vec::new(), content: Vec::new() }, String::new()));
-        } else if let (Some((block, letters)), Some((before, end))) = (&mut open, line.split_once(END)) {
+        } else if let (Some((block, encoded)), Some((before, end))) = (&mut open, line.split_once(END)) {
             let (label, after) = end.split_once(DASHES).unwrap_or((end, ""));
             rest = Some(after.trim_matches(is_blank)).filter(|after| !after.is_empty());
-            letters.extend(before.chars().filter(|letter| !is_blank(*letter)));
-            match BASE64.decode(&*letters) {
+            encoded.extend(before.chars().filter(|character| !is_blank(*character)));
+            match BASE64.decode(&*encoded) {
                 _ if label != block.label => {
                     broken.push(format!("a block {} has the end of another one", block.label));
                 }
@@ -95,11 +95,11 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
                 Err(_) => broken.push(format!("a block {} is damaged: it isn't all base64", block.label)),
             }
             open = None;
-        } else if let Some((block, letters)) = &mut open {
-            if letters.is_empty() && line.contains(':') {
+        } else if let Some((block, encoded)) = &mut open {
+            if encoded.is_empty() && line.contains(':') {
                 block.headers.push(line.to_owned());
             } else {
-                letters.extend(line.chars().filter(|letter| !is_blank(*letter)));
+                encoded.extend(line.chars().filter(|character| !is_blank(*character)));
             }
         }
     }
@@ -109,8 +109,8 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
 
 /// Whitespace, quotes and invisible characters, as found in text that was copied from a web page or
 /// a variable, or saved by an editor.
-fn is_blank(letter: char) -> bool {
-    letter.is_whitespace() || matches!(letter, '"' | '\'' | '\u{feff}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\0')
+fn is_blank(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '"' | '\'' | '\u{feff}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\0')
 }
 
 /// Decodes the file to a string. Windows saves some files in UTF-16, and a file copied from JSON or
@@ -146,8 +146,8 @@ pub fn certificates(file: &[u8]) -> Vec<Vec<u8>> {
 /// Returns the first private key. Its label often names the wrong encoding, so don't rely on it.
 pub fn private_key(file: &[u8]) -> Option<Block> {
     let found = blocks(file).into_iter().find(Block::is_private_key);
-    let alone = |der: &[u8]| Block { label: "PRIVATE KEY".into(), headers: Vec::new(), content: der.to_vec() };
-    found.or_else(|| der(file).filter(|der| Certificate::parse(der).is_err()).map(alone))
+    let bare = |der: &[u8]| Block { label: "PRIVATE KEY".into(), headers: Vec::new(), content: der.to_vec() };
+    found.or_else(|| der(file).filter(|der| Certificate::parse(der).is_err()).map(bare))
 }
 
 /// Returns a public key, either bare or from a certificate. As with private keys, labels are

@@ -26,8 +26,8 @@ pub(super) struct RejectedCertificate {
 }
 
 /// Records the certificate that this thread rejects, for [`run_handshake`].
-pub(super) fn record(certificate: Certificate, why: String) {
-    LAST_REJECTED.set(Some(RejectedCertificate { certificate: Arc::new(certificate), explanation: why }));
+pub(super) fn record(certificate: Certificate, explanation: String) {
+    LAST_REJECTED.set(Some(RejectedCertificate { certificate: Arc::new(certificate), explanation }));
 }
 
 /// Drives a handshake. If it rejects a certificate, that is returned with the error.

@@ -70,7 +70,7 @@ impl Suites {
         let mut suites = Self::default();
         for name in names {
             let chosen = suites.chosen.get_or_insert_default();
-            match SUPPORTED.iter().find(|(built, _)| *built == name) {
+            match SUPPORTED.iter().find(|(supported, _)| *supported == name) {
                 Some((_, suite)) => chosen.push(*suite),
                 None if UNSUPPORTED.contains(&name) => suites.missing.push(name.to_owned()),
                 None => return Err(UnknownSuite(name.to_owned())),

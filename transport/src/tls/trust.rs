@@ -55,22 +55,22 @@ mod tests {
     fn ca_files_yield_the_same_certificates_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.pem");
-        for answer in go_results("certificates-files").iter().filter(|answer| answer["value"]["trusted"].is_string()) {
-            std::fs::write(&path, answer["value"]["trusted"].as_str().expect("a text")).expect("it writes");
+        for sample_result in go_results("certificates-files").iter().filter(|sample_result| sample_result["value"]["trusted"].is_string()) {
+            std::fs::write(&path, sample_result["value"]["trusted"].as_str().expect("a text")).expect("it writes");
             let found = read_ca_file(&path).map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
-            match (&answer["value"]["found"], found) {
+            match (&sample_result["value"]["found"], found) {
                 // etcd starts with an empty file, and rejects all clients.
                 (go, Err(error)) if go.as_array().is_some_and(Vec::is_empty) => {
-                    assert!(matches!(error, TlsError::NoPem { .. }), "{answer}")
+                    assert!(matches!(error, TlsError::NoPem { .. }), "{sample_result}")
                 }
                 // Go finds nothing after a byte order mark or leading whitespace.
-                (go, Ok(found)) if go.as_array().is_some_and(Vec::is_empty) => assert_eq!(found, ["one"], "{answer}"),
-                (go, found) if go.is_array() => assert_eq!(*go, serde_json::json!(found.expect("Go reads it")), "{answer}"),
+                (go, Ok(found)) if go.as_array().is_some_and(Vec::is_empty) => assert_eq!(found, ["one"], "{sample_result}"),
+                (go, found) if go.is_array() => assert_eq!(*go, serde_json::json!(found.expect("Go reads it")), "{sample_result}"),
                 // A key beside the certificates is no trust anchor, so it is harmless. So are
                 // openssl's trust settings.
                 (_, found) => {
                     let is_harmless = |name: &str| name.contains("its key") || name.ends_with("what openssl adds");
-                    assert!(found.is_err() || answer["sample"].as_str().is_some_and(is_harmless), "{answer}");
+                    assert!(found.is_err() || sample_result["sample"].as_str().is_some_and(is_harmless), "{sample_result}");
                 }
             }
         }

@@ -54,9 +54,9 @@ impl Verifier {
     fn check(&self, leaf: &[u8], sent: &[CertificateDer<'_>], host: Option<&str>, now: UnixTime) -> Result<(), Error> {
         let leaf = parse(leaf)?;
         let sent = sent.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let Err((error, why)) = self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
+        let Err((error, explanation)) = self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
         if host.is_none() {
-            refusal::record(leaf, why);
+            refusal::record(leaf, explanation);
         }
         Err(error)
     }

@@ -36,11 +36,11 @@ mod tests {
 
     /// Generates a mutation: a position, the number of bytes to remove, and their replacement.
     fn change() -> impl Strategy<Value = (prop::sample::Index, usize, &'static str)> {
-        let pieces = [
+        let fragments = [
             "", "", "{", "}", "[", "]", ",", ":", "\"", "\\", "\\u", "\\ud800", "null", "true", "-", "0", "1e9", ".", " ", "\n", "\u{e9}",
             "=", "success",
         ];
-        (any::<prop::sample::Index>(), 0..4_usize, prop::sample::select(pieces.to_vec()))
+        (any::<prop::sample::Index>(), 0..4_usize, prop::sample::select(fragments.to_vec()))
     }
 
     proptest! {

@@ -57,8 +57,8 @@ impl<'a> Reader<'a> {
     /// already validated.
     fn rest(&self) -> &'a [u8] {
         let rest = self.json.get(self.at..).unwrap_or_default();
-        let blanks = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':')).count();
-        &rest[blanks..]
+        let skipped = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':')).count();
+        &rest[skipped..]
     }
 
     fn next(&mut self) -> Result<Token<'a>, ParseError> {
@@ -251,8 +251,8 @@ static FOR_URLS: [GeneralPurpose; 2] =
 fn decode(text: &str, bytes: &mut Vec<u8>) -> Option<()> {
     let alphabet = if text.contains(['-', '_']) { &FOR_URLS } else { &STANDARD };
     let engine = &alphabet[usize::from(text.len().is_multiple_of(4))];
-    let in_lines = text.contains(['\r', '\n']);
-    let text = if in_lines { Cow::Owned(text.replace(['\r', '\n'], "")) } else { Cow::Borrowed(text) };
+    let has_line_breaks = text.contains(['\r', '\n']);
+    let text = if has_line_breaks { Cow::Owned(text.replace(['\r', '\n'], "")) } else { Cow::Borrowed(text) };
     engine.decode_vec(text.as_bytes(), bytes).ok()
 }
 

@@ -53,8 +53,8 @@ enum WriterState {
 
 impl JsonWriter {
     /// Creates a writer for messages of this type.
-    pub fn new(message: usize, in_lines: bool) -> Self {
-        Self { message, is_stream: in_lines, at: 0, levels: Vec::new(), step: WriterState::Head, number: 0, shift: 0, pending: Vec::new() }
+    pub fn new(message: usize, is_stream: bool) -> Self {
+        Self { message, is_stream, at: 0, levels: Vec::new(), step: WriterState::Head, number: 0, shift: 0, pending: Vec::new() }
     }
 
     /// Whether a message is partly written.
@@ -63,14 +63,14 @@ impl JsonWriter {
     }
 
     /// Consumes the next chunk of the body and appends its JSON to `out`.
-    pub fn write(&mut self, mut piece: &[u8], out: &mut Vec<u8>) {
-        while let Some(first) = piece.first() {
-            let most = match self.step {
+    pub fn write(&mut self, mut chunk: &[u8], out: &mut Vec<u8>) {
+        while let Some(first) = chunk.first() {
+            let needed = match self.step {
                 WriterState::Head => PREFIX_BYTES - self.pending.len(),
                 WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => 1,
                 WriterState::Text(left) | WriterState::Bytes(left) | WriterState::Skip(left) => left,
             };
-            let (now, later) = piece.split_at(most.min(piece.len()));
+            let (now, later) = chunk.split_at(needed.min(chunk.len()));
             self.at += now.len();
             match self.step {
                 WriterState::Head => self.head(now, out),
@@ -81,13 +81,13 @@ impl JsonWriter {
                 WriterState::Skip(left) => self.step = WriterState::Skip(left - now.len()),
             }
             self.close_finished_messages(out);
-            piece = later;
+            chunk = later;
         }
     }
 
     /// Reads a message's prefix: the compression flag (always 0) and its length.
-    fn head(&mut self, piece: &[u8], out: &mut Vec<u8>) {
-        self.pending.extend_from_slice(piece);
+    fn head(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        self.pending.extend_from_slice(chunk);
         if let [_, a, b, c, d] = self.pending[..] {
             self.pending.clear();
             if self.is_stream {
@@ -183,8 +183,8 @@ impl JsonWriter {
         out.extend_from_slice(text.as_bytes());
     }
 
-    fn text(&mut self, piece: &[u8], left: usize, out: &mut Vec<u8>) {
-        self.pending.extend_from_slice(piece);
+    fn text(&mut self, chunk: &[u8], left: usize, out: &mut Vec<u8>) {
+        self.pending.extend_from_slice(chunk);
         self.step = WriterState::Text(left);
         if left == 0 {
             escape(&String::from_utf8_lossy(&std::mem::take(&mut self.pending)), self.is_stream, out);
@@ -195,9 +195,9 @@ impl JsonWriter {
 
     /// Writes bytes as base64, which encodes groups of three, so up to two bytes wait for the next
     /// chunk.
-    fn bytes(&mut self, piece: &[u8], left: usize, out: &mut Vec<u8>) {
+    fn bytes(&mut self, chunk: &[u8], left: usize, out: &mut Vec<u8>) {
         let missing = if self.pending.is_empty() { 0 } else { 3 - self.pending.len() };
-        let (first, rest) = piece.split_at(missing.min(piece.len()));
+        let (first, rest) = chunk.split_at(missing.min(chunk.len()));
         self.pending.extend_from_slice(first);
         if self.pending.len() == 3 || left == 0 {
             encode(&self.pending, out);
@@ -244,21 +244,21 @@ fn encode(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Writes an escaped string without its quotes. In streams Go also escapes HTML characters.
-pub fn escape(text: &str, in_lines: bool, out: &mut Vec<u8>) {
-    for letter in text.chars() {
-        let short = match letter {
-            '"' | '\\' => letter as u8,
+pub fn escape(text: &str, is_stream: bool, out: &mut Vec<u8>) {
+    for character in text.chars() {
+        let short = match character {
+            '"' | '\\' => character as u8,
             '\x08' => b'b',
             '\x0c' => b'f',
             '\n' => b'n',
             '\r' => b'r',
             '\t' => b't',
             _ => {
-                let for_pages = in_lines && matches!(letter, '<' | '>' | '&' | '\u{2028}' | '\u{2029}');
-                if letter < ' ' || for_pages {
-                    out.extend_from_slice(format!("\\u{:04x}", u32::from(letter)).as_bytes());
+                let escapes_html = is_stream && matches!(character, '<' | '>' | '&' | '\u{2028}' | '\u{2029}');
+                if character < ' ' || escapes_html {
+                    out.extend_from_slice(format!("\\u{:04x}", u32::from(character)).as_bytes());
                 } else {
-                    out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                    out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 continue;
             }
@@ -284,13 +284,13 @@ mod tests {
     }
 
     /// Also checks that the output does not depend on chunk boundaries.
-    fn json(service: &str, method: &str, messages: &[Vec<u8>], in_lines: bool) -> String {
+    fn json(service: &str, method: &str, messages: &[Vec<u8>], is_stream: bool) -> String {
         let (kind, body) = (SCHEMA.method(service, method).expect("a method").response, messages.concat());
         let mut texts: Vec<String> = [1, 2, 3, 7, 64, body.len()]
             .iter()
             .map(|size| {
-                let (mut writer, mut out) = (JsonWriter::new(kind, in_lines), Vec::new());
-                body.chunks(*size).for_each(|piece| writer.write(piece, &mut out));
+                let (mut writer, mut out) = (JsonWriter::new(kind, is_stream), Vec::new());
+                body.chunks(*size).for_each(|chunk| writer.write(chunk, &mut out));
                 assert!(!writer.is_mid_message());
                 String::from_utf8(out).expect("UTF-8")
             })

@@ -4,36 +4,36 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn each_lease_is_cleared_of_its_own_checkpoint() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 1000);
+    fixture.grant(7, 1000);
     after(10.0).await;
-    scene.grant(8, 1000);
-    let remaining = |id| scene.cluster.leases.lock()[&id].remaining_ttl_secs;
-    while scene.cluster.log.lock().len() < 2 {
+    fixture.grant(8, 1000);
+    let remaining = |id| fixture.cluster.leases.lock()[&id].remaining_ttl_secs;
+    while fixture.cluster.log.lock().len() < 2 {
         after(0.001).await;
     }
     assert!(remaining(7) > 0 && remaining(8) == 0, "the second checkpoint is in flight");
-    assert_eq!(scene.renew_all(vec![7, 8]).await.expect("leads"), [1000, 1000]);
+    assert_eq!(fixture.renew_all(vec![7, 8]).await.expect("leads"), [1000, 1000]);
     assert_eq!((remaining(7), remaining(8)), (0, 0), "the next leader must find no checkpoints");
-    scene.cluster.lead(2);
-    let asked = scene.leases.time_to_live(8, false).await.expect("leads").expect("exists");
+    fixture.cluster.lead(2);
+    let asked = fixture.leases.time_to_live(8, false).await.expect("leads").expect("exists");
     assert!(asked.ttl_secs >= 1000, "{asked:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_checkpoint_with_an_unknown_outcome_is_cleared() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 1000);
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    fixture.grant(7, 1000);
+    fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(301.0).await;
-    assert!(scene.renew(7).await.is_err(), "the possible checkpoint is not cleared yet");
-    scene.cluster.stuck.store(false, Ordering::SeqCst);
-    let lost = std::mem::take(&mut *scene.cluster.lost.lock());
-    lost.iter().for_each(|late| drop(scene.cluster.apply(late)));
-    assert_eq!(scene.renew(7).await.expect("leads"), 1000);
-    assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
+    assert!(fixture.renew(7).await.is_err(), "the possible checkpoint is not cleared yet");
+    fixture.cluster.stuck.store(false, Ordering::SeqCst);
+    let lost = std::mem::take(&mut *fixture.cluster.lost.lock());
+    lost.iter().for_each(|late| drop(fixture.cluster.apply(late)));
+    assert_eq!(fixture.renew(7).await.expect("leads"), 1000);
+    assert_eq!(fixture.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
 }
 
 /// The old leader loses its term right after the checkpoint, so it cannot clear it.
@@ -46,33 +46,33 @@ async fn a_final_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
             cluster.leases.lock().get_mut(&7).expect("granted").granted = 0;
         }
         cluster.lead(1);
-        let scene = Fixture::new(cluster);
+        let fixture = Fixture::new(cluster);
         after(0.1).await;
-        assert_eq!(scene.renew(7).await.expect("leads"), 5);
+        assert_eq!(fixture.renew(7).await.expect("leads"), 5);
         after(0.3).await;
-        futures::join!(scene.leases.checkpoint_all(), async {
+        futures::join!(fixture.leases.checkpoint_all(), async {
             after(0.005).await;
-            assert_eq!(scene.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is in flight");
-            scene.grant(7, 600);
-            scene.cluster.lead(2);
+            assert_eq!(fixture.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is in flight");
+            fixture.grant(7, 600);
+            fixture.cluster.lead(2);
         });
         after(599.0).await;
-        assert!(scene.cluster.alive(7), "imported: {imported}");
+        assert!(fixture.cluster.alive(7), "imported: {imported}");
         after(4.0).await;
-        assert!(!scene.cluster.alive(7));
+        assert!(!fixture.cluster.alive(7));
     }
 }
 
 /// Members on older releases would store it with the next lease of that id.
 #[tokio::test(start_paused = true)]
 async fn a_revoked_lease_gets_no_checkpoint() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     after(1.0).await;
-    scene.cluster.leases.lock().remove(&7);
-    scene.leases.checkpoint_all().await;
-    assert_eq!(*scene.cluster.log.lock(), []);
+    fixture.cluster.leases.lock().remove(&7);
+    fixture.leases.checkpoint_all().await;
+    assert_eq!(*fixture.cluster.log.lock(), []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,29 +4,29 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_extends_by_an_election_timeout() {
-    let scene = Fixture::new(Arc::new(Cluster::default()));
-    scene.grant(7, 5);
+    let fixture = Fixture::new(Arc::new(Cluster::default()));
+    fixture.grant(7, 5);
     after(100.1).await;
-    scene.cluster.lead(2);
+    fixture.cluster.lead(2);
     after(6.3).await;
-    assert!(scene.cluster.alive(7), "its first tick is up to half a second away, then come 5 s and 1 s");
+    assert!(fixture.cluster.alive(7), "its first tick is up to half a second away, then come 5 s and 1 s");
     after(1.0).await;
-    assert!(!scene.cluster.alive(7));
-    assert_eq!(scene.cluster.log.lock()[0].0, 2);
+    assert!(!fixture.cluster.alive(7));
+    assert_eq!(fixture.cluster.log.lock()[0].0, 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deposed_leader_proposes_nothing() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     after(3.0).await;
-    scene.cluster.depose();
+    fixture.cluster.depose();
     after(20.0).await;
-    assert!(scene.cluster.alive(7) && scene.cluster.log.lock().is_empty());
-    scene.cluster.lead(3);
+    assert!(fixture.cluster.alive(7) && fixture.cluster.log.lock().is_empty());
+    fixture.cluster.lead(3);
     after(1.0).await;
-    assert_eq!(scene.renew(7).await.expect("leads again"), 5);
+    assert_eq!(fixture.renew(7).await.expect("leads again"), 5);
 }
 
 #[tokio::test(start_paused = true)]
@@ -35,10 +35,10 @@ async fn a_new_leader_spreads_mass_expiry() {
     for id in 1..=3000 {
         let _ = cluster.grant(id, 5);
     }
-    let scene = Fixture::new(cluster);
-    scene.cluster.lead(1);
-    assert!(scene.leases.by_remaining().is_some_and(|ids| ids.len() == 3000));
-    let clock = scene.leases.clock.lock();
+    let fixture = Fixture::new(cluster);
+    fixture.cluster.lead(1);
+    assert!(fixture.leases.by_remaining().is_some_and(|ids| ids.len() == 3000));
+    let clock = fixture.leases.clock.lock();
     let mut ends: Vec<Instant> = clock.leases.values().map(|deadline| deadline.at).collect();
     ends.sort_unstable();
     assert!(ends[0] >= Instant::now() + Duration::from_secs(6));
@@ -48,62 +48,62 @@ async fn a_new_leader_spreads_mass_expiry() {
 /// While the leader's disk hangs, the other members and lease time move on.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_applies_nothing_renews_what_it_knows() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
-    scene.cluster.behind.store(true, Ordering::SeqCst);
+    fixture.grant(7, 5);
+    fixture.cluster.behind.store(true, Ordering::SeqCst);
     for _ in 0..5 {
         after(2.0).await;
-        assert_eq!(scene.renew(7).await.expect("leads"), 5);
+        assert_eq!(fixture.renew(7).await.expect("leads"), 5);
     }
-    assert!(scene.cluster.alive(7));
-    let unknown = tokio::time::timeout(Duration::from_secs(3), scene.renew(8)).await;
+    assert!(fixture.cluster.alive(7));
+    let unknown = tokio::time::timeout(Duration::from_secs(3), fixture.renew(8)).await;
     assert!(unknown.is_err(), "its grant may be unapplied");
-    scene.cluster.behind.store(false, Ordering::SeqCst);
-    assert_eq!(scene.renew(8).await.expect("leads"), 0);
+    fixture.cluster.behind.store(false, Ordering::SeqCst);
+    assert_eq!(fixture.renew(8).await.expect("leads"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_expires_despite_repeated_quorum_loss() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     for _ in 0..3 {
         after(2.4).await;
-        scene.cluster.set_quorum(false);
+        fixture.cluster.set_quorum(false);
         after(0.6).await;
-        scene.cluster.set_quorum(true);
+        fixture.cluster.set_quorum(true);
     }
-    assert!(!scene.cluster.alive(7), "not renewed for 9 s");
+    assert!(!fixture.cluster.alive(7), "not renewed for 9 s");
 }
 
 #[tokio::test(start_paused = true)]
 async fn time_without_a_quorum_does_not_count() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 5);
+    fixture.grant(7, 5);
     after(2.0).await;
-    scene.cluster.set_quorum(false);
+    fixture.cluster.set_quorum(false);
     after(60.0).await;
-    assert!(matches!(scene.renew(7).await, Err(Error::NotLeader)), "it couldn't be renewed");
+    assert!(matches!(fixture.renew(7).await, Err(Error::NotLeader)), "it couldn't be renewed");
     // Still applied: it was accepted before the quorum was lost.
-    scene.grant(8, 5);
+    fixture.grant(8, 5);
     after(0.1).await;
-    scene.cluster.set_quorum(true);
+    fixture.cluster.set_quorum(true);
     after(2.0).await;
-    assert!(scene.cluster.alive(7) && scene.cluster.alive(8));
-    assert_eq!(scene.renew(8).await.expect("leads"), 5);
+    assert!(fixture.cluster.alive(7) && fixture.cluster.alive(8));
+    assert_eq!(fixture.renew(8).await.expect("leads"), 5);
     after(2.0).await;
-    assert!(!scene.cluster.alive(7) && scene.cluster.alive(8));
+    assert!(!fixture.cluster.alive(7) && fixture.cluster.alive(8));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stale_term_is_ignored() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.cluster.lead(3);
-    scene.grant(7, 5);
-    let mut clock = scene.leases.clock.lock();
+    fixture.cluster.lead(3);
+    fixture.grant(7, 5);
+    let mut clock = fixture.leases.clock.lock();
     for late in [Term { number: 1, ours: true }, Term { number: 2, ours: false }, Term { number: 3, ours: false }] {
         assert!(!clock.enter_term(late));
     }
@@ -114,53 +114,53 @@ async fn a_stale_term_is_ignored() {
 /// before any renewal. Queued ones are dropped with the old term.
 #[tokio::test(start_paused = true)]
 async fn a_new_term_forgets_what_an_old_one_decided() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    (0..40).for_each(|id| scene.grant(id + 1, 2));
-    scene.cluster.stuck.store(true, Ordering::SeqCst);
+    (0..40).for_each(|id| fixture.grant(id + 1, 2));
+    fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(2.405).await;
-    scene.cluster.depose();
+    fixture.cluster.depose();
     after(0.3).await;
-    let before = std::mem::take(&mut *scene.cluster.lost.lock());
+    let before = std::mem::take(&mut *fixture.cluster.lost.lock());
     let revokes = before.iter().filter(|command| matches!(command, proposal::Command::LeaseExpire(_))).count();
     assert_eq!(revokes, 16, "the others waited");
-    before.iter().for_each(|revoke| drop(scene.cluster.apply(revoke)));
-    scene.cluster.stuck.store(false, Ordering::SeqCst);
-    scene.cluster.lead(3);
+    before.iter().for_each(|revoke| drop(fixture.cluster.apply(revoke)));
+    fixture.cluster.stuck.store(false, Ordering::SeqCst);
+    fixture.cluster.lead(3);
     for id in 1..=40 {
-        let ttl_secs = scene.renew(id).await.expect("leads");
-        assert_eq!(ttl_secs > 0, scene.cluster.alive(id), "lease {id}");
+        let ttl_secs = fixture.renew(id).await.expect("leads");
+        assert_eq!(ttl_secs > 0, fixture.cluster.alive(id), "lease {id}");
     }
     after(1.9).await;
-    assert_eq!(scene.cluster.leases.lock().len(), 24);
+    assert_eq!(fixture.cluster.leases.lock().len(), 24);
     after(0.7).await;
-    assert_eq!(scene.cluster.leases.lock().len(), 0);
+    assert_eq!(fixture.cluster.leases.lock().len(), 0);
 }
 
 /// A member that restarts repeatedly, or frequent leader changes.
 #[tokio::test(start_paused = true)]
 async fn an_idle_lease_expires_despite_repeated_leader_changes() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 8);
+    fixture.grant(7, 8);
     for term in 2..7 {
         after(3.0).await;
-        scene.leases.checkpoint_all().await;
-        scene.cluster.lead(term);
+        fixture.leases.checkpoint_all().await;
+        fixture.cluster.lead(term);
     }
-    assert!(!scene.cluster.alive(7), "15 seconds are over");
+    assert!(!fixture.cluster.alive(7), "15 seconds are over");
 }
 
 /// A crashing leader writes no final checkpoint, so periodic ones must cover it.
 #[tokio::test(start_paused = true)]
 async fn a_crash_barely_extends_an_idle_lease() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 60);
+    fixture.grant(7, 60);
     after(55.0).await;
-    scene.cluster.lead(2);
+    fixture.cluster.lead(2);
     after(1.0).await;
-    let left = scene.left(7).await;
+    let left = fixture.left(7).await;
     assert!((5..=5 + 12 + 2).contains(&left), "{left} s left of 5: one interval more, and what rounding adds");
 }
 
@@ -169,45 +169,45 @@ async fn a_crash_barely_extends_an_idle_lease() {
 #[tokio::test(start_paused = true)]
 async fn no_acknowledged_keep_alive_is_undone_by_a_checkpoint() {
     for millis in 0..30 {
-        let scene = Fixture::leading();
+        let fixture = Fixture::leading();
         after(0.1).await;
-        (0..10).for_each(|id| scene.grant(id + 1, 10));
+        (0..10).for_each(|id| fixture.grant(id + 1, 10));
         after(5.0).await;
         let renewed = async {
             after(f64::from(millis) / 1000.0).await;
-            scene.renew_all((1..=10).collect()).await.expect("leads")
+            fixture.renew_all((1..=10).collect()).await.expect("leads")
         };
-        let (answers, ()) = futures::join!(renewed, scene.leases.checkpoint_all());
-        assert_eq!(answers, [10; 10]);
-        scene.cluster.lead(2);
+        let (ttls, ()) = futures::join!(renewed, fixture.leases.checkpoint_all());
+        assert_eq!(ttls, [10; 10]);
+        fixture.cluster.lead(2);
         after(9.9).await;
-        assert_eq!(scene.cluster.leases.lock().len(), 10, "renewed {millis} ms after the leader began to leave");
+        assert_eq!(fixture.cluster.leases.lock().len(), 10, "renewed {millis} ms after the leader began to leave");
     }
 }
 
 /// Each leader crashes before the lease has been idle long enough for a regular checkpoint.
 #[tokio::test(start_paused = true)]
 async fn an_idle_lease_expires_despite_repeated_leader_crashes() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 30);
+    fixture.grant(7, 30);
     for term in 2..20 {
         after(10.0).await;
-        scene.cluster.lead(term);
+        fixture.cluster.lead(term);
     }
-    assert!(!scene.cluster.alive(7), "three minutes are over");
+    assert!(!fixture.cluster.alive(7), "three minutes are over");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_checkpoint_does_not_apply_to_a_reused_id() {
-    let scene = Fixture::leading();
+    let fixture = Fixture::leading();
     after(0.1).await;
-    scene.grant(7, 100);
-    while scene.cluster.log.lock().is_empty() {
+    fixture.grant(7, 100);
+    while fixture.cluster.log.lock().is_empty() {
         after(0.001).await;
     }
     // The entry is in flight.
-    scene.grant(7, 100);
+    fixture.grant(7, 100);
     after(1.0).await;
-    assert_eq!(scene.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
+    assert_eq!(fixture.cluster.leases.lock()[&7].remaining_ttl_secs, 0);
 }

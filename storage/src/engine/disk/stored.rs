@@ -78,7 +78,7 @@ impl Disk {
     pub fn scan(
         &self,
         ring: RingName,
-        mut see: impl FnMut(u32, Option<(Header, Bytes)>) -> Result<(), StorageError>,
+        mut visit: impl FnMut(u32, Option<(Header, Bytes)>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let stored = self.stored.read();
         let Some(stored) = stored.as_ref() else { return Ok(()) };
@@ -91,12 +91,12 @@ impl Disk {
             })?;
             if let Some(sequence) = frame::decode_marker(&value.bytes) {
                 self.observe_sequence(sequence, true);
-                return see(slot, None);
+                return visit(slot, None);
             }
             let (header, body) = frame::decode(&value.bytes).map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
             self.observe_sequence(frame::sequence(&value.bytes), true);
             frames.push((slot, value.offset, value.bytes.len()));
-            see(slot, Some((header, value.bytes.slice(body..))))
+            visit(slot, Some((header, value.bytes.slice(body..))))
         })?;
         stored.frames[ring as usize].get_or_init(|| frames);
         Ok(())

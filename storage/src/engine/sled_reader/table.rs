@@ -27,8 +27,8 @@ fn segments(file: &DataFile, first: u64) -> Result<Segments, StorageError> {
         let Some(header) = front.first_chunk() else { continue };
         match format::segment_header(header) {
             Some((lsn, _)) if lsn < first => {}
-            Some((lsn, then)) => {
-                stable = stable.max(then);
+            Some((lsn, header_stable)) => {
+                stable = stable.max(header_stable);
                 if !lsn.is_multiple_of(SEGMENT) || offsets.insert(lsn, offset).is_some() {
                     return Err(file.damaged(offset, "this segment has an impossible position in the log"));
                 }
@@ -98,11 +98,11 @@ pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<
     if !offsets.contains_key(&tail) {
         // sled replays nothing then. That is right if the snapshot ends with a full segment.
         let newest = (0..).zip(&snapshot.pages).filter_map(|(id, page)| Some((id, *page.last()?))).max_by_key(|(_, pointer)| pointer.lsn);
-        let is_there = match newest {
+        let exists = match newest {
             Some((id, pointer)) => file.message(id, pointer)?.is_some(),
             None => true,
         };
-        return Ok(is_there.then_some(snapshot.pages));
+        return Ok(exists.then_some(snapshot.pages));
     }
     let mut replay = Replay { file, from: snapshot.lsn, pages: (0..).zip(snapshot.pages).collect() };
     let (mut end, mut next, mut broken) = (0, tail, Vec::new());

@@ -81,7 +81,7 @@ impl SledReader {
     }
 
     /// Reads every node of a tree and passes keys and values to `visit` in key order.
-    pub fn scan(&self, tree: &str, mut see: impl FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
+    pub fn scan(&self, tree: &str, mut visit: impl FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
         let (mut next, mut below, mut low) = (Some(self.root(tree)?), None, Vec::new());
         let mut left = self.pages.len();
         while let Some(id) = next {
@@ -91,7 +91,7 @@ impl SledReader {
             }
             below = below.or(node.children.first().copied());
             (next, low, left) = (node.next.or_else(|| below.take()), node.high, left - 1);
-            node.values.into_iter().try_for_each(|(key, value)| see(&key, value))?;
+            node.values.into_iter().try_for_each(|(key, value)| visit(&key, value))?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ impl Writer {
             return Ok(Err(StorageError::Abandoned("a snapshot was installed meanwhile")));
         }
         self.step("move: begun")?;
-        let (shared, disk, of) = (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.source_db);
+        let (shared, disk, source_db) = (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.source_db);
         let copied = copy.catch_up(&shared, &disk, &|_| ()).and_then(|_| copy.incoming.reserve(&shared));
         let ready = match copied.and_then(|()| self.complete(copy)) {
             Ok(ready) => ready,
@@ -29,7 +29,7 @@ impl Writer {
         self.step("move: synced")?;
         if let Err(error) = shared.directory.point_to(number) {
             // If there was no space to rewrite CURRENT, the old pointer and file remain valid.
-            return if shared.directory.is_current(of) { Ok(Err(error)) } else { Err(error) };
+            return if shared.directory.is_current(source_db) { Ok(Err(error)) } else { Err(error) };
         }
         self.step("move: pointed")?;
         self.journal.iter_mut().for_each(Journal::start_epoch);

@@ -37,15 +37,15 @@ impl Fixture {
     /// A store with `keys` keys written in scattered order. All but every 40th were then deleted
     /// and compacted, and half as many were rewritten, so index nodes have split and merged.
     fn of_size(keys: u64) -> Self {
-        let bench = Self::new();
-        (0..keys).for_each(|number| bench.put(number * 7919 % keys));
+        let fixture = Self::new();
+        (0..keys).for_each(|number| fixture.put(number * 7919 % keys));
         for from in (0..keys).step_by(40) {
-            bench.write(|txn| drop(txn.delete_range(&delete(from + 1, from + 40)).expect("storage")));
+            fixture.write(|txn| drop(txn.delete_range(&delete(from + 1, from + 40)).expect("storage")));
         }
-        bench.store.compact(bench.store.revision()).expect("valid");
-        while bench.store.compact_step().expect("storage") {}
-        (0..keys / 2).for_each(|number| bench.put(number * 7919 % keys));
-        bench
+        fixture.store.compact(fixture.store.revision()).expect("valid");
+        while fixture.store.compact_step().expect("storage") {}
+        (0..keys / 2).for_each(|number| fixture.put(number * 7919 % keys));
+        fixture
     }
 
     fn write(&self, change: impl FnOnce(&mut WriteTxn<'_>)) {
@@ -79,55 +79,55 @@ fn injected_faults_are_found() {
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
     };
     let faults: [(&str, Fault<'_>); 7] = [
-        ("a key is missing from the index", &|bench| drop(bench.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))),
-        ("a separator is missing from the index", &|bench| bench.store.index.write().tree.lose_bound()),
-        ("a key was never written", &|bench| bench.store.index.write().apply(&other(999_999, 99_999))),
-        ("an entry differs from its record", &|bench| {
+        ("a key is missing from the index", &|fixture| drop(fixture.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))),
+        ("a separator is missing from the index", &|fixture| fixture.store.index.write().tree.lose_bound()),
+        ("a key was never written", &|fixture| fixture.store.index.write().apply(&other(999_999, 99_999))),
+        ("an entry differs from its record", &|fixture| {
             let another = |entry: &mut IndexEntry| entry.item = PackedKv::new(&other(4000, entry.item.main()), true);
-            bench.store.index.write().tree.update(key(4000).as_bytes(), another).expect("there");
+            fixture.store.index.write().tree.update(key(4000).as_bytes(), another).expect("there");
         }),
-        ("the frame table has lost a frame", &|bench| bench.log.lose_frame()),
-        ("the disk has lost a frame", &|bench| bench.frames.lose()),
-        ("a dead record was counted twice", &|bench| bench.log.mark_dead(key(4000).as_bytes(), Revision::new(bench.store.revision() / 2, 0), false)),
+        ("the frame table has lost a frame", &|fixture| fixture.log.lose_frame()),
+        ("the disk has lost a frame", &|fixture| fixture.frames.lose()),
+        ("a dead record was counted twice", &|fixture| fixture.log.mark_dead(key(4000).as_bytes(), Revision::new(fixture.store.revision() / 2, 0), false)),
     ];
-    for (what, plant) in faults {
-        let bench = Fixture::of_size(9000);
-        bench.log.flush();
-        bench.pass().expect("all is well");
-        plant(&bench);
-        let error = bench.pass().expect_err(what).to_string();
+    for (what, inject) in faults {
+        let fixture = Fixture::of_size(9000);
+        fixture.log.flush();
+        fixture.pass().expect("all is well");
+        inject(&fixture);
+        let error = fixture.pass().expect_err(what).to_string();
         assert!(error.contains("contradicts the records on disk") || error.contains("is damaged"), "{what}: {error}");
-        assert_eq!(bench.store.measures().checks.passes.get(), 1, "{what}");
+        assert_eq!(fixture.store.measures().checks.passes.get(), 1, "{what}");
     }
 }
 
 /// Regression test: after two nodes were merged, existing keys could not be found.
 #[test]
 fn a_lost_separator_between_merged_nodes_is_detected() {
-    let bench = Fixture::of_size(9000);
-    let live = bench.store.key_count();
-    let found = || (0..9000).filter(|number| bench.store.index.read().tree.get(key(*number).as_bytes()).is_some_and(IndexEntry::live)).count();
+    let fixture = Fixture::of_size(9000);
+    let live = fixture.store.key_count();
+    let found = || (0..9000).filter(|number| fixture.store.index.read().tree.get(key(*number).as_bytes()).is_some_and(IndexEntry::live)).count();
     assert_eq!(found(), live);
-    bench.store.index.write().tree.lose_bound();
+    fixture.store.index.write().tree.lose_bound();
     assert!(found() < live, "acknowledged keys have vanished");
-    assert!(matches!(bench.pass(), Err(StorageError::Contradiction(_))));
+    assert!(matches!(fixture.pass(), Err(StorageError::Contradiction(_))));
 }
 
 #[test]
 fn many_passes_under_load_find_nothing() {
-    let bench = Fixture::of_size(6000);
+    let fixture = Fixture::of_size(6000);
     let (done, passes) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                if !bench.store.compact_step().expect("storage") {
+                if !fixture.store.compact_step().expect("storage") {
                     std::thread::yield_now();
                 }
             }
         });
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                bench.pass().inspect_err(|_| done.store(true, Ordering::Relaxed)).expect("nothing is wrong");
+                fixture.pass().inspect_err(|_| done.store(true, Ordering::Relaxed)).expect("nothing is wrong");
                 passes.fetch_add(1, Ordering::Relaxed);
             }
         });
@@ -146,15 +146,15 @@ fn many_passes_under_load_find_nothing() {
             match random(200) {
                 0 => {
                     let from = random(9000);
-                    bench.write(|txn| drop(txn.delete_range(&delete(from, from + random(2000))).expect("storage")));
+                    fixture.write(|txn| drop(txn.delete_range(&delete(from, from + random(2000))).expect("storage")));
                 }
                 1 => {
-                    let revision = bench.store.revision() - random(300) as i64;
+                    let revision = fixture.store.revision() - random(300) as i64;
                     // The revision may be compacted already.
-                    let _ = bench.store.compact(revision);
+                    let _ = fixture.store.compact(revision);
                 }
-                2 => bench.log.flush(),
-                _ => bench.put(random(9000)),
+                2 => fixture.log.flush(),
+                _ => fixture.put(random(9000)),
             }
         }
         done.store(true, Ordering::Relaxed);

@@ -5,23 +5,23 @@ use super::*;
 
 #[test]
 fn a_cursor_keeps_its_revision_through_a_compaction() {
-    let mut bench = Fixture::new(1 << 20);
+    let mut fixture = Fixture::new(1 << 20);
     for number in 0..1500 {
-        bench.entry(&[Change::Put(put(&format!("k{number:05}"), "old"))]);
+        fixture.entry(&[Change::Put(put(&format!("k{number:05}"), "old"))]);
         if number > 20 {
             break;
         }
     }
-    let mut cursor_at = bench.revision;
-    let store = std::mem::replace(&mut bench.store, StoreBuilder::new(0).finish(bench.log.clone(), -1));
+    let mut cursor_at = fixture.revision;
+    let store = std::mem::replace(&mut fixture.store, StoreBuilder::new(0).finish(fixture.log.clone(), -1));
     let mut cursor = store.cursor(&range("k", "l")).expect("readable");
     let first = cursor.next(5).expect("readable");
-    bench.log.begin(LogPosition { term: 1, index: 1000 });
+    fixture.log.begin(LogPosition { term: 1, index: 1000 });
     let mut txn = store.write();
     txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false }).expect("storage");
     cursor_at += 1;
     assert_eq!(txn.publish(), cursor_at);
-    bench.log.end();
+    fixture.log.end();
     store.compact(cursor_at).expect("valid");
     for _ in 0..20 {
         store.compact_step().expect("storage");
@@ -34,99 +34,99 @@ fn a_cursor_keeps_its_revision_through_a_compaction() {
 
 #[test]
 fn history_is_retained_for_the_watch_dispatcher() {
-    let mut bench = Fixture::new(1 << 20);
-    (0..9).for_each(|value| bench.put("a", &value.to_string()));
-    let left = |bench: &Fixture, from| {
-        let records = bench.store.remaining_history(from, 10, usize::MAX).map(|(records, _)| records.len());
+    let mut fixture = Fixture::new(1 << 20);
+    (0..9).for_each(|value| fixture.put("a", &value.to_string()));
+    let left = |fixture: &Fixture, from| {
+        let records = fixture.store.remaining_history(from, 10, usize::MAX).map(|(records, _)| records.len());
         records.map_err(|error| assert!(matches!(error, ReadError::Rejected(Rejection::Compacted))))
     };
-    bench.store.keep_from(6);
-    bench.compact(5);
-    bench.work();
-    assert_eq!((bench.store.oldest(), bench.store.waits_for_hub()), (5, false), "the dispatcher has read that");
-    bench.compact(10);
-    bench.work();
-    assert!(bench.store.history(6, 10, usize::MAX).is_err(), "it is hidden from all others");
-    assert_eq!((left(&bench, 6), left(&bench, 5), left(&bench, 4)), (Ok(5), Ok(6), Err(())));
-    assert_eq!((bench.store.oldest(), bench.store.waits_for_hub()), (5, true));
-    bench.store.keep_from(10);
-    bench.work();
-    assert!(bench.store.waits_for_hub(), "a compaction erases some of its own revision, too");
-    bench.store.keep_from(11);
-    bench.work();
-    assert_eq!((left(&bench, 10), left(&bench, 9)), (Ok(1), Err(())));
-    assert!(!bench.store.waits_for_hub());
-    bench.restart();
-    assert_eq!((bench.store.oldest(), left(&bench, 9)), (10, Err(())));
+    fixture.store.keep_from(6);
+    fixture.compact(5);
+    fixture.work();
+    assert_eq!((fixture.store.oldest(), fixture.store.waits_for_hub()), (5, false), "the dispatcher has read that");
+    fixture.compact(10);
+    fixture.work();
+    assert!(fixture.store.history(6, 10, usize::MAX).is_err(), "it is hidden from all others");
+    assert_eq!((left(&fixture, 6), left(&fixture, 5), left(&fixture, 4)), (Ok(5), Ok(6), Err(())));
+    assert_eq!((fixture.store.oldest(), fixture.store.waits_for_hub()), (5, true));
+    fixture.store.keep_from(10);
+    fixture.work();
+    assert!(fixture.store.waits_for_hub(), "a compaction erases some of its own revision, too");
+    fixture.store.keep_from(11);
+    fixture.work();
+    assert_eq!((left(&fixture, 10), left(&fixture, 9)), (Ok(1), Err(())));
+    assert!(!fixture.store.waits_for_hub());
+    fixture.restart();
+    assert_eq!((fixture.store.oldest(), left(&fixture, 9)), (10, Err(())));
 }
 
 /// A member whose physical compaction is slow must not look corrupt to a member that is quick.
 #[test]
 fn hashes_do_not_depend_on_the_pace_of_compaction() {
-    let told = |quick: bool| {
-        let mut bench = Fixture::new(1 << 20);
+    let hashes = |quick: bool| {
+        let mut fixture = Fixture::new(1 << 20);
         for round in 0..3 {
             for value in 0..9 {
-                bench.put("foo", &format!("{round}.{value}"));
+                fixture.put("foo", &format!("{round}.{value}"));
             }
-            bench.delete("foo", "");
+            fixture.delete("foo", "");
         }
         for tombstone in [11, 21] {
-            bench.compact(tombstone);
+            fixture.compact(tombstone);
             if quick {
-                bench.work();
+                fixture.work();
             }
         }
-        bench.work();
-        (21..=31).map(|revision| bench.store.hash_kv(revision).expect("readable")).collect::<Vec<_>>()
+        fixture.work();
+        (21..=31).map(|revision| fixture.store.hash_kv(revision).expect("readable")).collect::<Vec<_>>()
     };
-    assert_eq!(told(true), told(false));
+    assert_eq!(hashes(true), hashes(false));
 }
 
 #[test]
 fn compaction_frees_frames_and_erases_tombstones() {
-    let mut bench = Fixture::new(1 << 30);
+    let mut fixture = Fixture::new(1 << 30);
     for round in 0..40 {
         for key in 0..20 {
             let value = format!("{round}").repeat(400);
-            bench.index += 1;
-            bench.log.begin(LogPosition { term: 1, index: bench.index });
-            let mut txn = bench.store.write();
+            fixture.index += 1;
+            fixture.log.begin(LogPosition { term: 1, index: fixture.index });
+            let mut txn = fixture.store.write();
             txn.put(&put(&format!("k{key}"), &value)).expect("storage").expect("accepted");
-            bench.revision = txn.publish();
-            bench.log.end();
+            fixture.revision = txn.publish();
+            fixture.log.end();
         }
     }
-    let before = bench.log.frame_count();
+    let before = fixture.log.frame_count();
     assert!(before > 5, "{before} frames");
-    let bytes = bench.log.sizes().live;
-    bench.compact(bench.revision);
-    bench.work();
-    assert!(bench.log.frame_count() <= 3, "{} frames of {before}", bench.log.frame_count());
-    assert!(bench.log.sizes().live * 5 < bytes);
-    let all = bench.store.range(&range("k", "l")).expect("readable");
-    bench.restart();
-    assert_eq!(bench.store.range(&range("k", "l")).expect("readable"), all);
-    bench.index += 1;
-    bench.log.begin(LogPosition { term: 1, index: bench.index });
-    let mut txn = bench.store.write();
+    let bytes = fixture.log.sizes().live;
+    fixture.compact(fixture.revision);
+    fixture.work();
+    assert!(fixture.log.frame_count() <= 3, "{} frames of {before}", fixture.log.frame_count());
+    assert!(fixture.log.sizes().live * 5 < bytes);
+    let all = fixture.store.range(&range("k", "l")).expect("readable");
+    fixture.restart();
+    assert_eq!(fixture.store.range(&range("k", "l")).expect("readable"), all);
+    fixture.index += 1;
+    fixture.log.begin(LogPosition { term: 1, index: fixture.index });
+    let mut txn = fixture.store.write();
     txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false }).expect("storage");
-    bench.revision = txn.publish();
-    bench.log.end();
+    fixture.revision = txn.publish();
+    fixture.log.end();
     for _ in 0..3 {
-        bench.index += 1;
-        bench.log.begin(LogPosition { term: 1, index: bench.index });
-        let mut txn = bench.store.write();
+        fixture.index += 1;
+        fixture.log.begin(LogPosition { term: 1, index: fixture.index });
+        let mut txn = fixture.store.write();
         txn.put(&put("other", "x")).expect("storage").expect("accepted");
-        bench.revision = txn.publish();
-        bench.log.end();
-        bench.log.flush();
-        bench.compact(bench.revision);
-        bench.work();
+        fixture.revision = txn.publish();
+        fixture.log.end();
+        fixture.log.flush();
+        fixture.compact(fixture.revision);
+        fixture.work();
     }
     let count = |tombstone: bool| -> usize {
         let mut found = 0;
-        for (id, frame) in bench.frames.all() {
+        for (id, frame) in fixture.frames.all() {
             Recovery::new().frame(id, frame, &mut |record| found += usize::from(record.tombstone == tombstone)).expect("sound");
         }
         found
@@ -159,8 +159,8 @@ fn read_concurrently(store: &Store, started: &Barrier, done: &std::sync::atomic:
 
 #[test]
 fn readers_writer_and_compaction_run_concurrently() {
-    let bench = Fixture::new(20_000);
-    let (store, done, started) = (&bench.store, &std::sync::atomic::AtomicBool::new(false), &Barrier::new(3));
+    let fixture = Fixture::new(20_000);
+    let (store, done, started) = (&fixture.store, &std::sync::atomic::AtomicBool::new(false), &Barrier::new(3));
     std::thread::scope(|scope| {
         let readers = [scope.spawn(|| read_concurrently(store, started, done)), scope.spawn(|| read_concurrently(store, started, done))];
         started.wait();
@@ -172,7 +172,7 @@ fn readers_writer_and_compaction_run_concurrently() {
             }
         });
         for index in 1..1500u64 {
-            bench.log.begin(LogPosition { term: 1, index });
+            fixture.log.begin(LogPosition { term: 1, index });
             let mut txn = store.write();
             let (key, mut value) = (format!("k{}", index * 7 % 100), txn.revision().to_be_bytes().to_vec());
             value.resize(1000, 0);
@@ -185,7 +185,7 @@ fn readers_writer_and_compaction_run_concurrently() {
             if index % 40 == 0 {
                 store.compact(revision - 3).expect("valid");
             }
-            bench.log.end();
+            fixture.log.end();
         }
         done.store(true, Ordering::Relaxed);
         compactor.join().expect("no panic");

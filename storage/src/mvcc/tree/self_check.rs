@@ -69,7 +69,7 @@ impl KeyTree {
     pub fn verify(&self) {
         let (mut next, mut len, mut live) = (Some(Vec::new()), 0, 0);
         while let Some(from) = next.take() {
-            let leaf = self.checked_leaf(&from).unwrap_or_else(|flaw| panic!("{flaw}, from {from:?} on"));
+            let leaf = self.checked_leaf(&from).unwrap_or_else(|violation| panic!("{violation}, from {from:?} on"));
             len += leaf.entries.len();
             live += leaf.entries.iter().filter(|entry| entry.live()).count();
             next = leaf.next.map(<[u8]>::to_vec);

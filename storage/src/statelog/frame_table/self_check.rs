@@ -32,7 +32,7 @@ impl FrameTable {
             if passed == count {
                 return Ok(false);
             }
-            self.check(*index, info, before, totals.last_revision).map_err(|flaw| format!("frame {} of the state {flaw}", info.id.0))?;
+            self.check(*index, info, before, totals.last_revision).map_err(|violation| format!("frame {} of the state {violation}", info.id.0))?;
             totals.records += info.records;
             totals.dead += info.dead;
             if info.span.first_revision > 0 {
@@ -70,7 +70,7 @@ impl FrameTable {
     #[cfg(test)]
     pub fn verify(&self) -> Totals {
         let mut totals = Totals::default();
-        while !self.check_next(&mut totals, 7).unwrap_or_else(|flaw| panic!("{flaw}")) {}
+        while !self.check_next(&mut totals, 7).unwrap_or_else(|violation| panic!("{violation}")) {}
         totals
     }
 }

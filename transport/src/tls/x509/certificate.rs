@@ -213,12 +213,12 @@ impl Certificate {
             19 => {
                 let constraints = &mut value.inside(SEQUENCE)?;
                 let is_ca = constraints.optional(BOOLEAN)?.map_or(Some(false), der::boolean)?;
-                let below = constraints.optional(INTEGER)?.map(|below| der::small(below).ok_or(())).transpose().ok()?;
-                self.basic_constraints = Some((is_ca, below));
+                let max_path_len = constraints.optional(INTEGER)?.map(|max_path_len| der::small(max_path_len).ok_or(())).transpose().ok()?;
+                self.basic_constraints = Some((is_ca, max_path_len));
             }
             30 => {
-                let (limits, is_known) = NameConstraints::parse(value)?;
-                self.name_constraints = Some(limits);
+                let (name_constraints, is_known) = NameConstraints::parse(value)?;
+                self.name_constraints = Some(name_constraints);
                 return Some(is_known);
             }
             // CRL distribution points. etcd uses a CRL file instead.
@@ -226,9 +226,9 @@ impl Certificate {
             32 | 33 | 36 | 54 => self.policies.read(kind, value)?,
             35 if !is_critical => self.issuer_key_id = value.inside(SEQUENCE)?.optional(simple(0))?.unwrap_or_default().to_vec(),
             37 => {
-                let uses = &mut value.inside(SEQUENCE)?;
-                while !uses.is_empty() {
-                    self.extended_key_usages.push(uses.identifier()?.to_vec());
+                let extended_key_usages = &mut value.inside(SEQUENCE)?;
+                while !extended_key_usages.is_empty() {
+                    self.extended_key_usages.push(extended_key_usages.identifier()?.to_vec());
                 }
             }
             14 | 35 => return None,

@@ -97,8 +97,8 @@ impl<'a> PathBuilder<'a> {
         let mut issuers: Vec<(bool, &Certificate)> = trusted.map(|root| (true, root)).chain(sent.map(|sent| (false, sent))).collect();
         // Among issuers with the same name, try the one with the matching key id first.
         issuers.sort_by_key(|(is_root, issuer)| {
-            let is_silent = issuer.key_id.is_empty() || last.issuer_key_id.is_empty();
-            (!is_root, issuer.key_id != last.issuer_key_id, !is_silent)
+            let lacks_key_id = issuer.key_id.is_empty() || last.issuer_key_id.is_empty();
+            (!is_root, issuer.key_id != last.issuer_key_id, !lacks_key_id)
         });
         for (is_root, issuer) in issuers {
             let Some(left) = self.tries_left.checked_sub(1) else {

@@ -157,11 +157,11 @@ pub fn text(field: &Field<'_>) -> Option<String> {
         0x1e => {
             let (pairs, rest) = field.content.as_chunks::<2>();
             let pairs = pairs.strip_suffix(&[[0, 0]]).unwrap_or(pairs);
-            let letter = |pair: &[u8; 2]| match u16::from_be_bytes(*pair) {
+            let character = |pair: &[u8; 2]| match u16::from_be_bytes(*pair) {
                 0xfdd0..=0xfdef | 0xfffe | 0xffff => None,
                 code => char::from_u32(code.into()),
             };
-            rest.is_empty().then(|| pairs.iter().map(letter).collect())?
+            rest.is_empty().then(|| pairs.iter().map(character).collect())?
         }
         _ => None,
     }

@@ -105,8 +105,8 @@ impl Subtrees {
 /// Whether a name is the subtree's, or below it. An empty subtree matches everything.
 fn is_below(tree: &str, name: &str) -> bool {
     let Some(at) = name.len().checked_sub(tree.len()) else { return false };
-    let ends_so = name.as_bytes()[at..].eq_ignore_ascii_case(tree.as_bytes());
-    ends_so && (tree.is_empty() || tree.starts_with('.') || at == 0 || name.as_bytes()[at - 1] == b'.')
+    let has_suffix = name.as_bytes()[at..].eq_ignore_ascii_case(tree.as_bytes());
+    has_suffix && (tree.is_empty() || tree.starts_with('.') || at == 0 || name.as_bytes()[at - 1] == b'.')
 }
 
 fn is_in(address: IpAddr, network: IpAddr, mask: IpAddr) -> bool {
@@ -150,8 +150,8 @@ fn is_mailbox_below(tree: &str, address: &str) -> bool {
 /// The host of a URI. One without a host, or with an IP address, can't be checked.
 fn host_of(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
-    let place = rest.split(['/', '?', '#']).next()?;
-    let place = place.rsplit_once('@').map_or(place, |(_, place)| place);
-    let host = place.rsplit_once(':').filter(|_| !place.ends_with(']')).map_or(place, |(host, _)| host);
+    let authority = rest.split(['/', '?', '#']).next()?;
+    let authority = authority.rsplit_once('@').map_or(authority, |(_, authority)| authority);
+    let host = authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).map_or(authority, |(host, _)| host);
     (!host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
 }

@@ -44,13 +44,13 @@ pub fn parts(name: &[u8]) -> Option<Vec<NameAttribute>> {
 /// The arcs of an OID. Its first byte encodes two of them.
 fn oid_arcs(identifier: &[u8]) -> Vec<u64> {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f));
-    let mut numbers: Vec<u64> = identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
-    if let Some(first) = numbers.first_mut() {
+    let mut oid_arcs: Vec<u64> = identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
+    if let Some(first) = oid_arcs.first_mut() {
         let top = (*first / 40).min(2);
         *first -= top * 40;
-        numbers.insert(0, top);
+        oid_arcs.insert(0, top);
     }
-    numbers
+    oid_arcs
 }
 
 /// Joins several names, and truncates the result.

@@ -57,38 +57,38 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         return true;
     }
     let after_all = below.len() as u64 + 1;
-    let (mut demanded, mut same_names, mut each_by_name) = (after_all, after_all, after_all);
+    let (mut explicit_policy, mut policy_mapping, mut any_policy) = (after_all, after_all, after_all);
     // The policies that the next certificate may have. Once empty, the set stays empty.
     let mut valid = BTreeSet::from([ANY.to_vec()]);
     for (left, certificate) in below.iter().enumerate().rev() {
-        let (policies, is_own_issuer) = (&certificate.policies, certificate.issuer == certificate.subject);
+        let (policies, is_self_issued) = (&certificate.policies, certificate.issuer == certificate.subject);
         let mut next: BTreeSet<_> =
             policies.own.iter().filter(|policy| *policy != ANY && (valid.contains(*policy) || valid.contains(ANY))).cloned().collect();
-        if policies.own.contains(ANY) && (each_by_name > 0 || left > 0 && is_own_issuer) {
+        if policies.own.contains(ANY) && (any_policy > 0 || left > 0 && is_self_issued) {
             next.append(&mut valid);
         }
         valid = next;
         if left == 0 {
             break;
         }
-        if same_names > 0 && !valid.is_empty() && policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY) {
+        if policy_mapping > 0 && !valid.is_empty() && policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY) {
             return false;
         }
-        let renamed: Vec<_> = policies.mappings.iter().filter(|(from, _)| valid.contains(from) || valid.contains(ANY)).collect();
-        renamed.iter().for_each(|(from, _)| {
+        let mappings: Vec<_> = policies.mappings.iter().filter(|(from, _)| valid.contains(from) || valid.contains(ANY)).collect();
+        mappings.iter().for_each(|(from, _)| {
             valid.remove(from);
         });
-        if same_names > 0 {
-            valid.extend(renamed.into_iter().map(|(_, to)| to.clone()));
+        if policy_mapping > 0 {
+            valid.extend(mappings.into_iter().map(|(_, to)| to.clone()));
         }
         let follow = |counter: &mut u64, own: Option<u64>| {
-            *counter = counter.saturating_sub(u64::from(!is_own_issuer)).min(own.unwrap_or(u64::MAX));
+            *counter = counter.saturating_sub(u64::from(!is_self_issued)).min(own.unwrap_or(u64::MAX));
         };
-        follow(&mut demanded, policies.require_explicit_policy);
-        follow(&mut same_names, policies.inhibit_policy_mapping);
-        follow(&mut each_by_name, policies.inhibit_any_policy);
+        follow(&mut explicit_policy, policies.require_explicit_policy);
+        follow(&mut policy_mapping, policies.inhibit_policy_mapping);
+        follow(&mut any_policy, policies.inhibit_any_policy);
     }
     // The leaf can require an explicit policy of itself.
-    let is_demanded = demanded <= 1 || below[0].policies.require_explicit_policy == Some(0);
-    !is_demanded || !valid.is_empty()
+    let is_required = explicit_policy <= 1 || below[0].policies.require_explicit_policy == Some(0);
+    !is_required || !valid.is_empty()
 }

@@ -112,14 +112,14 @@ impl Key {
             return Self::rsa(bits).filter(|_| algorithm.0 == NULL);
         }
         if id.strip_prefix(EC) == Some(&[2, 1]) {
-            let (curve, any_of_it): (_, &'static dyn VerificationAlgorithm) = match algorithm.identifier()? {
+            let (curve, curve_algorithm): (_, &'static dyn VerificationAlgorithm) = match algorithm.identifier()? {
                 P256 => (Curve::P256, &lc::ECDSA_P256_SHA256_ASN1),
                 P384 => (Curve::P384, &lc::ECDSA_P384_SHA384_ASN1),
                 P521 => (Curve::P521, &lc::ECDSA_P521_SHA512_ASN1),
                 id => return (id == P224).then_some(Self::Unknown),
             };
-            let is_on_it = bits.first() == Some(&4) && ParsedPublicKey::new(any_of_it, bits).is_ok();
-            return is_on_it.then(|| Self::Ec(curve, bits.to_vec()));
+            let is_on_curve = bits.first() == Some(&4) && ParsedPublicKey::new(curve_algorithm, bits).is_ok();
+            return is_on_curve.then(|| Self::Ec(curve, bits.to_vec()));
         }
         if id == ED25519 {
             return (algorithm.is_empty() && bits.len() == 32).then(|| Self::Ed25519(bits.to_vec()));

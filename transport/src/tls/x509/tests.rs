@@ -42,12 +42,12 @@ fn chains_that_go_accepts_are_accepted() {
         names.as_array().into_iter().flatten().map(|name| Certificate::parse(&KNOWN[name.as_str().expect("a name")])).collect()
     };
     let (mut wrong, mut used) = (Vec::new(), vec![false; purpose.len()]);
-    for answer in go_results("certificates-chains") {
-        let (question, go) = (&answer["value"], answer["error"].as_str());
-        let ours = parse(&question["sent"]).and_then(|sent| Ok((sent, Roots::new(parse(&question["trusted"])?))));
+    for result in go_results("certificates-chains") {
+        let (input, go) = (&result["value"], result["error"].as_str());
+        let ours = parse(&input["sent"]).and_then(|sent| Ok((sent, Roots::new(parse(&input["trusted"])?))));
         let ours = match ours {
             Ok((sent, roots)) => {
-                verify(&sent[0], &sent[1..], &roots, question["host"].as_str(), NOW_SECS).map_err(|error| error.to_string())
+                verify(&sent[0], &sent[1..], &roots, input["host"].as_str(), NOW_SECS).map_err(|error| error.to_string())
             }
             Err(_) => Err("x509: ".to_owned()),
         };
@@ -58,11 +58,11 @@ fn chains_that_go_accepts_are_accepted() {
         };
         // URIs are parsed only under a name constraint.
         let is_odd_uri = go.is_some_and(|error| error.contains("cannot parse URI"));
-        let row = purpose.iter().position(|words| answer["sample"].as_str().is_some_and(|sample| sample.contains(words)));
+        let row = purpose.iter().position(|keyword| result["sample"].as_str().is_some_and(|sample| sample.contains(keyword)));
         match row {
             Some(row) if ours.is_err() && go.is_none() => used[row] = true,
             _ if agree || is_odd_uri => {}
-            _ => wrong.push(format!("{answer}\n    here: {ours:?}")),
+            _ => wrong.push(format!("{result}\n    here: {ours:?}")),
         }
     }
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
@@ -71,23 +71,23 @@ fn chains_that_go_accepts_are_accepted() {
 
 #[test]
 fn certificates_that_go_parses_are_parsed() {
-    let whole = go_results("certificates").into_iter().map(|answer| {
-        let der = KNOWN[answer["sample"].as_str().expect("a name")].clone();
-        (der, answer)
+    let whole = go_results("certificates").into_iter().map(|result| {
+        let der = KNOWN[result["sample"].as_str().expect("a name")].clone();
+        (der, result)
     });
-    let damaged = go_results("certificates-damaged").into_iter().map(|answer| {
-        let mut der = KNOWN[answer["sample"].as_str().expect("a name")].clone();
-        let number = |at: usize| usize::try_from(answer["value"][at].as_u64().expect("a number")).expect("a small one");
+    let damaged = go_results("certificates-damaged").into_iter().map(|result| {
+        let mut der = KNOWN[result["sample"].as_str().expect("a name")].clone();
+        let number = |at: usize| usize::try_from(result["value"][at].as_u64().expect("a number")).expect("a small one");
         der[number(0)] = u8::try_from(number(1)).expect("a byte");
-        (der, answer)
+        (der, result)
     });
     let mut wrong = Vec::new();
-    for (der, answer) in whole.chain(damaged) {
+    for (der, result) in whole.chain(damaged) {
         let ours = Certificate::parse(&der).map(|_| ());
         // URIs are parsed only under a name constraint.
-        let is_uri = answer["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
-        if ours.is_ok() != answer["error"].is_null() && !is_uri {
-            wrong.push(format!("{answer}\n    here: {ours:?}"));
+        let is_uri = result["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
+        if ours.is_ok() != result["error"].is_null() && !is_uri {
+            wrong.push(format!("{result}\n    here: {ours:?}"));
         }
     }
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
