@@ -63,7 +63,7 @@ fn raft_config(config: &Config, timeouts: Timeouts) -> Result<openraft::Config, 
 
 impl Consensus {
     /// Starts openraft on the current runtime, where it stays. The tasks of
-    /// `boot::tasks::beside_openraft` must run as long as it does.
+    /// `boot::tasks::for_consensus` must run as long as it does.
     ///
     /// # Errors
     /// The configuration is invalid, or the store cannot be recovered.

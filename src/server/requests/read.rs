@@ -12,7 +12,7 @@
 //! both:     wait until the index is applied locally
 //! ```
 //!
-//! A single-member cluster skips ReadIndex: see [`rusd_storage::raft::SoleMember`].
+//! A single-member cluster skips ReadIndex: see [`rusd_storage::raft::SingleMemberTracker`].
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;

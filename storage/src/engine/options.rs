@@ -31,7 +31,7 @@ pub struct Options {
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
     /// Where to look for the previous run's journal if it was moved. See
-    /// [`super::Engine::keep_journal`].
+    /// [`super::Engine::enable_journal`].
     pub journal_dir: Option<PathBuf>,
     /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
     /// writes. This member must never again vote in a cluster with others.

@@ -58,7 +58,7 @@ pub struct IncomingDb {
     live: InUseGuard,
 }
 
-/// What the writer takes over from an `Incoming` when it switches to it.
+/// What the writer takes over from an `IncomingDb` when it switches to it.
 pub struct ReadyDb {
     /// The Db.
     pub disk: Arc<Disk>,

@@ -11,7 +11,7 @@ use openraft::impls::leader_id_std;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// An encoded [`crate::command::Proposal`]. A new one can only be made from [`Encoded`], which has
+/// An encoded [`crate::command::Proposal`]. A new one can only be made from [`EncodedProposal`], which has
 /// checked that every reader of the log can decode it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Command(Bytes);

@@ -162,7 +162,7 @@ fn role(words: &mut Args<'_>) -> Kind {
     }
 }
 
-/// `KIND NAME MOST`, or without `MOST` to remove it
+/// `KIND NAME MOST`, or without `PEAK` to remove it
 fn limit(words: &mut Args<'_>) -> Kind {
     let kind = limit::Kind::from_str_name(words.next()).expect("a kind of limit") as i32;
     let (name, most) = (words.bytes(), words.optional().map(|most| most.parse().expect("a number")));
