@@ -7,10 +7,10 @@
 #![recursion_limit = "256"]
 
 pub mod access;
-pub mod allowance;
+pub mod memory_limit;
 pub mod backup;
 pub mod boot;
-pub mod callers;
+pub mod client_stats;
 pub mod cli;
 pub mod config;
 pub mod doctor;

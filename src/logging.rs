@@ -11,8 +11,8 @@
 mod journal;
 mod line;
 mod log_file;
-mod members;
-mod repeats;
+mod member_names;
+mod rate_limit;
 mod sinks;
 
 use crate::config::text::os_error_text;
@@ -21,9 +21,9 @@ use crate::config::{Flags, Rotation, RotationError, flags};
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use journal::NoJournal;
 use line::Line;
-pub use members::register_members;
+pub use member_names::register_members;
 use parking_lot::Mutex;
-use repeats::LogRateLimiter;
+use rate_limit::LogRateLimiter;
 use rusd_network::log_targets::{NOISY_AT_SHUTDOWN, REPETITIVE};
 use sinks::{JOURNAL, Sink};
 use std::io;
@@ -212,7 +212,7 @@ impl Output {
             self.flush_suppressed();
             return self.write(&line);
         };
-        let digest = repeats::digest(&line);
+        let digest = rate_limit::digest(&line);
         let mut limiter = repeats.lock();
         let admitted = limiter.admit(digest, line, Instant::now());
         let needs_flusher = admitted.is_none() && !std::mem::replace(&mut limiter.has_flusher, true);

@@ -5,9 +5,9 @@
 //! below then write each metric, with its name and help, to a `Page`.
 
 mod allocator;
-mod callers;
-mod calls;
-mod elsewhere;
+mod client_stats;
+mod rpcs;
+mod stubs;
 mod health;
 mod limits;
 mod member;
@@ -21,9 +21,9 @@ mod runtime;
 mod state;
 
 pub use allocator::AllocatorStats;
-pub use calls::{CallKind, Method, InFlightRpc};
+pub use rpcs::{CallKind, Method, InFlightRpc};
 
-use crate::callers::ClientStats;
+use crate::client_stats::ClientStats;
 use crate::server::Server;
 use crate::server::leases::Leases;
 use crate::watch::Hub;
@@ -93,7 +93,7 @@ impl Metrics {
     /// `runtimes` are counted.
     pub fn new(extensive: bool, runtimes: Vec<Handle>) -> Self {
         Self {
-            methods: calls::methods(extensive),
+            methods: rpcs::methods(extensive),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             stream_failures: Mutex::default(),
@@ -131,7 +131,7 @@ impl Metrics {
             state::read(page, &sources);
             network::read(page, sources.server);
             requests::read(page, &sources.server.requests, &self.clients);
-            callers::read(page, &sources, &self.callers);
+            client_stats::read(page, &sources, &self.callers);
             prefixes::read(page, sources.server);
             limits::read(page, sources.server, &self.callers);
         })
@@ -146,11 +146,11 @@ impl Metrics {
         let _in_flight = self.scrapes.in_flight.begin();
         let mut page = Page::default();
         rest(&mut page);
-        calls::read(&mut page, &self.methods);
+        rpcs::read(&mut page, &self.methods);
         self.traffic(&mut page);
         self.health.read(&mut page);
         runtime::read(&mut page, &self.runtimes);
-        elsewhere::read(&mut page);
+        stubs::read(&mut page);
         self.scrapes.read(&mut page);
         let text = page.into_text();
         self.scrapes.done.inc();

@@ -37,10 +37,10 @@ mod client;
 mod commands;
 mod exit;
 pub mod limits;
-mod line;
+mod args;
 mod log;
 pub mod members;
-mod own;
+mod native;
 mod pb;
 mod print;
 mod settings;
@@ -52,8 +52,8 @@ pub mod utl;
 
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
-use line::{Command, Flags, CommandPath, Arg};
-pub use own::FlagInfo;
+use args::{Command, Flags, CommandPath, Arg};
+pub use native::FlagInfo;
 use print::stderr_line;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -99,10 +99,10 @@ fn start(
     let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
     if let Some((b"__complete", args)) = raw_args.split_first().map(|(first, args)| (&first[..], args)) {
-        print::stdout(line::complete(program, args).as_bytes());
+        print::stdout(args::complete(program, args).as_bytes());
         return ExitCode::SUCCESS;
     }
-    let (path, args) = match line::find(program, &raw_args) {
+    let (path, args) = match args::find(program, &raw_args) {
         Ok(found) => found,
         Err(message) => {
             stderr_line(format_args!("Error: {message}\nRun '{} --help' for usage.", program.name()));
@@ -116,7 +116,7 @@ fn start(
         Err(message) => return usage_error(&path, &message),
     };
     let Some(run) = path.command().run.filter(|_| !flags.bool("help")) else {
-        print::stdout(line::help(&path).as_bytes());
+        print::stdout(args::help(&path).as_bytes());
         return ExitCode::SUCCESS;
     };
     execute(Invocation { path, flags, args, raw_args, environment }, run)
@@ -147,7 +147,7 @@ fn execute(call: Invocation, run: impl FnOnce(Invocation) -> LocalBoxFuture<'sta
 }
 
 fn usage_error(path: &CommandPath, message: &str) -> ExitCode {
-    stderr_line(format_args!("Error: {message}\n{}", line::usage(path)));
+    stderr_line(format_args!("Error: {message}\n{}", args::usage(path)));
     repeat_error(path.0[0], message);
     ExitCode::from(exit::FAILED)
 }

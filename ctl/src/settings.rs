@@ -2,7 +2,7 @@
 //! TLS, timeouts and credentials.
 
 use crate::exit::{self, BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
-use crate::line::text;
+use crate::args::text;
 use crate::print::{Format, Printer, stderr_line};
 use crate::{Invocation, log};
 use rusd_transport::dns;

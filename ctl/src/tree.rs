@@ -3,8 +3,8 @@
 
 mod users;
 
-use crate::commands::{about, access, check, cluster, elect, endpoint, keys, lease, lock, member, mirror, snapshot, txn, watch};
-use crate::line::{ACCESS, DEFAULT_COMMAND, CLUSTER, CONCURRENCY, Command, Flag, FlagKind, KEYS, UTILITY};
+use crate::commands::{about, auth, check, cluster, elect, endpoint, keys, lease, lock, member, mirror, snapshot, txn, watch};
+use crate::args::{ACCESS, DEFAULT_COMMAND, CLUSTER, CONCURRENCY, Command, Flag, FlagKind, KEYS, UTILITY};
 use users::{ROLE, USER};
 
 const fn string(name: &'static str, help: &'static str) -> Flag {
@@ -157,9 +157,9 @@ pub static PROGRAM: Command = Command {
             about: "Enable or disable authentication",
             group: ACCESS,
             subcommands: &[
-                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(access::enable(call))), ..DEFAULT_COMMAND },
-                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(access::disable(call))), ..DEFAULT_COMMAND },
-                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(access::status(call))), ..DEFAULT_COMMAND },
+                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(auth::enable(call))), ..DEFAULT_COMMAND },
+                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(auth::disable(call))), ..DEFAULT_COMMAND },
+                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(auth::status(call))), ..DEFAULT_COMMAND },
             ],
             ..DEFAULT_COMMAND
         },

@@ -13,12 +13,12 @@ mod ports;
 mod skipped;
 
 mod alike {
-    pub mod equal;
+    pub mod normalize;
     pub mod side;
     mod utl;
 }
 
-use alike::equal::Normalized;
+use alike::normalize::Normalized;
 use alike::side::{Side, rusd, tool};
 use std::fmt::Write as _;
 

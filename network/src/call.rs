@@ -24,7 +24,7 @@ impl CallError {
     pub fn had_no_effect(&self) -> bool {
         match self {
             Self::UnknownPeer(_) => true,
-            Self::Failed(status) => never_sent(status) || crate::roster::parse_rejection(status).is_some(),
+            Self::Failed(status) => never_sent(status) || crate::peer_admission::parse_rejection(status).is_some(),
             Self::Timeout(_) => false,
         }
     }

@@ -1,7 +1,7 @@
 //! Root cause of a failed peer RPC, as a short message for the log.
 
 use crate::call::CallError;
-use crate::roster;
+use crate::peer_admission;
 use std::error::Error;
 use tonic::Status;
 
@@ -14,7 +14,7 @@ pub fn cause(error: &CallError) -> String {
 }
 
 fn of_status(status: &Status) -> String {
-    if roster::parse_rejection(status).is_some() {
+    if peer_admission::parse_rejection(status).is_some() {
         return format!("it rejects this member: {}", status.message());
     }
     status.source().map_or_else(|| status.message().to_owned(), innermost)

@@ -6,7 +6,7 @@ use crate::common_log::CommonLog;
 use crate::contact::ElectionContact;
 use crate::disconnect::Closable;
 use crate::membership::{Acknowledged, FencingReason, MemberBinding, Rejection, Rejections};
-use crate::roster::{self, Fenced};
+use crate::peer_admission::{self, Fenced};
 use crate::timeouts::{BACKLOG_TIMEOUT, Timeouts};
 use crate::traffic::OutboundMeter;
 use crate::transfer::InterruptedSends;
@@ -14,7 +14,7 @@ use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, MembershipView, caller, pb
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use pb::raft_internal_client::RaftInternalClient;
-use rusd_storage::headway::ProgressTracker;
+use rusd_storage::progress::ProgressTracker;
 use rusd_storage::measure::Counter;
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
@@ -173,7 +173,7 @@ pub struct PeerLinks {
     acknowledged: Mutex<HashMap<u64, Arc<Mutex<Acknowledged>>>>,
     /// How much of this member's log each voter had when this member last campaigned.
     pub(crate) common_logs: Mutex<HashMap<u64, CommonLog>>,
-    log_limiter: roster::LogRateLimiter,
+    log_limiter: peer_admission::LogRateLimiter,
 }
 
 impl PeerLinks {
@@ -208,7 +208,7 @@ impl PeerLinks {
             metrics: RwLock::default(),
             acknowledged: Mutex::default(),
             common_logs: Mutex::default(),
-            log_limiter: roster::LogRateLimiter::default(),
+            log_limiter: peer_admission::LogRateLimiter::default(),
         })
     }
 
@@ -328,7 +328,7 @@ impl PeerLinks {
 
     /// Handles a failed RPC. A rejection is logged and recorded.
     pub fn record_failure(&self, peer: u64, status: &tonic::Status) {
-        let Some(rejection) = roster::parse_rejection(status) else {
+        let Some(rejection) = peer_admission::parse_rejection(status) else {
             // A rejection expires when its peer becomes unreachable.
             self.set_rejection(peer, None);
             if let Some(error) = tls_failure(status).filter(|_| self.log_limiter.allow(peer, "tls")) {
@@ -337,7 +337,7 @@ impl PeerLinks {
             return;
         };
         self.set_rejection(peer, Some(rejection));
-        if self.log_limiter.allow(peer, roster::name_and_message(rejection.verdict).0) {
+        if self.log_limiter.allow(peer, peer_admission::name_and_message(rejection.verdict).0) {
             tracing::warn!(peer = format!("{peer:x}"), verdict = ?rejection.verdict, "peer rejects this member: {}", status.message());
         }
     }

@@ -4,7 +4,7 @@
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::pb::PingResponse;
-use rusd_storage::headway::LogBackoff;
+use rusd_storage::progress::LogBackoff;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The delay before etcd's first probe. A member that merely restarts is back by then.

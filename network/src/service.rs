@@ -2,10 +2,10 @@
 //! openraft or to the member, and encodes the response.
 
 use crate::channel::PeerLinks;
-use crate::inward::InboundMeter;
+use crate::inbound_traffic::InboundMeter;
 use crate::membership::{self, Acknowledged, FencingReason, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
-use crate::roster::{self, LogRateLimiter};
+use crate::peer_admission::{self, LogRateLimiter};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::transfer::{self, PartialSnapshot, ReceiveContext};
 use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
@@ -119,11 +119,11 @@ impl ServiceState {
         if let Some(implied) = Rejection::implied_by(caller, verdict) {
             self.links.set_rejection(caller.member_id, Some(implied));
         }
-        if self.log_limiter.allow(caller.member_id, roster::name_and_message(verdict).0) {
+        if self.log_limiter.allow(caller.member_id, peer_admission::name_and_message(verdict).0) {
             let (peer, cluster) = (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
-        Err(roster::rejection_status(&Rejection::by(&me, verdict)))
+        Err(peer_admission::rejection_status(&Rejection::by(&me, verdict)))
     }
 
     /// Logs an invalid message from an admitted member.

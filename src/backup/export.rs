@@ -6,7 +6,7 @@
 use super::buckets;
 use rusd_etcdfiles::bolt::write::{Layout, Plan, WriteError, Writer};
 use rusd_etcdfiles::schema;
-use rusd_storage::mvcc::etcd_form;
+use rusd_storage::mvcc::etcd_encoding;
 use rusd_storage::transfer::PinnedState;
 use rusd_storage::{Record, StorageError};
 use std::io::Write;
@@ -44,7 +44,7 @@ impl Export {
             Element::Bucket(name) => plan.bucket(name),
             Element::Small(key, value) => plan.element(key, value.len() as u64),
             Element::Record(..) if !is_wanted() => Err(WriteError::Io(std::io::ErrorKind::BrokenPipe.into())),
-            Element::Record(key, record) => plan.element(key, etcd_form::value_len(record) as u64),
+            Element::Record(key, record) => plan.element(key, etcd_encoding::value_len(record) as u64),
         })?;
         Ok(Self { layout: plan.finish()?, state })
     }
@@ -79,7 +79,7 @@ impl Export {
             Element::Small(key, value) => writer.element(key, value),
             Element::Record(key, record) => {
                 value.clear();
-                etcd_form::put_value(record, &mut value);
+                etcd_encoding::put_value(record, &mut value);
                 writer.element(key, &value)
             }
         })?;
@@ -116,7 +116,7 @@ fn each_record(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result
         let (records, next) = state.records(from, CHUNK_BYTES)?;
         for record in &records {
             key.clear();
-            etcd_form::put_key(record, &mut key);
+            etcd_encoding::put_key(record, &mut key);
             visit(Element::Record(&key, record))?;
         }
         from = next;

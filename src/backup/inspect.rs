@@ -2,7 +2,7 @@
 
 use super::contents::ContentsError;
 use super::export::ExportError;
-use super::recognize::{InvalidBackup, check_file_type};
+use super::file_type::{InvalidBackup, check_file_type};
 use super::status::Status;
 use crate::identity;
 use rusd_etcdfiles::bolt::check_digest;

@@ -4,7 +4,7 @@
 
 use super::contents::{self, ContentsError};
 use super::inspect::{InspectError, DataSource, locate, open_rusd, to_apply};
-use super::recognize::check_file_type;
+use super::file_type::check_file_type;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::Range;

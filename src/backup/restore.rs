@@ -14,7 +14,7 @@ use super::contents::{self, ContentsError};
 use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
-use super::recognize::{InvalidBackup, check_file_type};
+use super::file_type::{InvalidBackup, check_file_type};
 use super::takeover::TakeOverError;
 use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
 use crate::identity::{self, InitialMember, IdentityError, StoredIdentity};

@@ -4,7 +4,7 @@ use super::contents::{self, ContentsError};
 use super::export::{Element, Export, ExportError};
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_storage::Record;
-use rusd_storage::mvcc::etcd_form;
+use rusd_storage::mvcc::etcd_encoding;
 use rusd_storage::transfer::PinnedState;
 use serde::Serialize;
 use std::collections::HashMap;
@@ -80,7 +80,7 @@ impl Status {
                 Element::Small(key, value) => builder.hash(&[key, value]),
                 Element::Record(key, record) => {
                     value.clear();
-                    etcd_form::put_value(record, &mut value);
+                    etcd_encoding::put_value(record, &mut value);
                     builder.hash(&[key, &value]);
                     builder.record(record);
                 }

@@ -17,17 +17,17 @@
 //!    and a thousand watchers must not delay a heartbeat.
 //! 5. **Peers are served until the process exits.** A leader transfer still needs them.
 
-use super::listening::serve_peers;
-use super::patience::StartupProgress;
+use super::listeners::serve_peers;
+use super::startup_progress::StartupProgress;
 use super::results::ResultDispatcher;
-use super::secure::TlsSetup;
-use super::{BootError, alone, tasks};
+use super::tls_setup::TlsSetup;
+use super::{BootError, force_new_cluster, tasks};
 use crate::access::{Access, Tokens};
-use crate::allowance;
+use crate::memory_limit;
 use crate::backup::takeover::PreparedTakeover;
 use crate::config::Config;
 use crate::grpc::Api;
-use crate::grpc::answer_memory::ResponseBudget;
+use crate::grpc::response_budget::ResponseBudget;
 use crate::identity::bootstrap::{self, BootstrapError};
 use crate::identity::{self, StoredIdentity};
 use crate::logging;
@@ -35,8 +35,8 @@ use crate::metrics::Metrics;
 use crate::server::Server;
 use crate::server::consensus::waiters::Waiters;
 use crate::server::consensus::{Consensus, StartError};
-use crate::server::duties::backups::BackupMetrics;
-use crate::server::duties::corruption::LocalCorruption;
+use crate::server::background::backups::BackupMetrics;
+use crate::server::background::corruption::LocalCorruption;
 use crate::server::leases::Leases;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::leases::routing::LeaseRouter;
@@ -47,7 +47,7 @@ use crate::server::requests::RequestMetrics;
 use crate::server::requests::propose::Proposer;
 use crate::server::requests::quota::Quota;
 use crate::server::requests::read::ReadIndex;
-use crate::server::requests::readers::VersionGate;
+use crate::server::requests::version_gate::VersionGate;
 use crate::watch::Hub;
 use crate::watch::history::StateHistory;
 use rand::Rng;
@@ -118,7 +118,7 @@ fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink
     };
     let Some(member) = forced else { return Err(lost) };
     if bootstrap::was_forced(directory) {
-        tracing::warn!("{}", alone::ALREADY_FORCED);
+        tracing::warn!("{}", force_new_cluster::ALREADY_FORCED);
         return Err(lost);
     }
     if !bootstrap::mark_rolled_back(directory, member) {
@@ -208,7 +208,7 @@ async fn open(
     let opened = stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)?;
     let mut opened = opened.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
     if config.force_new_cluster {
-        alone::force(config, dialer, &stored, &mut opened).await?;
+        force_new_cluster::force(config, dialer, &stored, &mut opened).await?;
     }
     if is_untouched(&opened)
         && !stored.joins
@@ -307,7 +307,7 @@ fn api(server: Arc<Server>, leases: Arc<Leases>, results: &ResultDispatcher, cli
     Api {
         access: Access::new(&server.config, server.state.clone(), waiters, server.read.clone(), tokens),
         metrics: Arc::new(Metrics::new(server.config.extensive_metrics, vec![client_runtime.clone(), Handle::current()])),
-        response_budget: ResponseBudget::new(allowance::memory_bytes()),
+        response_budget: ResponseBudget::new(memory_limit::memory_bytes()),
         hub: Hub::new(Arc::new(StateHistory(server.state.clone()))),
         leases,
         leader_leases: routing.leader_leases(),

@@ -15,21 +15,21 @@
 //! There are two runtimes, so that a client's big LIST never delays a heartbeat. "consensus" runs
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
 
-mod alone;
-mod anew;
+mod force_new_cluster;
+mod rejoin;
 mod arenas;
 mod assemble;
-mod found;
-mod handover;
-mod leave;
-mod listening;
+mod new_cluster;
+mod lock_wait;
+mod shutdown;
+mod listeners;
 mod memory;
 pub mod notify;
-mod patience;
+mod startup_progress;
 mod ports;
-mod replace;
+mod live_takeover;
 mod results;
-mod secure;
+mod tls_setup;
 mod signals;
 mod tasks;
 
@@ -42,22 +42,22 @@ use crate::identity::fenced;
 use crate::names::ETCD_VERSION;
 use crate::names::HUMAN_LOG_TARGET;
 use crate::server::Server;
-use crate::server::consensus::{StartError, reach};
-use crate::server::duties::corruption;
-use crate::server::duties::publish::{self, PublishError};
+use crate::server::consensus::{StartError, peer_diagnosis};
+use crate::server::background::corruption;
+use crate::server::background::publish::{self, PublishError};
 use crate::spans::Spans;
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
-use leave::shut_down;
-use listening::Listeners;
-use patience::{StartupPhase, StartupProgress};
+use shutdown::shut_down;
+use listeners::Listeners;
+use startup_progress::{StartupPhase, StartupProgress};
 pub use ports::{PortError, Ports};
 pub use results::ResultDispatcher;
 use rusd_network::membership::FencingReason;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::Port;
-pub use secure::{TlsSetupError, TlsSetup};
+pub use tls_setup::{TlsSetupError, TlsSetup};
 use signals::Signals;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,9 +140,9 @@ pub fn run(config: Config) -> Result<(), BootError> {
         tracing::warn!(%error, "--memory-mlock: failed to lock the memory; it may be swapped to disk");
     }
     let secured = TlsSetup::new(&config)?;
-    let ready = if config.take_over { replace::wait(&config)? } else { None };
+    let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
     if config.socket_reuse_port {
-        handover::wait(&config);
+        lock_wait::wait(&config);
     }
     let bind_timeout = if ready.is_some() { TAKEOVER_BIND_TIMEOUT } else { Duration::ZERO };
     let ports = bind(&config, &secured, bind_timeout)?;
@@ -162,7 +162,7 @@ pub fn run(config: Config) -> Result<(), BootError> {
     // Blocking reads that still run belong to disconnected clients, so don't wait for them.
     front.shutdown_background();
     consensus.shutdown_background();
-    if matches!(result, Err(BootError::Rejoin(_))) { Err(anew::reexec()) } else { result }
+    if matches!(result, Err(BootError::Rejoin(_))) { Err(rejoin::reexec()) } else { result }
 }
 
 /// Binds all ports, retrying for `timeout`.
@@ -208,7 +208,7 @@ async fn shutdown_deadline(signals: &Signals) {
     signals.stop.cancelled().await;
     let hurried = async {
         signals.force.cancelled().await;
-        tokio::time::sleep(leave::FORCED_CLOSE_TIMEOUT).await;
+        tokio::time::sleep(shutdown::FORCED_CLOSE_TIMEOUT).await;
     };
     let _ = tokio::time::timeout(DRAIN_TIMEOUT * 3, hurried).await;
 }
@@ -251,8 +251,8 @@ async fn run_member(
     };
     let result = match ended {
         Err(BootError::Removed) => {
-            let is_untouched = anew::is_untouched(&server).await;
-            let rejoins = is_untouched && anew::adopt_replacement_id(&server).await;
+            let is_untouched = rejoin::is_untouched(&server).await;
+            let rejoins = is_untouched && rejoin::adopt_replacement_id(&server).await;
             if !rejoins {
                 // The messages are etcd's. Removal is not a failure, so the exit code is 0.
                 tracing::warn!(error = %BootError::Removed, "server error");
@@ -301,8 +301,8 @@ fn init_tracing(config: &Config, front: &tokio::runtime::Handle) -> Result<Optio
 
 /// Converts an etcd data dir to rusd's format. If interrupted, the next start begins again.
 async fn take_over(config: &Config) -> Result<(), BootError> {
-    replace::clean_up(config);
-    let place = replace::takeover(config);
+    live_takeover::clean_up(config);
+    let place = live_takeover::takeover(config);
     let taken = tokio::task::spawn_blocking(move || place.run()).await;
     taken.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
     Ok(())
@@ -409,7 +409,7 @@ fn fencing_error(server: &Server, reason: Option<&FencingReason>) -> BootError {
             BootError::OtherIncarnation { member, others }
         }
         Some(FencingReason::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
-        Some(FencingReason::ClusterExists(peer)) => BootError::ClusterExists(reach::name(server, *peer)),
+        Some(FencingReason::ClusterExists(peer)) => BootError::ClusterExists(peer_diagnosis::name(server, *peer)),
         Some(FencingReason::RolledBack(evidence)) => BootError::RolledBack { member, evidence: evidence.clone() },
         // Counted as in etcd.
         Some(FencingReason::Diverged(committed)) => BootError::Diverged { member, index: committed.index + 1 },

@@ -1,7 +1,7 @@
 //! Port binding. All ports are bound first, so a process that can't get one exits at once and
 //! touches no data. Clients can connect to a bound port that isn't served yet, and wait.
 
-use super::secure::{TlsSetup, CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES};
+use super::tls_setup::{TlsSetup, CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES};
 use crate::config::text::os_error_text;
 use crate::config::{Config, urls};
 use rusd_transport::Port;

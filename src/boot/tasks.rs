@@ -10,19 +10,19 @@
 //! | [`for_bootstrap`] | consensus | once peers are served | when done, or with openraft |
 //!
 //! Some long-lived tasks are spawned elsewhere: one per port (`listeners.rs`), one that closes
-//! streams without a leader (`src/grpc/front/gates.rs`), and the signal handlers (`signals.rs`).
+//! streams without a leader (`src/grpc/middleware/prechecks.rs`), and the signal handlers (`signals.rs`).
 //! Short-lived tasks are spawned where their work is.
 
-use super::found;
-use super::patience::StartupProgress;
+use super::new_cluster;
+use super::startup_progress::StartupProgress;
 use crate::grpc::Api;
 use crate::identity::InitialMember;
 use crate::metrics::recent;
 use crate::server::Server;
 use crate::server::consensus::log_purging::LogPurger;
-use crate::server::consensus::{dead_leader, election, heartbeats, majority};
-use crate::server::duties::compactor::{self, Compactor};
-use crate::server::duties::{backups, cluster_version, corruption, publish, self_check, sick_disk, space, times};
+use crate::server::consensus::{fast_failover, election, heartbeats, quorum_loss};
+use crate::server::background::compactor::{self, Compactor};
+use crate::server::background::{backups, cluster_version, corruption, publish, self_check, slow_disk, space, revision_times};
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::members::fencing;
 use crate::watch::history::StateHistory;
@@ -81,7 +81,7 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start_cancellable("forwarding", forwarding);
     group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
     group.start("pings", |end| liveness.clone().run(end));
-    group.start("dead leaders", |_| dead_leader::watch(consensus.clone(), liveness.clone()));
+    group.start("dead leaders", |_| fast_failover::watch(consensus.clone(), liveness.clone()));
     group.start("returning members", |_| consensus.clone().reset_backoff_on_reconnect(liveness.clone()));
     group.start_cancellable("pending voter promotion", server.members.clone().promote_pending());
     group.start_cancellable("fencing", fencing::watch(consensus.clone(), server.state.clone()));
@@ -113,14 +113,14 @@ pub fn for_background_work(server: &Arc<Server>, unnamed: Vec<InitialMember>, st
     group.start_background("cluster version", server, |server| Box::pin(cluster_version::decide(server, server.members.presence())));
     group.start_background("downgrade completion", server, |server| Box::pin(cluster_version::finish_downgrades(server, server.members.presence())));
     group.start_background("cluster version log", server, |server| Box::pin(cluster_version::log_changes(server)));
-    group.start_background("slow disk", server, |server| Box::pin(sick_disk::watch(server)));
-    group.start_background("quorum", server, |server| Box::pin(majority::watch(server)));
+    group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
+    group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
     group.start_background("space reclamation", server, |server| Box::pin(space::reclaim(server)));
     group.start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));
     group.start_background("corruption check under an alarm", server, |server| Box::pin(corruption::verify_alarm(server)));
     group.start_background("backups", server, |server| Box::pin(backups::run(server)));
-    group.start_background("revision timestamps", server, |server| Box::pin(times::sample(server)));
+    group.start_background("revision timestamps", server, |server| Box::pin(revision_times::sample(server)));
     if !unnamed.is_empty() {
         let server = server.clone();
         group.start_cancellable("initial member names", async move { publish::publish_initial_names(&server, &unnamed).await });
@@ -131,5 +131,5 @@ pub fn for_background_work(server: &Arc<Server>, unnamed: Vec<InitialMember>, st
 /// member has data.
 pub fn for_bootstrap(server: &Arc<Server>, initial_members: Vec<InitialMember>, progress: &Arc<StartupProgress>) {
     let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
-    group.start_cancellable("bootstrap", found::bootstrap_cluster(server.clone(), initial_members, progress.clone()));
+    group.start_cancellable("bootstrap", new_cluster::bootstrap_cluster(server.clone(), initial_members, progress.clone()));
 }

@@ -1,7 +1,7 @@
 //! `rusd help`, `--help`, and suggestions for mistyped arguments.
 
 use super::{print, print_stderr};
-use crate::config::{Diagnostic, meant, value};
+use crate::config::{Diagnostic, suggestions, value};
 use std::process::ExitCode;
 
 /// Usage summary. It is also printed after an invalid flag.
@@ -71,7 +71,7 @@ pub fn advice(message: &str) -> Option<String> {
         return Some(format!("a boolean flag takes its value after an equals sign, as in --pre-vote={word}"));
     }
     let offered = super::visible_command();
-    let name = meant::nearest(word, offered.get_subcommands().map(clap::Command::get_name).chain(["help"]));
+    let name = suggestions::nearest(word, offered.get_subcommands().map(clap::Command::get_name).chain(["help"]));
     Some(name.map_or_else(|| "rusd --help shows all commands and flags".into(), |name| format!("did you mean rusd {name}?")))
 }
 

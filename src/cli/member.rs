@@ -3,7 +3,7 @@
 
 use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, reject_config, print_stderr, version};
 use crate::boot::{self, BootError};
-use crate::config::{Config, Flags, ParseError, Diagnostic, flags, meant};
+use crate::config::{Config, Flags, ParseError, Diagnostic, flags, suggestions};
 use crate::identity::bootstrap::BootstrapError;
 use crate::logging::{Logging, LoggingError};
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
@@ -46,12 +46,12 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
         // etcd detects this value too late to report it like the others, but exits with the same
         // code.
         Err(error @ LoggingError::Level(_)) => {
-            print_stderr(&format!("{error}; {}\n", meant::value("log-level", kind("log-level"), flags.text("log-level"))));
+            print_stderr(&format!("{error}; {}\n", suggestions::value("log-level", kind("log-level"), flags.text("log-level"))));
             return ExitCode::from(EXIT_USAGE);
         }
         Err(error) => {
             let flag = if matches!(error, LoggingError::Logger(_)) { Some("logger") } else { None };
-            return reject_config(&error.to_string(), flag.map(|flag| meant::value(flag, kind(flag), flags.text(flag))).as_deref());
+            return reject_config(&error.to_string(), flag.map(|flag| suggestions::value(flag, kind(flag), flags.text(flag))).as_deref());
         }
     }
     for notice in &flags.notices {

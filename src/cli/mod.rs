@@ -20,8 +20,8 @@ mod help;
 mod join;
 mod limit;
 mod member;
-mod members;
-mod past;
+mod membership;
+mod history;
 mod proxy;
 mod restore;
 mod signals;
@@ -33,7 +33,7 @@ mod utl;
 mod version;
 
 use rusd_gocompat::DurationError;
-use crate::config::{Flags, arguments, meant};
+use crate::config::{Flags, arguments, suggestions};
 use crate::logging::Logging;
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use clap::{ArgMatches, Command};
@@ -55,10 +55,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (snapshot::command, snapshot::run),
     (utl::command, utl::run),
     (undo::command, undo::run),
-    (past::history_command, past::run_history),
-    (past::diff_command, past::run_diff),
-    (members::add_command, members::run_add),
-    (members::replace_command, members::run_replace),
+    (history::history_command, history::run_history),
+    (history::diff_command, history::run_diff),
+    (membership::add_command, membership::run_add),
+    (membership::replace_command, membership::run_replace),
     (restore::command, restore::run),
     (certs::command, certs::run),
     (gateway::command, gateway::run),
@@ -107,7 +107,7 @@ fn run(arguments: &[String]) -> ExitCode {
             // An error means that stderr is closed, so there is nowhere to report it.
             let _ = error.print();
             if let Some(wrong) = error.source().and_then(|source| source.downcast_ref::<DurationError>()) {
-                print_stderr(&format!("rusd: {}\n", meant::period(wrong.text())));
+                print_stderr(&format!("rusd: {}\n", suggestions::period(wrong.text())));
             }
             let usage_code = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { EXIT_FAILURE } else { EXIT_USAGE };
             return ExitCode::from(if error.use_stderr() { usage_code } else { 0 });

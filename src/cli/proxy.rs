@@ -4,10 +4,10 @@
 use super::{EXIT_FAILURE, log_at, member, print, print_stderr};
 use crate::boot;
 use crate::config::{self, Config, Flags, arguments, flags, value};
-use crate::proxy::calls::{GrpcProxy, ProxyError, listen_address};
+use crate::proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
 use crate::proxy::endpoints::EndpointSource;
 use crate::proxy::namespace::Namespace;
-use crate::proxy::ways::KeepaliveConfig;
+use crate::proxy::balancer::KeepaliveConfig;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_transport::tls::{Certificate, Settings};
 use std::net::SocketAddr;

@@ -14,8 +14,8 @@
 
 use super::error::{ParseError, Diagnostic};
 use super::flags::{self, Support, FLAGS, Flag, FlagKind, GATES};
-use super::given::{self, Flags};
-use super::meant;
+use super::flag_values::{self, Flags};
+use super::suggestions;
 use rusd_gocompat::quote;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::error::ErrorKind;
@@ -99,8 +99,8 @@ enum InvalidValue {
 impl InvalidValue {
     fn advice(&self) -> String {
         match self {
-            Self::Bool { name, text, .. } => meant::value(name, FlagKind::Bool, text),
-            Self::Other { name, kind, text, .. } => meant::value(name, *kind, text),
+            Self::Bool { name, text, .. } => suggestions::value(name, FlagKind::Bool, text),
+            Self::Other { name, kind, text, .. } => suggestions::value(name, *kind, text),
         }
     }
 }
@@ -108,7 +108,7 @@ impl InvalidValue {
 impl ValueChecker {
     fn check(self, text: &str) -> Result<String, InvalidValue> {
         let (name, text) = (self.name, text.to_owned());
-        match given::check(name, &text) {
+        match flag_values::check(name, &text) {
             Ok(()) => Ok(text),
             Err(error) if self.kind == FlagKind::Bool => Err(InvalidValue::Bool { name, text, error }),
             Err(error) => Err(InvalidValue::Other { name, kind: self.kind, text, error }),
@@ -200,7 +200,7 @@ fn suggest_flag(name: &str) -> Option<String> {
             "etcd 3.7 has removed v2 discovery: use --discovery-token and --discovery-endpoints, or --discovery-srv".into(),
         );
     }
-    meant::nearest(name, flags::all().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
+    suggestions::nearest(name, flags::all().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
 }
 
 /// Returns the given flags in command-line order.

@@ -1,7 +1,7 @@
 //! Flag parsing and validation errors. Messages match etcd's where it has one.
 
 use super::flags::{self, FlagKind};
-use super::meant;
+use super::suggestions;
 use rusd_gocompat::quote;
 use super::urls::UrlError;
 use rusd_gocompat::DurationError;
@@ -143,23 +143,23 @@ impl ConfigError {
     /// Returns a remedy for errors whose message has none.
     pub fn advice(&self) -> Option<String> {
         let word = |flag: &str, text: &str| match flags::kind(flag) {
-            Some(FlagKind::Word(words)) => Some(meant::word(text, words)),
+            Some(FlagKind::Word(words)) => Some(suggestions::word(text, words)),
             _ => None,
         };
         match self {
             Self::Bind(_) => Some("write an IP address of this host, or 0.0.0.0 for all interfaces".into()),
             Self::AdvertiseClientUnset => Some("set it to the URLs at which clients reach this member".into()),
             Self::ImpossiblePort(_) => Some("the highest port is 65535".into()),
-            Self::Cluster(error) => error.text().and_then(|text| meant::address("initial-cluster", text)).map(|url| format!("write {url}")),
+            Self::Cluster(error) => error.text().and_then(|text| suggestions::address("initial-cluster", text)).map(|url| format!("write {url}")),
             Self::ElectionTooShort(_, heartbeat) => {
                 let election = heartbeat.saturating_mul(10);
                 (election <= super::MAX_ELECTION_TIMEOUT_MS).then(|| format!("write --election-timeout={election}"))
             }
             Self::NoCompactionMode => word("auto-compaction-mode", ""),
             Self::CompactionMode(text) => word("auto-compaction-mode", text),
-            Self::CompactionRetention(error) => Some(meant::period(error.text())),
+            Self::CompactionRetention(error) => Some(suggestions::period(error.text())),
             Self::TlsVersion(text) => word("tls-min-version", text),
-            Self::Suite(unknown) => meant::nearest(&unknown.0, Suites::known()).map(|name| format!("did you mean {name}?")),
+            Self::Suite(unknown) => suggestions::nearest(&unknown.0, Suites::known()).map(|name| format!("did you mean {name}?")),
             _ => None,
         }
     }

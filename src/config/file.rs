@@ -15,9 +15,9 @@ mod types;
 
 use super::error::{ParseError, Diagnostic};
 use super::flags::{self, Flag, FlagKind};
-use super::given::Flags;
+use super::flag_values::Flags;
 use super::text::os_error_text;
-use super::{meant, yaml};
+use super::{suggestions, yaml};
 use serde_json::{Map, Value};
 use std::path::Path;
 pub(super) use types::found;
@@ -156,7 +156,7 @@ fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
         FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => FileError::ClusterState(text.into()),
         _ => FileError::Value { error },
     };
-    flags.set(flag.name, text).map_err(|error| to_file_error(error).with_advice(Some(meant::value(flag.name, flag.kind, text))))
+    flags.set(flag.name, text).map_err(|error| to_file_error(error).with_advice(Some(suggestions::value(flag.name, flag.kind, text))))
 }
 
 /// The keys of the two TLS blocks. Other keys are ignored there, even if valid elsewhere.
@@ -187,7 +187,7 @@ fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) ->
         let field = format!("securityConfig.configJSON.{key}.{name}");
         let flag = match name.as_str() {
             other if !SECURITY.contains(&other) => {
-                let advice = meant::nearest(other, SECURITY).map(|name| format!("did you mean {name}?"));
+                let advice = suggestions::nearest(other, SECURITY).map(|name| format!("did you mean {name}?"));
                 file.flags.note_with(true, &format!("ignoring unknown key in the block {key}"), other, advice);
                 continue;
             }

@@ -7,12 +7,12 @@
 //! (`arguments.rs`), accepted values and error messages (`value.rs`).
 
 mod member;
-mod old;
+mod legacy;
 mod operation;
 mod security;
 
-use old::{DEPRECATED, LEGACY_FLAGS};
-pub use old::{GATES, LegacyFlag};
+use legacy::{DEPRECATED, LEGACY_FLAGS};
+pub use legacy::{GATES, LegacyFlag};
 
 /// The type of a flag's value; the names follow Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,16 +9,16 @@
 //! Lower layers never see raw flag strings.
 
 mod addresses;
-mod announce;
+mod startup_log;
 pub mod arguments;
 mod backups;
 mod discovery;
 mod error;
 pub mod file;
 pub mod flags;
-pub mod given;
+pub mod flag_values;
 mod keep_alive;
-pub mod meant;
+pub mod suggestions;
 mod parse;
 pub mod retention;
 mod rotation;
@@ -36,7 +36,7 @@ mod yaml;
 pub use backups::BackupConfig;
 pub use discovery::{Discovery, Domain, Registry};
 pub use error::{ConfigError, ParseError, Diagnostic};
-pub use given::{Flags, Notice};
+pub use flag_values::{Flags, Notice};
 pub use keep_alive::KeepAlive;
 pub use retention::Retention;
 pub use rotation::{Rotation, RotationError};
@@ -317,7 +317,7 @@ impl Config {
                 .split_once(':')
                 .map(|(name, password)| Login { name: name.into(), password: password.into() }),
             memory_budget_bytes: match flags.uint("rusd-memory-budget") {
-                0 => crate::allowance::memory_bytes() / 4,
+                0 => crate::memory_limit::memory_bytes() / 4,
                 bytes => bytes,
             },
             ui: UiConfig::new(flags),

@@ -3,9 +3,9 @@
 
 use super::error::{ParseError, Diagnostic};
 use super::flags::{self, Flag, LegacyFlag};
-use super::given::Flags;
+use super::flag_values::Flags;
 use rusd_gocompat::quote;
-use super::{MIN_PEER_TIMEOUT, arguments, file, meant};
+use super::{MIN_PEER_TIMEOUT, arguments, file, suggestions};
 use std::path::Path;
 
 impl Flags {
@@ -81,12 +81,12 @@ fn set_legacy_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<
 
 /// Suggests the intended variable for an unknown one, ignoring the common `ETCD_` prefix.
 fn suggest_variable(flag_name: &str) -> Option<String> {
-    let name = meant::nearest(flag_name, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
+    let name = suggestions::nearest(flag_name, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
     Some(format!("did you mean {}?", flags::environment_name(&name)))
 }
 
 fn invalid(flag: &str, variable: &str, text: &str, error: &str) -> ParseError {
-    let advice = flags::kind(flag).map(|kind| meant::value(flag, kind, text));
+    let advice = flags::kind(flag).map(|kind| suggestions::value(flag, kind, text));
     ParseError::Config(Diagnostic::with(format!("invalid value {} for {variable}: {error}", quote(text)), advice))
 }
 

@@ -2,7 +2,7 @@
 //! valid for the right hosts and key usages.
 
 use super::handshake::{HandshakeError, handshake};
-use super::patient::Target;
+use super::target::Target;
 use super::{Finding, Level, shell_quote};
 use crate::config::{SideTls, urls};
 use rusd_transport::tls::{Certificate, PairFiles, Settings, TlsError};

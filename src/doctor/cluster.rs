@@ -2,13 +2,13 @@
 //! this is a dry run of the real bootstrap code, which queries the peers but writes nothing.
 
 use super::Finding;
-use super::calls::ProbeResponse;
-use super::patient::Target;
+use super::probe::ProbeResponse;
+use super::target::Target;
 use super::peers::{PeerProbe, responses};
 use crate::config::{Config, Discovery, urls};
 use crate::identity::StoredIdentity;
 use crate::identity::bootstrap::{self, BootstrapError};
-use crate::identity::discovery::domain;
+use crate::identity::discovery::srv;
 use crate::identity::remote::RemoteMember;
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ async fn dry_run_bootstrap(target: &Target) -> Result<StoredIdentity, BootstrapE
     let dialer = target.dialer().unwrap_or_default();
     match &config.discovery {
         Discovery::Domain(domain) => {
-            let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
+            let srv::Discovered { cluster, server_name } = srv::cluster(config, domain).await?;
             bootstrap::identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer.with_server_name(server_name.as_deref())).await
         }
         _ => bootstrap::identify_empty(config, &dialer).await,

@@ -2,7 +2,7 @@
 //! reach it.
 
 use super::Finding;
-use super::patient::{PeerInfo, Target};
+use super::target::{PeerInfo, Target};
 use crate::config::urls;
 use futures::future::join_all;
 use rusd_transport::dns;

@@ -1,8 +1,8 @@
 //! Resource limit checks: open files and memory.
 
-use super::patient::Target;
+use super::target::Target;
 use super::{Finding, size};
-use crate::allowance;
+use crate::memory_limit;
 
 /// Each client connection uses a file descriptor, and the member itself needs a few hundred.
 const RECOMMENDED_OPEN_FILES: u64 = 4096;
@@ -15,7 +15,7 @@ const RECOMMENDED_MEMORY_BYTES: u64 = 256 << 20;
 pub fn check(target: &Target) -> Vec<Finding> {
     let running_limit = target.running.as_ref().and_then(|process| process.open_files_max());
     let files = running_limit.or_else(open_files_max).unwrap_or(RECOMMENDED_OPEN_FILES);
-    let memory = allowance::memory_bytes();
+    let memory = memory_limit::memory_bytes();
     let mut findings = Vec::new();
     if files < RECOMMENDED_OPEN_FILES {
         let text = format!("the open file limit is only {files}, and each client connection uses one");

@@ -23,28 +23,28 @@
 //! | `probe.rs`, `peers.rs` | peer reachability and clock skew |
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
 
-mod calls;
+mod probe;
 mod certificates;
 mod cluster;
 mod handshake;
 mod hosts;
 mod limits;
 mod mounts;
-mod patient;
+mod target;
 mod peers;
-mod place;
+mod data_dir;
 mod ports;
 mod processes;
 mod space;
-mod speed;
+mod fsync_latency;
 mod timing;
 
 use crate::config::{Config, Flags};
 use futures::future::join_all;
-use patient::Target;
-pub use patient::flags_of_running;
+use target::Target;
+pub use target::flags_of_running;
 use serde::Serialize;
-pub use speed::clean_up;
+pub use fsync_latency::clean_up;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
@@ -160,9 +160,9 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
     };
     let host_checks = async {
         let pending = join_all([
-            blocking_check("data", place::check),
+            blocking_check("data", data_dir::check),
             blocking_check("space", space::check),
-            blocking_check("disk", speed::check),
+            blocking_check("disk", fsync_latency::check),
             blocking_check("limits", limits::check),
         ]);
         pending.await

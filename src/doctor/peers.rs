@@ -1,8 +1,8 @@
 //! Peer checks: reachability, TLS or implementation mismatches, and clock skew.
 
 use super::Finding;
-use super::calls::{self, ProbeResponse, ProbeError};
-use super::patient::{PeerInfo, Target};
+use super::probe::{self, ProbeResponse, ProbeError};
+use super::target::{PeerInfo, Target};
 use crate::config::urls;
 use futures::future::join_all;
 use rusd_transport::Dialer;
@@ -33,7 +33,7 @@ pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
     let Some(stored) = target.stored() else { return probes };
     // Prefer the member list of the member running on this host.
     let own = match (&target.running, target.own_peer_urls().first()) {
-        (Some(_), Some(url)) => calls::probe(&dialer, url).await.ok(),
+        (Some(_), Some(url)) => probe::probe(&dialer, url).await.ok(),
         _ => None,
     };
     let lists = own.iter().chain(probes.iter().filter_map(|one| one.result.as_ref().ok()));
@@ -53,7 +53,7 @@ pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
 
 async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
     let urls = others.iter().flat_map(|other| other.urls.iter().map(|url| (other.name.clone(), url.clone())));
-    join_all(urls.map(|(name, url)| async move { PeerProbe { result: calls::probe(dialer, &url).await, name, url } })).await
+    join_all(urls.map(|(name, url)| async move { PeerProbe { result: probe::probe(dialer, &url).await, name, url } })).await
 }
 
 /// Returns the successful probes.

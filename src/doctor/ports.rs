@@ -1,7 +1,7 @@
 //! Port availability checks. Each port is bound briefly, as a member binds it, but never listened
 //! on, so a member that starts concurrently still gets it.
 
-use super::patient::Target;
+use super::target::Target;
 use super::processes::{self, Process};
 use super::{Finding, shell_quote};
 use crate::config::urls;

@@ -1,7 +1,7 @@
 //! Disk space check: the disk must hold a store at its quota, plus the copy needed by
 //! defragmentation or a snapshot from the leader.
 
-use super::patient::Target;
+use super::target::Target;
 use super::{Finding, mounts, size};
 use rusd_storage::engine::{Space, disk_space};
 use std::fs;

@@ -43,7 +43,7 @@ fn ms(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::super::Level;
-    use super::super::calls::ProbeResponse;
+    use super::super::probe::ProbeResponse;
     use super::*;
     use crate::config::Flags;
 

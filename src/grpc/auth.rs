@@ -5,7 +5,7 @@
 
 use super::{Api, unpack};
 use crate::access::Credentials;
-use crate::callers::ClientConn;
+use crate::client_stats::ClientConn;
 use crate::pb::authpb;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;

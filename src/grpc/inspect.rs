@@ -3,11 +3,11 @@
 
 use super::recipe::prefix_range;
 use super::{Api, blocking_read, search, unpack};
-use crate::callers::{RequestGroup, Client, ClientCounter};
+use crate::client_stats::{RequestGroup, Client, ClientCounter};
 use crate::metrics::recent;
 use crate::names::alarm_name;
 use crate::pb::inspect as pb;
-use crate::server::census::{self, PartitionStats};
+use crate::server::prefix_stats::{self, PartitionStats};
 use crate::server::overview;
 use pb::inspect_server::Inspect;
 use rusd_storage::command::MemberRecord;
@@ -25,7 +25,7 @@ impl Inspect for Api {
         let (key, end) = prefix_range(&prefix);
         let permit = self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
-        let stats = blocking_read(move || Ok(census::collect(&server, &hub, &prefix))).await?;
+        let stats = blocking_read(move || Ok(prefix_stats::collect(&server, &hub, &prefix))).await?;
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
             revision: stats.revision,

@@ -1,9 +1,9 @@
 //! The lease keep-alive stream. Requests that arrive together are renewed as a batch, and responses
 //! keep the request order.
 
-use super::ahead::RequestReader;
+use super::read_ahead::RequestReader;
 use super::transport::{self, MessageKind};
-use super::{Api, steps, unpack};
+use super::{Api, child_spans, unpack};
 use crate::access::Credentials;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
@@ -23,7 +23,7 @@ pub type KeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveRe
 
 /// Serves a keep-alive stream until the client closes it or an error occurs.
 pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
-    let parent_span = steps::parent_span(&request);
+    let parent_span = child_spans::parent_span(&request);
     let (credentials, requests) = unpack(request);
     let (pending, responses) = Default::default();
     let mut session = KeepAliveSession { api: api.clone(), credentials, requests: RequestReader::new(requests), pending, failed: None, responses, parent_span };
@@ -115,7 +115,7 @@ impl KeepAliveSession {
             }
         }
         let ids = self.permitted().await?;
-        let _steps: Vec<_> = self.parent_span.iter().flat_map(|parent_span| ids.iter().map(|id| steps::lease_renew(Some(parent_span), *id))).collect();
+        let _steps: Vec<_> = self.parent_span.iter().flat_map(|parent_span| ids.iter().map(|id| child_spans::lease_renew(Some(parent_span), *id))).collect();
         // As in etcd, fill the header before renewing: it must not name a revision at which the
         // lease had already expired.
         self.responses.header = self.api.header(0);

@@ -3,11 +3,11 @@
 // Every RPC allocates and copies its whole future. `clippy.toml` sets the size limit.
 #![warn(clippy::large_futures)]
 
-use super::answer_memory::{LARGE_BYTES, Reservation};
-use super::listing::{self, RangeOutput};
-use super::{Api, blocking, with_reservation, range_stream, blocking_read, status, steps, unpack, weight};
+use super::response_budget::{LARGE_BYTES, Reservation};
+use super::large_range::{self, RangeOutput};
+use super::{Api, blocking, with_reservation, range_stream, blocking_read, status, child_spans, unpack, response_size};
 use crate::access::Credentials;
-use crate::allowance;
+use crate::memory_limit;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
 use crate::server::requests::quota;
@@ -33,7 +33,7 @@ const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
 /// proposing, because applying an entry must not depend on a member's memory.
-static REWRITTEN_MAX: LazyLock<usize> = LazyLock::new(|| (allowance::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
+static REWRITTEN_MAX: LazyLock<usize> = LazyLock::new(|| (memory_limit::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
 
 #[tonic::async_trait]
 impl Kv for Api {
@@ -49,7 +49,7 @@ impl Kv for Api {
     type RangeStreamStream = range_stream::Chunks;
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let step = steps::range_stream(&request);
+        let step = child_spans::range_stream(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
@@ -58,11 +58,11 @@ impl Kv for Api {
         let permit = self.access.read(&credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);
-        Ok(Response::new(if step.is_some() { Box::pin(steps::during(step, chunks)) } else { chunks }))
+        Ok(Response::new(if step.is_some() { Box::pin(child_spans::during(step, chunks)) } else { chunks }))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let _step = steps::put(&request);
+        let _step = child_spans::put(&request);
         let (credentials, request) = unpack(request);
         match self.propose_reserving(Command::Put(Put::try_from(request)?), &credentials).await? {
             (command::Response::Put { revision, prev_kv }, reserved) => {
@@ -73,7 +73,7 @@ impl Kv for Api {
     }
 
     async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let _step = steps::delete_range(&request);
+        let _step = child_spans::delete_range(&request);
         let (credentials, request) = unpack(request);
         match self.propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials).await? {
             (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
@@ -86,7 +86,7 @@ impl Kv for Api {
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let _step = steps::txn(&request);
+        let _step = child_spans::txn(&request);
         let (credentials, request) = unpack(request);
         if !is_large_txn(&request) {
             return self.serve_txn(request, &credentials).await;
@@ -96,7 +96,7 @@ impl Kv for Api {
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        let _step = steps::compact(&request);
+        let _step = child_spans::compact(&request);
         let (credentials, request) = unpack(request);
         self.access.require_root(&credentials).await?;
         let outcome = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
@@ -147,15 +147,15 @@ impl Api {
         quota::admit(&self.server, quota::cost(&command)).await?;
         let store = self.server.state.store();
         if let Command::Txn(txn) = &command
-            && weight::rewritten(&store, txn, *REWRITTEN_MAX) >= *REWRITTEN_MAX
+            && response_size::rewritten(&store, txn, *REWRITTEN_MAX) >= *REWRITTEN_MAX
         {
             return Err(Error::RequestTooLarge.into());
         }
-        let mut bytes = weight::of_command(&store, &command, LARGE_BYTES);
+        let mut bytes = response_size::of_command(&store, &command, LARGE_BYTES);
         let mut command = command;
         if bytes >= LARGE_BYTES {
             (command, bytes) = blocking_read(move || {
-                let bytes = weight::of_command(&store, &command, usize::MAX);
+                let bytes = response_size::of_command(&store, &command, usize::MAX);
                 Ok((command, bytes))
             })
             .await?;
@@ -187,7 +187,7 @@ impl Api {
 
     /// Serves a range. A large response is chunked if the caller allows it.
     pub(super) async fn serve_range(&self, request: Request<pb::RangeRequest>, allow_chunked: bool) -> Result<RangeOutput, Status> {
-        let _step = steps::range(&request);
+        let _step = child_spans::range(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
@@ -206,7 +206,7 @@ impl Api {
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {
-            let found = listing::find(self, range, allow_chunked).await;
+            let found = large_range::find(self, range, allow_chunked).await;
             self.access.confirm(permit)?;
             return found;
         }

@@ -5,7 +5,7 @@
 #![warn(clippy::large_futures)]
 
 use super::keep_alive::{KeepAliveStream, keep_alive};
-use super::{Api, steps, unpack};
+use super::{Api, child_spans, unpack};
 use crate::pb::etcdserverpb as pb;
 use crate::server::leases::TTL_MAX_SECS;
 use crate::server::requests::principal::Principal;
@@ -41,17 +41,17 @@ impl pb::lease_server::Lease for Api {
     type LeaseKeepAliveStream = KeepAliveStream;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let span = steps::lease_grant(&request);
+        let span = child_spans::lease_grant(&request);
         let (credentials, request) = unpack(request);
         let principal = self.access.require_authenticated(&credentials).await?;
         let granted = grant(&self.server, request.id, request.ttl, &principal).await;
-        steps::granted(span, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
+        child_spans::granted(span, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
         let (revision, id, ttl) = granted?;
         Ok(Response::new(pb::LeaseGrantResponse { header: self.header(revision), id, ttl, error: String::new() }))
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let _step = steps::lease_revoke(&request);
+        let _step = child_spans::lease_revoke(&request);
         let (credentials, request) = unpack(request);
         let principal = self.access.require_authenticated(&credentials).await?;
         let applied = self.server.propose.submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &principal).await?;

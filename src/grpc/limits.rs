@@ -3,7 +3,7 @@
 
 use super::{Api, blocking_read, unpack};
 use crate::access::Credentials;
-use crate::callers::LimitExceeded;
+use crate::client_stats::LimitExceeded;
 use crate::pb::limits as pb;
 use crate::server::Error;
 use bytes::Bytes;

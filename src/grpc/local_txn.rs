@@ -1,8 +1,8 @@
 //! Read-only txns, served from local state without a log entry. `storage/src/apply/read_txn.rs`
 //! defines their semantics; this file chooses the thread and reserves response memory.
 
-use super::answer_memory::Reservation;
-use super::{Api, blocking_read, weight};
+use super::response_budget::Reservation;
+use super::{Api, blocking_read, response_size};
 use crate::access::Credentials;
 use bytes::Bytes;
 use rusd_storage::apply::{may_read_txn, ranges, read_txn};
@@ -23,12 +23,12 @@ impl Api {
         let store = self.server.state.store();
         let inline = can_run_inline(&store, &txn);
         let (txn, bytes) = if inline {
-            let bytes = weight::of_txn(&store, &txn, usize::MAX);
+            let bytes = response_size::of_txn(&store, &txn, usize::MAX);
             (txn, bytes)
         } else {
             let store = store.clone();
             let measure = move || {
-                let bytes = weight::of_txn(&store, &txn, usize::MAX);
+                let bytes = response_size::of_txn(&store, &txn, usize::MAX);
                 Ok((txn, bytes))
             };
             blocking_read(measure).await?

@@ -5,7 +5,7 @@ use super::{Api, blocking, snapshot, status, unpack};
 use crate::names::alarm_name;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
-use crate::server::duties::space;
+use crate::server::background::space;
 use crate::server::requests::downgrade;
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_server::Maintenance;

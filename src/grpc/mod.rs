@@ -5,13 +5,13 @@
 //! middleware -> service -> pb (validate) -> server (propose, read) -> pb -> header
 //! ```
 
-mod ahead;
-pub mod answer_memory;
+mod read_ahead;
+pub mod response_budget;
 mod auth;
 mod cluster;
 pub mod deadline;
 mod election;
-pub mod front;
+pub mod middleware;
 mod header;
 pub mod health;
 mod inspect;
@@ -19,7 +19,7 @@ mod keep_alive;
 mod kv;
 mod lease;
 mod limits;
-mod listing;
+mod large_range;
 mod local_txn;
 mod lock;
 mod maintenance;
@@ -29,10 +29,10 @@ mod recipe;
 mod search;
 mod snapshot;
 pub mod status;
-mod steps;
+mod child_spans;
 pub mod transport;
 mod watch;
-mod weight;
+mod response_size;
 
 use crate::access::{Access, Credentials};
 use crate::metrics::Metrics;
@@ -57,7 +57,7 @@ pub struct Api {
     /// Counts requests and clients.
     pub metrics: Arc<Metrics>,
     /// The memory budget for responses.
-    pub response_budget: Arc<answer_memory::ResponseBudget>,
+    pub response_budget: Arc<response_budget::ResponseBudget>,
     /// The watch dispatcher.
     pub hub: Arc<Hub>,
     /// This member's lease timers, which run only while it is the leader.
@@ -75,20 +75,20 @@ pub struct Api {
 
 impl Api {
     /// Reserves response memory, waiting until some is available.
-    async fn reserve_for(&self, buffering: answer_memory::Buffering, bytes: usize) -> Result<Arc<answer_memory::Reservation>, tonic::Status> {
+    async fn reserve_for(&self, buffering: response_budget::Buffering, bytes: usize) -> Result<Arc<response_budget::Reservation>, tonic::Status> {
         let reserved = self.response_budget.reserve(buffering, bytes, self.server.config.request_timeout()).await;
-        reserved.map_err(|answer_memory::BudgetExhausted| Error::TooManyRequests.into())
+        reserved.map_err(|response_budget::BudgetExhausted| Error::TooManyRequests.into())
     }
 
     /// Reserves memory for a buffered response, if it is large enough to count. `bytes` is the
     /// estimated size of its keys and values.
-    async fn reserve(&self, bytes: usize) -> Result<Option<Arc<answer_memory::Reservation>>, tonic::Status> {
-        if bytes < answer_memory::COUNTED_BYTES {
+    async fn reserve(&self, bytes: usize) -> Result<Option<Arc<response_budget::Reservation>>, tonic::Status> {
+        if bytes < response_budget::COUNTED_BYTES {
             return Ok(None);
         }
         // A large response is in memory twice while it is encoded.
-        let bytes = if bytes < answer_memory::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
-        self.reserve_for(answer_memory::Buffering::Whole, bytes).await.map(Some)
+        let bytes = if bytes < response_budget::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
+        self.reserve_for(response_budget::Buffering::Whole, bytes).await.map(Some)
     }
 
     /// Proposes a command as the user of these credentials, and waits until this member has applied
@@ -116,7 +116,7 @@ pub fn cluster_version(server: &Server) -> String {
 }
 
 /// Builds a response that holds its memory reservation until the client has read it.
-fn with_reservation<T>(message: T, reserved: Option<Arc<answer_memory::Reservation>>) -> tonic::Response<T> {
+fn with_reservation<T>(message: T, reserved: Option<Arc<response_budget::Reservation>>) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if let Some(reserved) = reserved {
         response.extensions_mut().insert(reserved);

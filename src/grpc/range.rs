@@ -3,7 +3,7 @@
 //! [`Kv::range`](super::kv), which always buffers.
 
 use super::Api;
-use super::listing::{ChunkReceiver, RangeOutput};
+use super::large_range::{ChunkReceiver, RangeOutput};
 use crate::pb;
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use bytes::Bytes;

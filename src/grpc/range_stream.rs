@@ -11,7 +11,7 @@
 //! Only the last message has the header, `more` and `count`, as etcd's clients expect when they
 //! merge chunks. As in Range, `count` covers the whole range, regardless of the limit.
 
-use super::answer_memory::{Buffering, Evicted, Reservation};
+use super::response_budget::{Buffering, Evicted, Reservation};
 use super::{Api, blocking_read};
 use crate::access::Permit;
 use crate::pb::etcdserverpb as pb;

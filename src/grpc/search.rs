@@ -10,8 +10,8 @@
 //! The whole search reads one revision, which is pinned while scanning but not while waiting for
 //! the client. If it is compacted in between, the search fails with etcd's error.
 
-mod finds;
-mod pace;
+mod matches;
+mod throttle;
 
 use super::range_stream::successor;
 use super::recipe::prefix_range;
@@ -20,9 +20,9 @@ use crate::access::Credentials;
 use crate::pb::inspect::{Found, SearchRequest, SearchResponse};
 use crate::server::Error;
 use bytes::Bytes;
-use finds::{Matches, Pattern};
+use matches::{Matches, Pattern};
 use futures::Stream;
-use pace::SearchThrottle;
+use throttle::SearchThrottle;
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::Store;
 use std::pin::Pin;

@@ -3,7 +3,7 @@
 //! Some of etcd's errors have the code Unknown, because its own table lacks them. Clients rely on
 //! that.
 
-use crate::callers::LimitExceeded;
+use crate::client_stats::LimitExceeded;
 use crate::pb::ValidationError;
 use crate::server::Error;
 use crate::server::error::DowngradeError;

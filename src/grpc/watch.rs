@@ -5,11 +5,11 @@
 //! unless requests arrive faster than they are handled. A client that does not read is not polled,
 //! and costs only its bounded queue.
 
-use super::ahead::RequestReader;
+use super::read_ahead::RequestReader;
 use super::transport::{self, MessageKind};
-use super::{Api, steps, unpack};
+use super::{Api, child_spans, unpack};
 use crate::access::Credentials;
-use crate::callers::ClientConn;
+use crate::client_stats::ClientConn;
 use crate::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use crate::pb::mvccpb;
 use crate::spans::{ParentSpan, Span};
@@ -32,7 +32,7 @@ impl pb::watch_server::Watch for Api {
     type WatchStream = WatchResponses;
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<tonic::Response<WatchResponses>, Status> {
-        let parent_span = steps::parent_span(&request);
+        let parent_span = child_spans::parent_span(&request);
         let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let (credentials, requests) = unpack(request);
         let config = &self.server.config;
@@ -103,7 +103,7 @@ impl WatchSession {
                     Ok(_) => {
                         self.identify_client().await;
                         self.caller.iter().for_each(|caller| caller.client().samples.record("Watch", key, false));
-                        let span = steps::watch(self.parent_span.as_ref(), &create);
+                        let span = child_spans::watch(self.parent_span.as_ref(), &create);
                         let id = self.stream.create(decode(create));
                         self.steps.extend(id.zip(span));
                     }

@@ -1,21 +1,21 @@
 //! The HTTP endpoints of the client port (shared with gRPC), the metrics port and the peer port.
 
-mod beginning;
-mod crowd;
-mod gate;
+mod conn_monitor;
+mod conn_limit;
+mod access_control;
 mod gateway;
 pub mod health;
-mod legible;
+mod h2_compat;
 mod paths;
 mod pings;
 pub mod profiles;
 pub mod serve;
-pub mod squeezed;
+pub mod gzip;
 mod ui;
 mod vars;
 
 use crate::config::UiAccess;
-use crate::grpc::front::Middleware;
+use crate::grpc::middleware::Middleware;
 use crate::grpc::{self, Api};
 use crate::identity::remote;
 use crate::metrics::Sources;
@@ -28,7 +28,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
-use gate::AccessControl;
+use access_control::AccessControl;
 use gateway::Gateway;
 use http_body_util::BodyExt;
 use rusd_storage::raft::run_blocking;
@@ -69,7 +69,7 @@ async fn handle_client_request(
     Extension(conn): Extension<ConnInfo>,
     mut request: Request,
 ) -> Response {
-    let redirect = paths::redirect(&request, gateway.as_ref().map(|_| gate::GATEWAY));
+    let redirect = paths::redirect(&request, gateway.as_ref().map(|_| access_control::GATEWAY));
     if paths::unescape(&mut request).is_err() {
         let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::CONNECTION, "close")];
         return (StatusCode::BAD_REQUEST, headers, "400 Bad Request").into_response();
@@ -79,7 +79,7 @@ async fn handle_client_request(
         return rejection;
     }
     let origin = access_control.allowed(request.headers().get(header::ORIGIN));
-    let is_for_gateway = request.uri().path().starts_with(gate::GATEWAY) && request.method() != Method::OPTIONS;
+    let is_for_gateway = request.uri().path().starts_with(access_control::GATEWAY) && request.method() != Method::OPTIONS;
     let mut response = match gateway.filter(|_| is_for_gateway && redirect.is_none()) {
         Some(gateway) => gateway.answer(&conn, request).await,
         None => {
@@ -92,7 +92,7 @@ async fn handle_client_request(
         }
     };
     if let Some(origin) = origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-        gate::add_cors_headers(origin, &mut response);
+        access_control::add_cors_headers(origin, &mut response);
     }
     response
 }
@@ -201,7 +201,7 @@ async fn only_get(request: Request, next: Next) -> Response {
 async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
     // With `--metrics=extensive` this scans the index.
     let text = run_blocking(|| api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases }));
-    squeezed::response(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
+    gzip::response(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
 }
 
 /// Returns exactly etcd's JSON, because some clients reject other fields. rusd's own version is in

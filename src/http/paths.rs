@@ -1,7 +1,7 @@
 //! Path normalization, as in Go's servers: `//health` is redirected to `/health`, and `/%68ealth`
 //! is percent-decoded and served as `/health`.
 
-use super::gate;
+use super::access_control;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::uri::PathAndQuery;
@@ -21,7 +21,7 @@ pub fn unescape(request: &mut Request) -> Result<(), MalformedPath> {
     }
     let parts = path.split('/').map(unescaped).collect::<Result<Vec<_>, _>>()?;
     let for_gateway =
-        parts.get(1).is_some_and(|first| format!("/{first}/") == gate::GATEWAY) || parts.join("/").starts_with(gate::GATEWAY_BETA);
+        parts.get(1).is_some_and(|first| format!("/{first}/") == access_control::GATEWAY) || parts.join("/").starts_with(access_control::GATEWAY_BETA);
     // A path that needs its escapes matches no route.
     let is_plain = |part: &String| !part.contains(['?', '#']) && (for_gateway || !part.contains('/'));
     if !parts.iter().all(is_plain) {

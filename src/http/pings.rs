@@ -5,7 +5,7 @@
 //! itself. A ping is a strike if it comes too soon after the previous one and no headers or data
 //! were sent in between. The third strike closes the connection.
 
-use super::beginning::PREFACE;
+use super::conn_monitor::PREFACE;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

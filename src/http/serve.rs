@@ -4,14 +4,14 @@
 //! A graceful shutdown stops accepting, sends GOAWAY on every connection, and closes the remaining
 //! ones after the grace period.
 
-use super::beginning::{MonitoredConn, HEADER_TIMEOUT, ConnObserver};
-use super::crowd;
-pub use super::crowd::{ConnKind, clients};
-use super::legible::H2Compat;
+use super::conn_monitor::{MonitoredConn, HEADER_TIMEOUT, ConnObserver};
+use super::conn_limit;
+pub use super::conn_limit::{ConnKind, clients};
+use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
 use super::pings::{PingEnforcer, Continuation};
 use crate::config::KeepAlive;
-use crate::grpc::front::{Middleware, RequestBody};
+use crate::grpc::middleware::{Middleware, RequestBody};
 use axum::Router;
 use axum::body::Body;
 use http::{Extensions, Request, Response};
@@ -133,7 +133,7 @@ async fn serve_with<S, B>(
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
-            let permit = crowd::acquire(guest).await;
+            let permit = conn_limit::acquire(guest).await;
             (permit, port.accept().await)
         };
         let (permit, arrival) = tokio::select! {

@@ -8,7 +8,7 @@
 //! cannot cause XSS.
 
 use super::serve::ConnInfo;
-use super::{plain_text, squeezed};
+use super::{plain_text, gzip};
 use crate::config::UiAccess;
 use crate::server::Server;
 use axum::extract::{Request, State};
@@ -191,7 +191,7 @@ impl Asset {
         let is_known = known.flat_map(|value| value.split(',')).any(|tag| tag.trim().as_bytes() == self.tag.as_bytes());
         let mut response = match is_known {
             true => StatusCode::NOT_MODIFIED.into_response(),
-            false => squeezed::response(headers, self.kind, self.text),
+            false => gzip::response(headers, self.kind, self.text),
         };
         response.headers_mut().insert(header::ETAG, self.tag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept-encoding"));

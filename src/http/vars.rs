@@ -1,7 +1,7 @@
 //! Serves `/debug/vars` in the format of Go's `expvar`, as etcd does: one line per variable, with a
 //! JSON value.
 
-use super::{crowd, only_get};
+use super::{conn_limit, only_get};
 use crate::metrics::AllocatorStats;
 use crate::server::Server;
 use axum::Router;
@@ -20,7 +20,7 @@ pub fn router(server: Arc<Server>) -> Router {
 async fn vars(State(server): State<Arc<Server>>) -> Response {
     let vars = [
         ("cmdline", without_secrets(std::env::args()).into()),
-        ("file_descriptor_limit", crowd::open_files_max().into()),
+        ("file_descriptor_limit", conn_limit::open_files_max().into()),
         ("memstats", AllocatorStats::now().map_or_else(|| json!({}), memory)),
         ("raft.status", raft(&server)),
     ];

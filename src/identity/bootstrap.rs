@@ -14,13 +14,13 @@
 //! lists the members (`discovery`). `--force-new-cluster` (`force_new_cluster.rs`) needs an
 //! identity and data.
 
-pub use super::claim::InitialClusterFlags;
-use super::claim::same_urls;
+pub use super::initial_cluster::InitialClusterFlags;
+use super::initial_cluster::same_urls;
 use super::directory::{REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive};
 pub use super::directory::{clear_rolled_back, is_rolled_back, mark_forced, mark_removed, mark_rolled_back, member_dir, reject_other_member, was_forced};
-pub use super::refusal::{BootstrapError, REJOIN_ADVICE, diverged, corrupt, other_incarnation, rolled_back, split_brain, wiped};
+pub use super::errors::{BootstrapError, REJOIN_ADVICE, diverged, corrupt, other_incarnation, rolled_back, split_brain, wiped};
 use crate::config::{Config, Discovery, Registry, urls};
-use crate::identity::discovery::domain;
+use crate::identity::discovery::srv;
 use crate::identity::discovery::registry::{self, RegistryError};
 use crate::identity::remote::{self, RemoteCluster, RemoteMember};
 use crate::identity::{self, InitialMember, StoredIdentity};
@@ -68,7 +68,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
     }
     let stored = match &config.discovery {
         Discovery::Domain(domain) => {
-            let domain::Discovered { cluster, server_name } = domain::cluster(config, domain).await?;
+            let srv::Discovered { cluster, server_name } = srv::cluster(config, domain).await?;
             let dialer = dialer.clone().with_server_name(server_name.as_deref());
             let identified = identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
             StoredIdentity { peers_server_name: server_name, ..identified }
@@ -292,7 +292,7 @@ fn other_urls(config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::refusal::bootstrapped;
+    use super::super::errors::bootstrapped;
     use super::*;
     use crate::config::Flags;
     use std::path::Path;

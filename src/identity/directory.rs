@@ -2,7 +2,7 @@
 
 use super::StoredIdentity;
 use super::etcd_markers::{self, WAL_MARKER};
-use super::refusal::{BootstrapError, rolled_back};
+use super::errors::{BootstrapError, rolled_back};
 use crate::config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
 use std::os::unix::fs::PermissionsExt;

@@ -7,12 +7,12 @@
 //! initial members, because a crash may occur between this file and Raft's first entry.
 
 pub mod bootstrap;
-mod claim;
+mod initial_cluster;
 mod directory;
 pub mod discovery;
 mod etcd_markers;
 pub mod fenced;
-mod refusal;
+mod errors;
 pub mod remote;
 
 use crate::config::text::os_error_text;

@@ -3,7 +3,7 @@
 //! etcd's tools and many collectors read `level`, `ts`, `caller`, `msg`. An event field `fatal`
 //! sets the level `fatal`, which tracing lacks.
 
-use super::members;
+use super::member_names;
 use chrono::{DateTime, Local};
 use serde_json::{Map, Value};
 use std::fmt::{self, Write as _};
@@ -53,7 +53,7 @@ impl Line {
             let _ = write!(line, ",{}:{value}", string(name));
             // Collectors rely on the id field, so the name goes into a separate one.
             let name_field = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
-            if let Some(known) = members::names_of(value).filter(|_| !self.fields.contains_key(&name_field)) {
+            if let Some(known) = member_names::names_of(value).filter(|_| !self.fields.contains_key(&name_field)) {
                 let _ = write!(line, ",{}:{}", string(&name_field), string(&known));
             }
         }
@@ -63,13 +63,13 @@ impl Line {
 
     /// Formats it for the console. `member_name` distinguishes members that share a terminal.
     pub fn to_console(&self, member_name: Option<&str>) -> String {
-        let message = members::annotate_ids(&self.message);
+        let message = member_names::annotate_ids(&self.message);
         let message = message.as_ref().unwrap_or(&self.message).replace('\n', " ");
-        let member_name = member_name.map(|name| format!("[{}] ", members::quote_name(name))).unwrap_or_default();
+        let member_name = member_name.map(|name| format!("[{}] ", member_names::quote_name(name))).unwrap_or_default();
         let mut line = format!("{} {:<5} {member_name}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
         for (name, value) in &self.fields {
             // Other fields may hold user data.
-            let error = value.as_str().filter(|_| name == "error").and_then(members::annotate_ids).map(Value::from);
+            let error = value.as_str().filter(|_| name == "error").and_then(member_names::annotate_ids).map(Value::from);
             let _ = write!(line, "  {name}={}", console_value(error.as_ref().unwrap_or(value)));
         }
         let _ = write!(line, "  ({})", self.caller);
@@ -94,9 +94,9 @@ impl Line {
 
 /// Formats a field value for the console: strings are unquoted unless that is ambiguous.
 fn console_value(value: &Value) -> String {
-    if members::names_of(value).is_some() {
+    if member_names::names_of(value).is_some() {
         let ids = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        return members::annotate_ids(&ids).unwrap_or(ids);
+        return member_names::annotate_ids(&ids).unwrap_or(ids);
     }
     match value {
         Value::String(text) if !text.is_empty() && !text.contains(|character: char| character.is_whitespace() || character.is_control()) => {
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn member_names_appear_in_both_formats() {
         let (b, unknown) = (0xb000_0000_1234_5678_u64, "c000000012345678");
-        members::register_members([(b, "b".to_owned())]);
+        member_names::register_members([(b, "b".to_owned())]);
         let mut line = Line::new("warn", "src/x.rs:1", &format!("{b:x} can't be reached"));
         let fields =
             [("peer", format!("{b:x}")), ("remote-peer-id", format!("{b:x}")), ("leader", unknown.into()), ("error", "a b".into())];

@@ -6,7 +6,7 @@
 //! `rusd_storage::limits::LIMITS_MAX`.
 
 use super::page::Page;
-use crate::callers::{ClientStats, LimitExceeded, kind_name};
+use crate::client_stats::{ClientStats, LimitExceeded, kind_name};
 use crate::server::Server;
 use rusd_storage::command::limit::Kind;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //! exported only with `--metrics=extensive`, and never with authentication enabled.
 
 use super::page::Page;
-use crate::callers::{MAX_LISTED, OTHER};
-use crate::server::{Server, census};
+use crate::client_stats::{MAX_LISTED, OTHER};
+use crate::server::{Server, prefix_stats};
 use rusd_storage::mvcc::KeyTotals;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     if !server.config.extensive_metrics || server.state.is_auth_enabled() {
         return;
     }
-    let mut parts = census::sizes(server);
+    let mut parts = prefix_stats::sizes(server);
     parts.sort_by_key(|part| Reverse(part.sum.history));
     // A key and the prefix of the same name are summed.
     let mut by_prefix: BTreeMap<String, KeyTotals> = BTreeMap::new();

@@ -4,14 +4,14 @@
 
 use super::allocator::AllocatorStats;
 use super::page::Page;
-use crate::allowance;
+use crate::memory_limit;
 use tokio::runtime::{Handle, RuntimeMetrics};
 
 pub(super) fn read(page: &mut Page, runtimes: &[Handle]) {
     let sum = |count: fn(&RuntimeMetrics) -> usize| runtimes.iter().map(|runtime| count(&runtime.metrics())).sum::<usize>() as f64;
     page.gauge("go_goroutines", "Number of asynchronous tasks that currently exist.", sum(RuntimeMetrics::num_alive_tasks));
     page.gauge("go_sched_gomaxprocs_threads", "Number of threads that run asynchronous tasks.", sum(RuntimeMetrics::num_workers));
-    page.gauge("go_gc_gomemlimit_bytes", "Number of bytes of memory that this process may use.", allowance::memory_bytes() as f64);
+    page.gauge("go_gc_gomemlimit_bytes", "Number of bytes of memory that this process may use.", memory_limit::memory_bytes() as f64);
     page.gauges("go_info", "Go version: none, since rusd is not written in Go.").add(&[("version", "none")], 1.0);
     let help = "Which Go version server is running with. 1 for 'server_go_version' label with current version.";
     page.gauges("etcd_server_go_version", help).add(&[("server_go_version", "none")], 1.0);

@@ -7,11 +7,11 @@
 //! | MemberList returns | the members' own URLs | the proxy's URL |
 //! | can restrict clients to a prefix | no | yes |
 
-pub mod calls;
+pub mod grpc_proxy;
 pub mod endpoints;
 pub mod gateway;
-mod members;
+mod upstream;
 pub mod namespace;
-mod pages;
+mod http_routes;
 pub mod pool;
-pub mod ways;
+pub mod balancer;

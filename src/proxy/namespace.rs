@@ -4,7 +4,7 @@
 //!
 //! As in etcd's proxy, locks, elections and role permissions use full keys.
 
-use super::ways::upstream_error;
+use super::balancer::upstream_error;
 use crate::grpc::prefix_end;
 use crate::grpc::transport::{self, MessageKind};
 use crate::pb;

@@ -1,6 +1,6 @@
 //! Request errors: a rejection, an unknown outcome, no leader, or a failure of this member.
 
-use crate::callers::LimitExceeded;
+use crate::client_stats::LimitExceeded;
 use rusd_storage::command::InvalidProposal;
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};

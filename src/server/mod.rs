@@ -1,8 +1,8 @@
 //! The components of a running member. [`Server`] holds them and has no methods of its own.
 
-pub mod census;
+pub mod prefix_stats;
 pub mod consensus;
-pub mod duties;
+pub mod background;
 pub mod error;
 pub mod leases;
 pub mod limits;
@@ -10,7 +10,7 @@ pub mod members;
 pub mod overview;
 pub mod peers;
 pub mod requests;
-pub mod turnover;
+pub mod leader_change;
 
 pub use error::Error;
 
@@ -46,15 +46,15 @@ pub struct Server {
     /// Confirms linearizable reads.
     pub read: requests::read::ReadIndex,
     /// Whether this member has verified that it is corrupt, and so must reject reads.
-    pub local_corruption: duties::corruption::LocalCorruption,
+    pub local_corruption: background::corruption::LocalCorruption,
     /// Executes membership changes.
     pub members: Arc<members::Members>,
     /// Backup metrics.
-    pub backups: duties::backups::BackupMetrics,
+    pub backups: background::backups::BackupMetrics,
     /// This member's TLS certificates.
-    pub certificates: duties::certificates::Certificates,
+    pub certificates: background::certificates::Certificates,
     /// Maps times to revisions.
-    pub revision_times: duties::times::RevisionTimes,
+    pub revision_times: background::revision_times::RevisionTimes,
     /// Cached status of the other members.
     pub peer_status: overview::PeerStatusCache,
 }

@@ -5,7 +5,7 @@ use crate::identity::Identity;
 use crate::logging;
 use crate::names::ETCD_VERSION;
 use crate::server::consensus::Consensus;
-use crate::server::duties::{corruption, sick_disk};
+use crate::server::background::{corruption, slow_disk};
 use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
 use crate::server::{Error, Server, overview};
 use futures::future::BoxFuture;
@@ -144,7 +144,7 @@ impl LocalMember for PeerHandler {
         pb::PingResponse {
             data_dir_id: self.server.identity.data_dir_id,
             protocol_version: rusd_network::protocol().1,
-            disk_is_slow: sick_disk::is_slow(&self.server.engine, self.server.config.election_timeout),
+            disk_is_slow: slow_disk::is_slow(&self.server.engine, self.server.config.election_timeout),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
             origin: self.server.consensus.links().roster.caller().origin.number(),

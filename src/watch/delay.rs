@@ -4,7 +4,7 @@
 //! This costs at most one clock read per dispatcher step. The store supplies the publication time
 //! of the step's oldest revision, and a stream reads the clock anyway when it dequeues.
 
-use crate::callers::{ClientConn, ClientCounter};
+use crate::client_stats::{ClientConn, ClientCounter};
 use rusd_storage::measure::Histogram;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl DelayTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::callers::ClientStats;
+    use crate::client_stats::ClientStats;
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_stays_late_while_its_oldest_batch_is() {

@@ -36,7 +36,7 @@ pub mod delay;
 pub mod event;
 pub mod history;
 pub mod hub;
-pub mod interest;
+pub mod watcher_index;
 mod merge;
 pub mod range;
 pub mod recent;

@@ -11,7 +11,7 @@ use super::response::Response;
 use super::sending::SendTimer;
 use super::watcher::QUEUE_ITEMS;
 use super::watcher::{Delivery, Filters, StreamQueue, SyncState, QueueItem, Watcher};
-use crate::callers::ClientConn;
+use crate::client_stats::ClientConn;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt;

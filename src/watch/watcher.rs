@@ -3,7 +3,7 @@
 use super::delay::PendingSince;
 use super::event::{self, Event, Events};
 use super::range::KeyRange;
-use crate::callers::ClientConn;
+use crate::client_stats::ClientConn;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

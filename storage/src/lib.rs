@@ -15,7 +15,7 @@ pub mod cluster;
 pub mod command;
 pub mod engine;
 pub mod error;
-pub mod headway;
+pub mod progress;
 pub mod lessor;
 pub mod limits;
 pub mod measure;

@@ -14,11 +14,11 @@
 //! | `traces` | RPC spans, sent to a mock collector |
 //! | `waiting` | progress messages of a member that can't serve yet |
 
-mod begin;
+mod startup;
 mod dns;
 mod doctor;
-mod domain;
-mod end;
+mod srv_discovery;
+mod shutdown;
 mod logs;
 mod pings;
 mod proxies;
@@ -27,6 +27,6 @@ mod registry;
 #[path = "../fault/shim.rs"]
 mod shim;
 mod stopping;
-mod told;
+mod log_messages;
 mod traces;
 mod waiting;

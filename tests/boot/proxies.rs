@@ -1,7 +1,7 @@
 //! Failover through the TCP gateway and the gRPC proxy. Each scenario also runs against etcd's
 //! gateway and proxy.
 
-use crate::boot::domain::binaries;
+use crate::boot::srv_discovery::binaries;
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{Process, run};

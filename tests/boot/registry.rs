@@ -1,7 +1,7 @@
 //! Bootstrap through a discovery service (a registry in another cluster). Both registry and members
 //! may be rusd or etcd.
 
-use crate::boot::domain::{binaries, last_error};
+use crate::boot::srv_discovery::{binaries, last_error};
 use crate::harness::cluster::{Cluster, Member};
 use crate::harness::process::{RunOutput, run};
 use crate::harness::{self, TEST_TIMEOUT};

@@ -9,7 +9,7 @@ use crate::harness::eventually;
 use bytes::Bytes;
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
-use rusd::server::duties::self_check::{self, ScrubPace};
+use rusd::server::background::self_check::{self, ScrubPace};
 use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
 use rusd_storage::engine::{FrameId, LogEntry};
 use rusd_storage::raft::{Options, ResultSink, open};

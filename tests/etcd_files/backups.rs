@@ -1,7 +1,7 @@
 //! Periodic backups (`--rusd-backup-dir`).
 
 use crate::etcd_files::round::{Kind, restored};
-use crate::etcd_files::shop::{fill, rng, read_contents};
+use crate::etcd_files::dataset::{fill, rng, read_contents};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd};
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //! either server.
 
 use crate::etcd_files::round::{Kind, restored, restored_by, save, run_tool};
-use crate::etcd_files::shop::{etcd_cluster, fill, rng};
+use crate::etcd_files::dataset::{etcd_cluster, fill, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;

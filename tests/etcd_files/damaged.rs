@@ -1,6 +1,6 @@
 //! Corrupt files are rejected with one error line and exit code 1, and leave nothing behind.
 
-use crate::etcd_files::shop::{etcd_cluster, fill, rng};
+use crate::etcd_files::dataset::{etcd_cluster, fill, rng};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
 use crate::harness::{rusd, tool};

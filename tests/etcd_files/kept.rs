@@ -2,7 +2,7 @@
 //! `tests/etcd_files/stores`. Each is the data dir of a killed member, as `COMMIT.tar.gz`, with its
 //! expected content beside it.
 
-use crate::etcd_files::shop::{fill, rng, read_contents};
+use crate::etcd_files::dataset::{fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, skipped};

@@ -2,7 +2,7 @@
 //! clients write, watch and hold leases.
 
 use crate::etcd_files::load::Load;
-use crate::etcd_files::shop::{etcd_cluster, fill, rng};
+use crate::etcd_files::dataset::{etcd_cluster, fill, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::Process;

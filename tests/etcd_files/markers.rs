@@ -2,7 +2,7 @@
 //! restore if it is missing. Every rusd data dir has it, however it was created.
 
 use crate::etcd_files::round::{Kind, restored, save};
-use crate::etcd_files::shop::etcd_cluster;
+use crate::etcd_files::dataset::etcd_cluster;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, tool};

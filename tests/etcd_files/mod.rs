@@ -24,6 +24,6 @@ mod live;
 mod load;
 mod markers;
 mod round;
-mod shop;
+mod dataset;
 mod takeover;
 mod upgrade;

@@ -1,6 +1,6 @@
 //! Snapshot round trips: from etcd to rusd, back to etcd, and to rusd again.
 
-use crate::etcd_files::shop::{Contents, etcd_cluster, fill, rng, read_contents};
+use crate::etcd_files::dataset::{Contents, etcd_cluster, fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};

@@ -1,6 +1,6 @@
 //! Offline takeover: rusd starts with etcd's flags on an etcd data dir.
 
-use crate::etcd_files::shop::{etcd_cluster, fill, rng, read_contents};
+use crate::etcd_files::dataset::{etcd_cluster, fill, rng, read_contents};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd, tool};

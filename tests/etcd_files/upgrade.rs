@@ -3,7 +3,7 @@
 
 use crate::etcd_files::load::Load;
 use crate::etcd_files::round::{Kind, restored, save};
-use crate::etcd_files::shop::{fill, rng, read_contents};
+use crate::etcd_files::dataset::{fill, rng, read_contents};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};

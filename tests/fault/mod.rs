@@ -33,4 +33,4 @@ mod full_disks;
 mod interrupted;
 mod leaders;
 mod leases;
-mod sick_disks;
+mod disk_failures;

@@ -3,7 +3,7 @@
 
 use crate::fuzz::line::Line;
 use crate::fuzz::requests;
-use crate::fuzz::weight::measure_peak;
+use crate::fuzz::peak_memory::measure_peak;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;

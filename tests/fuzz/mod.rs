@@ -24,7 +24,7 @@ mod snapshots;
 mod storage;
 mod store;
 mod watches;
-mod weight;
+mod peak_memory;
 
 #[test]
 fn the_store_matches_the_model() {

@@ -1,6 +1,6 @@
 //! Every gateway endpoint, ordered so that each finds the state that it needs.
 
-use crate::gateway::talk::{HttpRequest, ServerPair, post};
+use crate::gateway::http_client::{HttpRequest, ServerPair, post};
 use std::collections::BTreeSet;
 
 /// Paths and bodies. Keys are `foo`, `a`, ... in base64.

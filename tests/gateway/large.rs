@@ -1,11 +1,11 @@
 //! Gateway requests and responses of realistic sizes.
 
-use crate::gateway::talk::{ServerPair, post};
+use crate::gateway::http_client::{ServerPair, post};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::fmt::Write;
 
-fn put(value_bytes: usize) -> crate::gateway::talk::HttpRequest {
+fn put(value_bytes: usize) -> crate::gateway::http_client::HttpRequest {
     let value: Vec<u8> = (0..=255u8).cycle().take(value_bytes).collect();
     post("kv/put", format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", STANDARD.encode(value)))
 }

@@ -1,6 +1,6 @@
 //! Malformed requests and unknown routes.
 
-use crate::gateway::talk::{HttpRequest, ServerPair, ask, post};
+use crate::gateway::http_client::{HttpRequest, ServerPair, ask, post};
 
 /// Bodies that aren't JSON, or aren't a valid put.
 const BODIES: &[&str] = &[

@@ -17,13 +17,13 @@
 //! | `large` | values of 1.5 MB, a LIST of 20,000 keys, oversized requests |
 
 mod calls;
-mod doors;
-mod inside;
+mod access;
+mod ui_api;
 mod large;
 mod malformed;
-mod odd;
-mod page;
+mod random_permissions;
+mod web_ui;
 mod sockets;
 mod streams;
-mod talk;
+mod http_client;
 mod users;

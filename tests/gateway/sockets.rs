@@ -1,6 +1,6 @@
 //! The gateway over WebSockets, as browsers use it.
 
-use crate::gateway::talk::{ServerPair, ask, masked, post};
+use crate::gateway::http_client::{ServerPair, ask, masked, post};
 use crate::harness::TEST_TIMEOUT;
 use futures::{SinkExt, StreamExt};
 use std::fmt::Write;

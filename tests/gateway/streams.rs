@@ -1,6 +1,6 @@
 //! Streaming responses: each message is one line, flushed immediately.
 
-use crate::gateway::talk::{HttpRequest, ServerPair, ask, masked, post};
+use crate::gateway::http_client::{HttpRequest, ServerPair, ask, masked, post};
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually};
 use base64::Engine;

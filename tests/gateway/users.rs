@@ -1,7 +1,7 @@
 //! Gateway authentication: tokens identify the user, and a client certificate's common name
 //! doesn't.
 
-use crate::gateway::talk::{ServerPair, masked, post};
+use crate::gateway::http_client::{ServerPair, masked, post};
 use crate::harness::TEST_TIMEOUT;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;

@@ -13,7 +13,7 @@ use crate::fault::world::World;
 use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::checker::Violation;
 use crate::linearizability::clients::kv;
-use crate::linearizability::tenants::{PREFIX, LeaseRecord};
+use crate::linearizability::lease_clients::{PREFIX, LeaseRecord};
 use crate::linearizability::watchers::WatchRecord;
 use rusd::pb::etcdserverpb::{LeaseLeasesRequest, RangeRequest};
 use std::collections::HashMap;

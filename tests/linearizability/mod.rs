@@ -17,11 +17,11 @@
 //!
 //! `FAULT_SEED` repeats the choices of a run, as far as real processes allow (`make fault SEED=`).
 
-mod checked;
+mod checker_tests;
 pub mod checker;
 pub mod clients;
 pub mod history;
-mod lease_checked;
+mod lease_checker_tests;
 pub mod lease_checker;
 mod mixture;
 pub mod model;
@@ -30,10 +30,10 @@ pub mod owners;
 pub mod perform;
 pub mod search;
 pub mod settle;
-pub mod stock;
-pub mod tenants;
+pub mod bulk;
+pub mod lease_clients;
 pub mod trial;
-mod watch_checked;
+mod watch_checker_tests;
 pub mod watch_checker;
 pub mod watchers;
 pub mod wire;

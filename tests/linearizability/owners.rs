@@ -5,7 +5,7 @@
 use crate::linearizability::checker::{PREFIX, Violation};
 use crate::linearizability::history::{Response, Call, Change, Log, Op, Operation};
 use crate::linearizability::model::{self, State};
-use crate::linearizability::stock;
+use crate::linearizability::bulk;
 use std::collections::{HashMap, HashSet};
 
 /// For each revision of the log, the operation that made it; `None` if it wasn't one of the
@@ -16,7 +16,7 @@ pub fn find(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>
     let mut owners: Vec<Option<usize>> = vec![None; log.revisions.len()];
     let mut orphans = Vec::new();
     for (place, (revision, changes)) in (log.first..).zip(&log.revisions).enumerate() {
-        if !changes.iter().any(|change| [PREFIX, stock::PREFIX].iter().any(|prefix| change.key.starts_with(prefix))) {
+        if !changes.iter().any(|change| [PREFIX, bulk::PREFIX].iter().any(|prefix| change.key.starts_with(prefix))) {
             continue;
         }
         match owner_of(changes, revision, &writers, &acknowledged) {

@@ -1,14 +1,14 @@
 //! One test run: clients and watchers use a cluster under faults, then the faults are healed and
 //! the history is checked.
 
-use super::{lease_checker, owners, settle, stock, workload};
+use super::{lease_checker, owners, settle, bulk, workload};
 use crate::fault::nemesis::FaultStats;
 use crate::fault::world::World;
 use crate::linearizability::checker::{self, Violation};
 use crate::linearizability::clients::{self, Shared};
 use crate::linearizability::history::{Response, Log, Operation, render};
 use crate::linearizability::search::{self, SLOTS, key};
-use crate::linearizability::tenants::{self, LeaseRecords};
+use crate::linearizability::lease_clients::{self, LeaseRecords};
 use crate::linearizability::watch_checker::{self, RunFacts, until};
 use crate::linearizability::watchers::{WatchRecord, Watcher};
 use crate::linearizability::wire::Range;
@@ -122,7 +122,7 @@ impl Trial {
         let clients = (0..load.clients).map(|number| tokio::spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max)));
         let mut clients: Vec<_> = clients.collect();
         let register = Arc::new(LeaseRecords::default());
-        clients.extend((0..load.tenants).map(|number| tokio::spawn(tenants::tenant(shared.clone(), register.clone(), number, seed))));
+        clients.extend((0..load.tenants).map(|number| tokio::spawn(lease_clients::tenant(shared.clone(), register.clone(), number, seed))));
         let mut watchers: Vec<_> = (0..FULL_WATCHERS).map(|_| Watcher::of_everything()).collect();
         watchers.push(Watcher::new(Range { from: key(0, 0), to: key(0, SLOTS) }, false, 0));
         watchers.push(Watcher::new(Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) }, true, 0));
@@ -135,7 +135,7 @@ impl Trial {
 
     /// Adds a large store, and the clients that work on it.
     pub async fn stock(&mut self, keys: usize, seed: u64) {
-        self.clients.extend(stock::open(&self.shared, keys, seed).await);
+        self.clients.extend(bulk::open(&self.shared, keys, seed).await);
     }
 
     /// Ends the run after this time. The nemesis sees that in `shared`.

@@ -13,7 +13,7 @@
 //! | `slow` | thousands of clients that don't read, don't write, or send nothing |
 
 mod calls;
-mod crowded;
+mod busy_connection;
 mod floods;
 mod garbage;
 mod memory;

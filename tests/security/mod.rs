@@ -11,5 +11,5 @@
 mod calls;
 pub mod certificates;
 mod issued;
-mod story;
+mod auth_commands;
 mod tls;

@@ -15,7 +15,7 @@ const ALLOWED: [[&str; 2]; 5] = [
     // TLS makes streams, and a stream knows the certificate that TLS has verified.
     ["transport/src/stream", "transport/src/tls"],
     // What a CA may sign is a part of its certificate, and judges other certificates.
-    ["transport/src/tls/x509/certificate", "transport/src/tls/x509/limits"],
+    ["transport/src/tls/x509/certificate", "transport/src/tls/x509/name_constraints"],
     ["transport/src/tls/x509/certificate", "transport/src/tls/x509/policies"],
 ];
 

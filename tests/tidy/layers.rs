@@ -28,7 +28,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
     let others = [
         "src/boot/tasks.rs",
         // Ports and signals.
-        "src/boot/listening.rs",
+        "src/boot/listeners.rs",
         "src/boot/signals.rs",
         "src/boot/mod.rs",
         // What is done once: elections begin, an entry is proposed, a round ends, others are asked
@@ -39,7 +39,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/server/requests/read.rs",
         // Tests.
         "src/boot/arenas.rs",
-        "src/server/consensus/reach.rs",
+        "src/server/consensus/peer_diagnosis.rs",
         "src/watch/tests",
     ];
     for word in ["tokio::spawn(", ".spawn("] {
@@ -60,7 +60,7 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
         assert_eq!(users(&["etcdfiles/src"], word, &[]), Vec::<String>::new(), "{word}");
     }
     assert_eq!(
-        users(&["src", "storage/src", "network/src"], "rusd_etcdfiles", &["src/backup/", "src/boot/replace.rs", "src/grpc/snapshot.rs"]),
+        users(&["src", "storage/src", "network/src"], "rusd_etcdfiles", &["src/backup/", "src/boot/live_takeover.rs", "src/grpc/snapshot.rs"]),
         Vec::<String>::new()
     );
 }

@@ -18,7 +18,7 @@ mod port;
 mod stream;
 mod target;
 pub mod tls;
-mod words;
+mod go_errors;
 
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open};

@@ -10,7 +10,7 @@
 //! | limit of h2 | its error | how legitimate clients stay below it |
 //! |---|---|---|
 //! | small unread DATA frames | `too_many_data_frames` | half of [`CONNECTION_WINDOW_BYTES`] |
-//! | empty DATA frames | `too_many_data_frames` | `src/http/legible.rs` removes them |
+//! | empty DATA frames | `too_many_data_frames` | `src/http/h2_compat.rs` removes them |
 //! | frames for closed streams | `too_many_internal_resets` | no limit: [`MAX_ERROR_RESETS`] |
 //! | streams reset before accept | `too_many_resets` | [`MAX_PENDING_RESET_STREAMS`] |
 //! | CONTINUATION frames | `too_many_continuations` | follows from [`MAX_HEADER_BYTES`] |

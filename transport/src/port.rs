@@ -8,7 +8,7 @@
 use crate::stream::{Address, Buffered, RejectedConnection, Socket, Stream, UNBUFFERED};
 use crate::target::socket_file;
 use crate::tls::Acceptor;
-use crate::words;
+use crate::go_errors;
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
@@ -249,7 +249,7 @@ async fn open(mut socket: Buffered, address: Address, acceptor: &Acceptor, plain
         Ok(Some(_)) if plain => Ok(Stream::plain(socket, address)),
         Ok(Some(_)) => {
             let why = "the client speaks without TLS; with it, its URL begins with https://".into();
-            Err(RejectedConnection { explanation: why, ..RejectedConnection::new(address, words::NO_TLS) })
+            Err(RejectedConnection { explanation: why, ..RejectedConnection::new(address, go_errors::NO_TLS) })
         }
         Ok(None) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, "EOF") }),
         Err(error) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, error.to_string()) }),

@@ -1,7 +1,7 @@
 //! A connection type that abstracts over TCP and Unix sockets, with or without TLS.
 
 use crate::tls::Certificate;
-use crate::words;
+use crate::go_errors;
 use socket2::SockRef;
 use std::fmt;
 use std::io;
@@ -173,7 +173,7 @@ macro_rules! carried {
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // In TLS 1.3 a client learns only from a read that the server has rejected it.
-        carried!(self, io => io.poll_read(cx, buffer)).map_err(words::to_go_error)
+        carried!(self, io => io.poll_read(cx, buffer)).map_err(go_errors::to_go_error)
     }
 }
 

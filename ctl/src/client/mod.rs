@@ -9,25 +9,25 @@
 //! | `http1.rs` | HTTP/1 requests, for metrics |
 //! | `error.rs` | errors |
 
-mod calls;
+mod rpc;
 mod connect;
-mod failure;
+mod error;
 mod lease;
-mod page;
+mod http1;
 mod watch;
 
-pub use calls::{method, prefix_end};
+pub use rpc::{method, prefix_end};
 pub use connect::EndpointConnector;
-pub use failure::{COMPACTED, RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, TOO_LARGE, TOO_MANY_OPS};
+pub use error::{COMPACTED, RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, TOO_LARGE, TOO_MANY_OPS};
 pub use lease::{Session, keep_alive};
-pub use page::{HttpResponse, http_get};
+pub use http1::{HttpResponse, http_get};
 pub use watch::{Watcher, WatchStream};
 
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::log::{self, Logger};
 use crate::pb::{AuthenticateRequest, AuthenticateResponse};
 use crate::settings::{Settings, User};
-use calls::Method;
+use rpc::Method;
 use connect::Connection;
 use futures::{Stream, future};
 use http::uri::PathAndQuery;
@@ -223,7 +223,7 @@ impl ClientInner {
     /// What an RPC was waiting for when its deadline expired.
     fn waited_for(&self) -> String {
         let last = self.last_error.lock().clone();
-        last.map_or_else(|| failure::DEADLINE_EXCEEDED.to_owned(), |error| format!("latest balancer error: {error}"))
+        last.map_or_else(|| error::DEADLINE_EXCEEDED.to_owned(), |error| format!("latest balancer error: {error}"))
     }
 
     fn report(&self, method: Method, attempt: u32, failure: RpcError) -> RpcError {

@@ -1,7 +1,7 @@
 //! Resumable watches. All watches of a `Watcher` are multiplexed on one stream, and resume at their
 //! next revision after a reconnect.
 
-use super::failure::{COMPACTED, RpcError, NO_LEADER};
+use super::error::{COMPACTED, RpcError, NO_LEADER};
 use super::{Client, method};
 use crate::pb::watch_request::RequestUnion;
 use crate::pb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};

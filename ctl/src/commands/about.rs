@@ -3,7 +3,7 @@
 use crate::Invocation;
 use crate::exit::{Exit, Outcome};
 use rusd_gocompat::quote;
-use crate::line::{find, help as help_text, options as options_text, script, text, usage};
+use crate::args::{find, help as help_text, options as options_text, script, text, usage};
 use crate::print::{stdout, stderr};
 
 /// The etcdctl version that this is compatible with.
@@ -16,7 +16,7 @@ pub async fn help(call: Invocation) -> Outcome {
         Ok((path, _)) => stdout(help_text(&path).as_bytes()),
         Err(_) => {
             let topic: Vec<String> = call.args.iter().map(|arg| format!("`{}`", text(arg))).collect();
-            let root = crate::line::CommandPath(vec![program]);
+            let root = crate::args::CommandPath(vec![program]);
             stderr(format_args!("Unknown help topic [{}]\n{}", topic.join(" "), usage(&root)));
         }
     }

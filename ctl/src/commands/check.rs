@@ -5,7 +5,7 @@ use crate::Invocation;
 use crate::client::{Client, RpcError, Deadline, client, method, http_get, prefix_end};
 use crate::exit::{BAD_VALUE, Exit, FAILED, INVALID_INPUT, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Arg, text};
+use crate::args::{Arg, text};
 use crate::pb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest,

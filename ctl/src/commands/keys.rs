@@ -5,7 +5,7 @@ use crate::Invocation;
 use crate::client::{COMPACTED, Client, RpcError, method, prefix_end, with_deadline};
 use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{parse_int, quote};
-use crate::line::{Flags, Arg, text};
+use crate::args::{Flags, Arg, text};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,

@@ -6,7 +6,7 @@ use super::watch::exec_error;
 use crate::Invocation;
 use crate::client::{Client, RpcError, Session, Watcher, method};
 use crate::exit::{BAD_ARGS, Exit, FAILED, Outcome, fail};
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::range_request::{SortOrder, SortTarget};

@@ -5,7 +5,7 @@ use crate::Invocation;
 use crate::client::{ClientInner, Deadline, method};
 use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
 use rusd_gocompat::{parse_uint, quote};
-use crate::line::text;
+use crate::args::text;
 use crate::pb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,

@@ -3,7 +3,7 @@
 use crate::Invocation;
 use crate::client::{COMPACTED, Client, Watcher, client, client_of, method, prefix_end};
 use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::log;
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;

@@ -1,7 +1,7 @@
 //! The implementations of etcdctl's commands. `tree.rs` declares their names and flags.
 
 pub mod about;
-pub mod access;
+pub mod auth;
 pub mod check;
 pub mod cluster;
 pub mod elect;
@@ -21,7 +21,7 @@ use crate::Invocation;
 use crate::client::{Client, Deadline, client};
 use crate::exit::{BAD_ARGS, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Arg, text};
+use crate::args::{Arg, text};
 use crate::print::Printer;
 use crate::settings::Settings;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use crate::Invocation;
 use crate::client::{Client, method, prefix_end};
 use crate::exit::{BAD_ARGS, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Arg, text};
+use crate::args::{Arg, text};
 use crate::pb::authpb::{Permission, permission::Type};
 use crate::pb::{
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest, AuthRoleGetResponse,

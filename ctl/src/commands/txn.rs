@@ -5,7 +5,7 @@ use super::split;
 use crate::Invocation;
 use crate::exit::{BAD_ARGS, Exit, INVALID_INPUT, Outcome, fail};
 use rusd_gocompat::{parse_int, quote, scan_quoted};
-use crate::line::{Command, find, text, usage};
+use crate::args::{Command, find, text, usage};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::{Compare, RequestOp, TxnRequest};

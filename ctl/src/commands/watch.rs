@@ -5,7 +5,7 @@ use crate::Invocation;
 use crate::client::{Watcher, WatchStream, client, prefix_end};
 use crate::exit::{BAD_ARGS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{Flags, Arg, text};
+use crate::args::{Flags, Arg, text};
 use crate::pb::WatchCreateRequest;
 use crate::print::{Printer, WatchUpdate, event_type, stdout, stderr_line};
 use std::ffi::{OsStr, OsString};

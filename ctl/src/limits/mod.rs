@@ -8,8 +8,8 @@ use crate::Invocation;
 use crate::client::{RpcError, client, method};
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg};
-use crate::own::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg};
+use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
 use crate::print::OutputBuffer;
 use std::ffi::OsString;
@@ -189,8 +189,8 @@ fn describe(failure: RpcError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::line::CommandPath;
-    use crate::own::PROGRAM;
+    use crate::args::CommandPath;
+    use crate::native::PROGRAM;
 
     fn subject(args: &[&str]) -> Result<(Subject, String), String> {
         let path = CommandPath(vec![&PROGRAM, &SET]);

@@ -7,7 +7,7 @@ use crate::commands::endpoint;
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{escape_unprintable, quote};
 use crate::log;
-use crate::own::USAGE_ERROR;
+use crate::native::USAGE_ERROR;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
 use crate::print::{Format, OutputBuffer, iec_bytes, json, table, stderr_line};
 use crate::settings::Settings;

@@ -2,7 +2,7 @@
 
 use crate::exit::{Outcome, fail};
 use rusd_gocompat::quote;
-use crate::own::USAGE_ERROR;
+use crate::native::USAGE_ERROR;
 
 /// Unit suffixes and their multipliers.
 const UNITS: [(&str, u64); 9] = [

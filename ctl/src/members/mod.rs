@@ -11,20 +11,20 @@
 //! | etcd | learner, so quorum is safe if it never starts | by `wait.rs` |
 
 mod change;
-mod judge;
+mod preflight;
 mod wait;
 
 use crate::Invocation;
 use crate::client::{Client, client_of};
 use crate::commands::member::{peer_urls, settings};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg, text};
+use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg, text};
 use crate::log::SILENT;
-use crate::own::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::print::{Format, OutputBuffer, stderr_line};
 use crate::status::{Cluster, Inspector, Member, PROBE_TIMEOUT, ConnectionArgs, connection_args};
 use change::Added;
-use judge::{Preflight, MemberSpec};
+use preflight::{Preflight, MemberSpec};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -7,9 +7,9 @@
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
 //! | `member_checks.rs` | per-member checks: space, certificates, alarms |
 
-use super::ailments;
+use super::member_checks;
 use super::member::{Member, Role};
-use super::scene::{Finding, CheckContext, Step, names};
+use super::report::{Finding, CheckContext, Step, names};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller clock skew is harmless.
@@ -21,18 +21,18 @@ impl CheckContext<'_> {
         [
             self.quorum_loss(),
             self.down(),
-            ailments::alarms(self),
+            member_checks::alarms(self),
             self.inconsistencies(),
             self.lagging(),
-            ailments::space(self),
-            ailments::certificates(self),
-            ailments::complaints(self),
+            member_checks::space(self),
+            member_checks::certificates(self),
+            member_checks::complaints(self),
             self.unstarted(),
             self.versions(),
             self.clocks(),
             self.learners(),
             self.voters(),
-            ailments::fragmented(self),
+            member_checks::fragmented(self),
         ]
         .concat()
     }

@@ -11,26 +11,26 @@
 //! Accepts etcdctl's flags and environment variables. Exits with 0 if healthy, 1 if something needs
 //! attention, and another code on a usage or authentication error.
 
-mod ailments;
+mod member_checks;
 mod cluster;
 mod findings;
 mod inspector;
 mod member;
-mod scene;
+mod report;
 mod show;
 #[cfg(test)]
 mod tests;
 
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::line::{self, DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg, text};
+use crate::args::{self, DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg, text};
 use crate::print::{Format, json, stdout};
 use crate::tree::GLOBAL;
 use crate::{Invocation, execute};
 pub(crate) use cluster::Cluster;
 pub(crate) use inspector::Inspector;
 pub(crate) use member::{Member, Role};
-pub(crate) use scene::ConnectionArgs;
-use scene::{Finding, CheckContext};
+pub(crate) use report::ConnectionArgs;
+use report::{Finding, CheckContext};
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -67,7 +67,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
     let args = match flags.parse(&raw_args) {
         Ok(args) => args,
         Err(message) => {
-            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::own::with_duration_hint(&message)));
+            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::native::with_duration_hint(&message)));
             return ExitCode::from(USAGE_ERROR);
         }
     };
@@ -89,7 +89,7 @@ pub const ABOUT: &str = COMMAND.about;
 /// Returns the help text.
 #[must_use]
 pub fn help() -> String {
-    line::help(&path())
+    args::help(&path())
 }
 
 /// Lists the flags for shell completion: long name, short name, whether it takes a value, and help.

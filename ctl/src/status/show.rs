@@ -1,10 +1,10 @@
 //! Text output: a table of members, then findings and suggested commands. Everything except
 //! commands fits in 80 columns.
 
-use super::ailments::days;
+use super::member_checks::days;
 use super::cluster::Cluster;
 use super::member::{Member, Role};
-use super::scene::Finding;
+use super::report::Finding;
 use crate::print::{OutputBuffer, iec_bytes};
 use rustix::termios::tcgetwinsize;
 use std::io::IsTerminal;

@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use super::member::{Alarm, Hash, Member, Role};
-use super::scene::{Finding, CheckContext, ConnectionArgs};
+use super::report::{Finding, CheckContext, ConnectionArgs};
 use super::show;
 
 const NOW: i64 = 1_800_000_000;

@@ -1,8 +1,8 @@
 //! The `user` and `role` subtrees of the command tree.
 
 use super::string;
-use crate::commands::{access, role};
-use crate::line::{ACCESS, DEFAULT_COMMAND, Command, Flag, FlagKind};
+use crate::commands::{auth, role};
+use crate::args::{ACCESS, DEFAULT_COMMAND, Command, Flag, FlagKind};
 
 pub const USER: Command = Command {
     usage: "user <subcommand>",
@@ -17,35 +17,35 @@ pub const USER: Command = Command {
                 string("new-user-password", "Password of the new user"),
                 Flag::bool("no-password", "Create the user without a password (client certificate authentication only)"),
             ],
-            run: Some(|call| Box::pin(access::add_user(call))),
+            run: Some(|call| Box::pin(auth::add_user(call))),
             ..DEFAULT_COMMAND
         },
-        Command { usage: "delete <user name>", about: "Delete a user", run: Some(|call| Box::pin(access::delete_user(call))), ..DEFAULT_COMMAND },
+        Command { usage: "delete <user name>", about: "Delete a user", run: Some(|call| Box::pin(auth::delete_user(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "get <user name> [options]",
             about: "Print a user's roles",
             flags: &[Flag::bool("detail", "Also print the roles' permissions")],
-            run: Some(|call| Box::pin(access::get_user(call))),
+            run: Some(|call| Box::pin(auth::get_user(call))),
             ..DEFAULT_COMMAND
         },
-        Command { usage: "list", about: "List all users", run: Some(|call| Box::pin(access::users(call))), ..DEFAULT_COMMAND },
+        Command { usage: "list", about: "List all users", run: Some(|call| Box::pin(auth::users(call))), ..DEFAULT_COMMAND },
         Command {
             usage: "passwd <user name> [options]",
             about: "Change a user's password",
             flags: &[Flag::new("interactive", FlagKind::Bool, "true", "Prompt for the password; with =false, read it from stdin")],
-            run: Some(|call| Box::pin(access::change_password(call))),
+            run: Some(|call| Box::pin(auth::change_password(call))),
             ..DEFAULT_COMMAND
         },
         Command {
             usage: "grant-role <user name> <role name>",
             about: "Grant a role to a user",
-            run: Some(|call| Box::pin(access::grant_role(call))),
+            run: Some(|call| Box::pin(auth::grant_role(call))),
             ..DEFAULT_COMMAND
         },
         Command {
             usage: "revoke-role <user name> <role name>",
             about: "Revoke a role from a user",
-            run: Some(|call| Box::pin(access::revoke_role(call))),
+            run: Some(|call| Box::pin(auth::revoke_role(call))),
             ..DEFAULT_COMMAND
         },
     ],

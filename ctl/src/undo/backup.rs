@@ -2,8 +2,8 @@
 //! memory.
 
 use crate::exit::{FAILED, Outcome, fail};
-use crate::line::Flags;
-use crate::own::USAGE_ERROR;
+use crate::args::Flags;
+use crate::native::USAGE_ERROR;
 use crate::pb::{KeyValue, RangeResponse, ResponseHeader};
 use crate::print::{Fields, Format, PrintKv as _, Printer, OutputBuffer, json};
 use prost::Message;

@@ -1,10 +1,10 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use crate::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
 use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::format_duration;
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
 use crate::pb::{

@@ -23,29 +23,29 @@
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
 
 mod backup;
-mod between;
+mod diff;
 mod cluster;
-mod difference;
-mod history;
-mod load;
+mod value_diff;
+mod replay;
+mod txn_size;
 mod pairs;
-mod past;
+mod key_history;
 mod plan;
 mod progress;
 mod recent;
 mod show;
 mod spool;
 mod target;
-mod words;
+mod cli;
 mod write;
 
 pub use backup::{Backup, BackupKey, OpenBackup, BackupQuery};
-pub use words::{diff_flags, get_flags, history_flags, undo_flags};
+pub use cli::{diff_flags, get_flags, history_flags, undo_flags};
 
 use crate::Invocation;
 use crate::client::client;
 use crate::exit::{FAILED, Outcome, fail};
-use crate::own::{Environment, USAGE_ERROR, start};
+use crate::native::{Environment, USAGE_ERROR, start};
 use crate::print::Format;
 use crate::settings::Settings;
 use cluster::Cluster;
@@ -53,43 +53,43 @@ use plan::{RestoreOptions, Confirmation, Plan, Source};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use words::KeyRange;
+use cli::KeyRange;
 
 /// Runs `rusd undo`. `arguments` are those after the command name.
 #[must_use]
 pub fn undo(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::UNDO, arguments, environment, |call| Box::pin(run_undo(call)))
+    start(&cli::UNDO, arguments, environment, |call| Box::pin(run_undo(call)))
 }
 
 /// Runs `rusd history`. `arguments` are those after the command name.
 #[must_use]
 pub fn history(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::HISTORY, arguments, environment, |call| Box::pin(run_history(call)))
+    start(&cli::HISTORY, arguments, environment, |call| Box::pin(run_history(call)))
 }
 
 /// Runs `rusd diff`. `arguments` are those after the command name.
 #[must_use]
 pub fn diff(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&words::DIFF, arguments, environment, |call| Box::pin(run_diff(call)))
+    start(&cli::DIFF, arguments, environment, |call| Box::pin(run_diff(call)))
 }
 
 /// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
 /// whose format this crate does not know.
 #[must_use]
 pub fn snapshot_get(arguments: Vec<OsString>, environment: Environment, open: OpenBackup) -> ExitCode {
-    start(&words::GET, arguments, environment, move |call| Box::pin(get(call, open)))
+    start(&cli::GET, arguments, environment, move |call| Box::pin(get(call, open)))
 }
 
 async fn run_history(mut call: Invocation) -> Outcome {
     let keys = KeyRange::one(&call.args)?;
     let settings = call.settings().await?;
-    past::show(&connect(&settings).await?, &keys, &call.flags).await
+    key_history::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
 async fn run_diff(mut call: Invocation) -> Outcome {
     let keys = KeyRange::from_prefix(&call.flags, &call.args)?;
     let settings = call.settings().await?;
-    between::show(&connect(&settings).await?, &keys, &call.flags).await
+    diff::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
 async fn run_undo(mut call: Invocation) -> Outcome {

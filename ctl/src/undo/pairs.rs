@@ -3,11 +3,11 @@
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::pb::KeyValue;
 use std::cmp::Ordering;
 use std::iter::Peekable;

@@ -3,14 +3,14 @@
 
 use super::backup::BackupKeys;
 use super::cluster::{Cluster, Pages};
-use super::load::TxnSize;
+use super::txn_size::TxnSize;
 use super::pairs::{Batch, Pair, Pairs, OldKeys, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use crate::exit::{FAILED, Outcome, fail};
-use crate::line::{Flags, Arg};
-use crate::own::USAGE_ERROR;
+use crate::args::{Flags, Arg};
+use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue};
 

@@ -1,14 +1,14 @@
 //! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
 use super::cluster::Cluster;
-use super::history::{self, ReplayEnd};
+use super::replay::{self, ReplayEnd};
 use super::target::{age, times};
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use crate::client::COMPACTED;
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use rusd_gocompat::{format_duration, quote};
-use crate::line::Arg;
-use crate::own::USAGE_ERROR;
+use crate::args::Arg;
+use crate::native::USAGE_ERROR;
 use crate::pb::watch_create_request::FilterType;
 use crate::pb::{Event, WatchCreateRequest};
 use crate::print::OutputBuffer;
@@ -59,7 +59,7 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(VecDeque<Deletion>
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        match history::read(cluster, request, newest, |event| add(&mut deletions, event)).await {
+        match replay::read(cluster, request, newest, |event| add(&mut deletions, event)).await {
             ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
             // The next watch delivers the retained events again.
             ReplayEnd::Compacted(revision) if revision > oldest => {

@@ -1,11 +1,11 @@
 //! Output of a restore, as text or JSON: the plan, the confirmation prompt, and the result.
 
 use super::plan::{Plan, ChangeKind, Tally};
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use super::write::WriteSummary;
 use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::print::{Format, OutputBuffer, iec_bytes, json, stdout};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};

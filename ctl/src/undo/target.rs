@@ -3,11 +3,11 @@
 
 use super::cluster::Cluster;
 use super::plan::Confirmation;
-use super::words::KeyRange;
+use super::cli::KeyRange;
 use crate::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::format_duration;
-use crate::line::Flags;
-use crate::own::USAGE_ERROR;
+use crate::args::Flags;
+use crate::native::USAGE_ERROR;
 use serde::Deserialize;
 use std::cmp::Reverse;
 use std::io;

@@ -4,13 +4,13 @@
 //! before, so history is checked too.
 
 use super::cluster::Cluster;
-use super::history;
-use super::load::TxnSize;
+use super::replay;
+use super::txn_size::TxnSize;
 use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
 use crate::client::{RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, TOO_LARGE, TOO_MANY_OPS};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::line::Arg;
+use crate::args::Arg;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
@@ -181,7 +181,7 @@ impl Writer<'_> {
                     *changed.entry(was.key.clone()).or_default() |= event.r#type() == EventType::Put && was.value == *value;
                 }
             };
-            match history::since(self.cluster, &keys, self.planned, on_event).await {
+            match replay::since(self.cluster, &keys, self.planned, on_event).await {
                 Ok(is_complete) => break is_complete,
                 Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
                 Err(_) => sleep(RETRY_DELAY).await,

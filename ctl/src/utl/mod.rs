@@ -7,7 +7,7 @@ mod show;
 
 use crate::commands::about;
 use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
-use crate::line::{DEFAULT_COMMAND, Command, Flag, FlagKind, text};
+use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, text};
 use crate::print::Format;
 use crate::{Invocation, start};
 use std::ffi::OsString;

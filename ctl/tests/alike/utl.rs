@@ -3,7 +3,7 @@
 //!
 //! Logs are not compared: upstream's contain source locations.
 
-use super::equal::without_descriptions;
+use super::normalize::without_descriptions;
 use super::side::{rusd, tool};
 use crate::{ports, skipped};
 use std::fmt::Write as _;

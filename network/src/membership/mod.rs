@@ -21,12 +21,12 @@
 
 mod admission;
 mod fencing;
-mod founding;
+mod bootstrap;
 mod voters;
 
 pub use admission::{MemberBinding, Verdict, admit};
 pub use fencing::{Acknowledged, FencingReason, LocalView, Leaderless, Rejection, Rejections};
-pub use founding::{BootstrapAction, InitialPeer, GracePeriod, decide_bootstrap, votes_for};
+pub use bootstrap::{BootstrapAction, InitialPeer, GracePeriod, decide_bootstrap, votes_for};
 pub use voters::{UnsafeChange, Voters, is_voter};
 
 /// The quorum size for this number of voters.

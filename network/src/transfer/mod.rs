@@ -7,15 +7,15 @@
 //! and resumes from it where that is safe (`rusd_storage::transfer::Progress`). Nothing is kept
 //! after corruption or a disk error.
 
-mod intake;
-mod lapsing;
+mod progress_log;
+mod expiring;
 mod partial;
 mod receive;
 mod send;
 
 use crate::timeouts::RESUME_WINDOW;
-use lapsing::ExpiringSlot;
-pub use lapsing::discard;
+use expiring::ExpiringSlot;
+pub use expiring::discard;
 use openraft::alias::SnapshotOf;
 pub use partial::PartialSnapshot;
 pub use receive::{ReceiveContext, receive};

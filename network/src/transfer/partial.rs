@@ -2,7 +2,7 @@
 //! the sender of the active one.
 
 use super::RESUME_WINDOW;
-use super::lapsing::{ExpiringSlot, discard};
+use super::expiring::{ExpiringSlot, discard};
 use crate::pb;
 use parking_lot::Mutex;
 use rusd_storage::raft::types::Vote;

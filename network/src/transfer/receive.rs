@@ -1,13 +1,13 @@
 //! The receiving side of a snapshot transfer: verifies the chunks and writes them to disk.
 
-use super::intake::ReceiveProgress;
-use super::lapsing::discard;
+use super::progress_log::ReceiveProgress;
+use super::expiring::discard;
 use super::{MAX_BUFFERED_CHUNKS, PartialSnapshot, Snapshot};
 use crate::{PeerMetrics, codec, pb};
 use pb::snapshot_part::Part;
 use rusd_storage::StorageError;
 use rusd_storage::engine::{Engine, MARGIN_BYTES};
-use rusd_storage::headway::ProgressTracker;
+use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::types::{LogId, Vote, position};
 use rusd_storage::transfer::Receiver;
 use std::time::Duration;

@@ -18,7 +18,7 @@
 
 mod log;
 mod requests;
-mod unbegun;
+mod failed_start;
 
 use super::contents::{self, Contents, ContentsError};
 use super::fingerprint;
@@ -212,7 +212,7 @@ impl TakeOver {
     pub fn begin(&self) -> Result<(), TakeOverError> {
         self.claim()?;
         self.finish_renames()?;
-        unbegun::clear(&self.member(), &self.wal())
+        failed_start::clear(&self.member(), &self.wal())
     }
 
     fn finish_renames(&self) -> Result<(), TakeOverError> {

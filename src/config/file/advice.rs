@@ -1,7 +1,7 @@
 //! Suggestions for unknown keys and wrongly typed values in a configuration file.
 
 use super::super::flags::{self, Flag, FlagKind};
-use super::super::{meant, value};
+use super::super::{suggestions, value};
 use super::types::is_list;
 use super::{NOT_IN_FILES, block_of};
 use serde_json::Value;
@@ -14,14 +14,14 @@ pub fn suggest_key(name: &str, in_block: bool) -> Option<String> {
         true => name.starts_with(prefix),
         false => !NOT_IN_FILES.contains(name) && block_of(name).is_none(),
     });
-    let known = meant::nearest(name, flags.chain(BLOCKS.into_iter().filter(|_| !in_block)))?;
+    let known = suggestions::nearest(name, flags.chain(BLOCKS.into_iter().filter(|_| !in_block)))?;
     Some(format!("did you mean {}?", known.strip_prefix(prefix).unwrap_or(&known).trim_start_matches('-')))
 }
 
 /// Suggests how to write a value that has the wrong type.
 pub fn suggest_value(flag: &Flag, value: &Value) -> Option<String> {
     let advice = |text: &str| {
-        let advice = meant::value(flag.name, flag.kind, text);
+        let advice = suggestions::value(flag.name, flag.kind, text);
         if value::check(flag.kind, text).is_ok() { format!("write {text}") } else { advice }
     };
     match (flag.kind, value) {

@@ -12,20 +12,20 @@
 //! Formats, status codes and error messages match etcd's. Requests are fully buffered before
 //! parsing, up to the size that etcd accepts; responses are streamed.
 
-mod answer;
+mod response;
 mod headers;
 mod json;
-mod refusal;
+mod error;
 mod request;
 mod routes;
 mod schema;
-mod socket;
+mod websocket;
 
 use super::serve::ConnInfo;
 use super::drain_body;
 use crate::grpc::deadline;
-use crate::grpc::front::{Middleware, RequestBody};
-use answer::JsonResponse;
+use crate::grpc::middleware::{Middleware, RequestBody};
+use response::JsonResponse;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -57,8 +57,8 @@ impl Gateway {
 
     /// Handles a request whose path starts with `/v3/`.
     pub async fn answer(&self, conn: &ConnInfo, request: Request) -> Response {
-        match socket::is_upgrade(request.headers()) {
-            true => socket::upgrade_response(self, conn, request),
+        match websocket::is_upgrade(request.headers()) {
+            true => websocket::upgrade_response(self, conn, request),
             false => self.call(&conn.remote, &conn.disconnected, request).await,
         }
     }
@@ -69,13 +69,13 @@ impl Gateway {
         let status = match routes::find(request.uri().path()) {
             Some(method) if request.method() == Method::POST && !headers::has_method_override(request.headers()) => {
                 let outcome = disconnected.run_until_cancelled(self.dispatch(remote, disconnected, method, request)).await;
-                return outcome.unwrap_or_else(|| Err(cancelled())).unwrap_or_else(|status| refusal::unary_error(&status));
+                return outcome.unwrap_or_else(|| Err(cancelled())).unwrap_or_else(|status| error::unary_error(&status));
             }
             Some(_) => Status::unimplemented("Method Not Allowed"),
             None => Status::not_found("Not Found"),
         };
         drain_body(request.into_body()).await;
-        refusal::unary_error(&status)
+        error::unary_error(&status)
     }
 
     async fn dispatch(
@@ -101,7 +101,7 @@ impl Gateway {
         };
         Ok(match with_deadline(deadline, rpc).await {
             Ok((response, permit)) => JsonResponse::new(response, method, deadline, disconnected.clone(), permit).send().await,
-            Err(status) if method.is_server_streaming => refusal::stream_error(&status),
+            Err(status) if method.is_server_streaming => error::stream_error(&status),
             Err(status) => return Err(status),
         })
     }

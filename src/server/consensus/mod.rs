@@ -27,16 +27,16 @@
 //! The lease clock uses `leases::Leadership`, for which a member is the leader only once it has
 //! applied the first entry of its term.
 
-pub mod dead_leader;
+pub mod fast_failover;
 pub mod election;
-pub mod hand_over;
+pub mod leader_transfer;
 pub mod heartbeats;
-mod leadership;
+mod leader_log;
 pub mod log_purging;
-pub mod majority;
+pub mod quorum_loss;
 pub mod membership;
-pub mod reach;
-mod standing;
+pub mod peer_diagnosis;
+mod learner_status;
 mod start;
 mod view;
 pub mod waiters;
@@ -45,10 +45,10 @@ pub use start::StartError;
 pub use view::RaftStatus;
 
 use crate::server::Error;
-use crate::server::consensus::standing::LearnerStatus;
+use crate::server::consensus::learner_status::LearnerStatus;
 use crate::server::consensus::view::{LeaderCache, RaftView};
 use crate::server::consensus::waiters::Waiters;
-use crate::server::turnover::LeaderChange;
+use crate::server::leader_change::LeaderChange;
 use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;

@@ -3,10 +3,10 @@
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::server::consensus::Consensus;
-use crate::server::consensus::standing::LearnerStatus;
+use crate::server::consensus::learner_status::LearnerStatus;
 use crate::server::consensus::view::{LeaderCache, view_of};
 use crate::server::consensus::waiters::Waiters;
-use crate::server::turnover::LeaderChange;
+use crate::server::leader_change::LeaderChange;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};

@@ -1,7 +1,7 @@
 //! The local view of Raft leadership. `mod.rs` lists which query to use and how stale each can be.
 
 use crate::server::consensus::Consensus;
-use crate::server::consensus::leadership::LeaderLogger;
+use crate::server::consensus::leader_log::LeaderLogger;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;

@@ -7,7 +7,7 @@
 
 use crate::server::Error;
 use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
-use crate::server::turnover::{LeaderView, LeaderChange};
+use crate::server::leader_change::{LeaderView, LeaderChange};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::VecDeque;

@@ -4,18 +4,18 @@
 //! | limit | enforced by |
 //! |---|---|
 //! | writes per second | `src/grpc/kv.rs` |
-//! | requests in flight | `src/grpc/front/in_flight.rs` |
+//! | requests in flight | `src/grpc/middleware/in_flight.rs` |
 //! | size | all members, at apply time: `storage/src/apply/size.rs` |
 //!
 //! The limits are defined in the replicated state; this module tracks their current usage. Without
 //! limits a check costs one relaxed load.
 
-mod rate;
+mod token_bucket;
 
-use crate::callers::LimitExceeded;
+use crate::client_stats::LimitExceeded;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rate::{TokenBucket, Writes};
+use token_bucket::{TokenBucket, Writes};
 use rusd_storage::apply::State;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::proposal::Command;

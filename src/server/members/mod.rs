@@ -21,7 +21,7 @@ use crate::config::{Config, urls};
 use crate::identity;
 use crate::server::Error;
 use crate::server::consensus::Consensus;
-use crate::server::consensus::hand_over::LeaderTransfer;
+use crate::server::consensus::leader_transfer::LeaderTransfer;
 use crate::server::consensus::membership::AppendFailure;
 use crate::server::consensus::waiters::{ProposalFailure, Waiter, Waiters};
 use crate::server::leases::Leases;

@@ -1,14 +1,14 @@
 //! The two request paths through consensus: writes are proposed, and linearizable reads use
 //! ReadIndex.
 
-mod backlog;
+mod admission;
 pub mod downgrade;
 pub mod principal;
 pub mod propose;
 pub mod quota;
 pub mod read;
-pub mod readers;
-mod round;
-mod times;
+pub mod version_gate;
+mod batcher;
+mod latency;
 
-pub use times::RequestMetrics;
+pub use latency::RequestMetrics;

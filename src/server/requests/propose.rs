@@ -16,10 +16,10 @@ use crate::server::Error;
 use crate::server::consensus::Consensus;
 use crate::server::consensus::waiters::{ProposalFailure, Waiter, Waiters};
 use crate::server::requests::RequestMetrics;
-use crate::server::requests::backlog::ProposalBudget;
+use crate::server::requests::admission::ProposalBudget;
 use crate::server::requests::principal::Principal;
-use crate::server::requests::readers::VersionGate;
-use crate::server::turnover::LeaderView;
+use crate::server::requests::version_gate::VersionGate;
+use crate::server::leader_change::LeaderView;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
@@ -104,7 +104,7 @@ impl Proposer {
             requests,
             engine,
             version_gate,
-            budget: ProposalBudget::new(crate::allowance::memory_bytes()),
+            budget: ProposalBudget::new(crate::memory_limit::memory_bytes()),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
             election_timeout: config.election_timeout,

@@ -17,7 +17,7 @@
 use crate::server::Error;
 use crate::server::consensus::Consensus;
 use crate::server::consensus::waiters::Waiters;
-use crate::server::requests::round::Batcher;
+use crate::server::requests::batcher::Batcher;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::errors::RaftError;

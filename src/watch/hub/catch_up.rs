@@ -1,7 +1,7 @@
 //! Catch-up task: syncs unsynced watchers from history, which is read and matched outside the lock.
 
 use super::super::event::{Event, Events};
-use super::super::interest::{GroupId, WatcherIndex};
+use super::super::watcher_index::{GroupId, WatcherIndex};
 use super::super::watcher::{SyncState, QueueItem, Watcher};
 use super::{CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY, BATCH_BYTES};
 use rusd_storage::Record;

@@ -6,19 +6,19 @@
 //! history outside the lock.
 
 mod catch_up;
-mod keep;
-mod shared;
+mod retention;
+mod state;
 
 use super::delay::{DelayMetrics, PublishTimes};
 use super::event::{self, Event};
 use super::history::History;
-use super::interest::{GroupId, WatcherIndex};
+use super::watcher_index::{GroupId, WatcherIndex};
 use super::range::KeyRange;
 use super::recent::RecentEvents;
 use super::sending::SendTimes;
 use super::watcher::{StreamQueue, SyncState, QueueItem, EventBatch, Watcher};
-use crate::allowance;
-use crate::callers::{ClientConn, Client};
+use crate::memory_limit;
+use crate::client_stats::{ClientConn, Client};
 use parking_lot::Mutex;
 use rusd_storage::Record;
 use rusd_storage::measure::Counter;
@@ -100,7 +100,7 @@ struct HubState {
     /// Streams that requested progress up to a revision not yet dispatched.
     awaiting_progress: Vec<(Arc<StreamQueue>, i64)>,
     /// Events recently missed by a watcher with a full queue.
-    missed: Option<keep::MissedEvents>,
+    missed: Option<retention::MissedEvents>,
     /// Events per group of the batch being built; empty between batches.
     matched: Vec<Vec<Arc<Event>>>,
 }
@@ -147,7 +147,7 @@ impl Hub {
             missed: None,
             matched: Vec::new(),
         };
-        let events_bytes_max = (allowance::memory_bytes() / EVENT_MEMORY_DIVISOR).max(MIN_EVENT_MEMORY_BYTES) as usize;
+        let events_bytes_max = (memory_limit::memory_bytes() / EVENT_MEMORY_DIVISOR).max(MIN_EVENT_MEMORY_BYTES) as usize;
         Arc::new(Self {
             history,
             shared: Mutex::new(shared),
@@ -328,7 +328,7 @@ impl Hub {
             }
             let wake_at = if let Step::Failed = step {
                 // The next read may succeed, but GC must not wait for it forever.
-                if failing.get_or_insert_with(Instant::now).elapsed() > keep::GRACE_PERIOD {
+                if failing.get_or_insert_with(Instant::now).elapsed() > retention::GRACE_PERIOD {
                     self.history.keep_from(i64::MAX);
                 }
                 Some(Instant::now() + READ_RETRY_DELAY)

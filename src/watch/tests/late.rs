@@ -1,7 +1,7 @@
 //! Reporting of late events.
 
 use super::{CreateRequest, Fixture, collect, create, next};
-use crate::callers::{ClientStats, ClientCounter};
+use crate::client_stats::{ClientStats, ClientCounter};
 use crate::watch::WatchStream;
 use crate::watch::delay::LATE_THRESHOLD;
 use crate::watch::stream::Options;

@@ -4,7 +4,7 @@
 //! Each entry is one unit (atomic change set) of the state log: `begin`, the changes of every part,
 //! `publish`, `end`.
 
-mod about;
+mod describe;
 mod alarm;
 mod auth;
 mod cluster;
@@ -12,15 +12,15 @@ mod compare;
 mod kv;
 mod lease;
 mod limits;
-mod permit;
+mod authorize;
 mod read_txn;
 mod recover;
 mod size;
 mod txn;
 
-pub use about::quoted;
+pub use describe::quoted;
 pub use compare::holds;
-pub use permit::AuthPrecheck;
+pub use authorize::AuthPrecheck;
 pub use read_txn::{may_read_txn, ranges, read_txn};
 pub(crate) use recover::StateRecovery;
 
@@ -270,7 +270,7 @@ impl State {
     }
     /// Predicts from this member's current state whether a user is authorized for a command.
     pub fn precheck_auth(&self, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
-        if self.is_auth_enabled() { permit::precheck(&self.parts(), user, auth_revision, command) } else { AuthPrecheck::Allowed }
+        if self.is_auth_enabled() { authorize::precheck(&self.parts(), user, auth_revision, command) } else { AuthPrecheck::Allowed }
     }
     /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {
@@ -353,7 +353,7 @@ impl State {
         measures.applies[kind as usize].took(matches!(result, Ok(_) | Err(Rejection::Compacted)), took);
         if let Some(expected) = self.slow_threshold.filter(|slow_threshold| took > *slow_threshold) {
             measures.slow.inc();
-            let request = proposal.command.as_ref().map(about::request);
+            let request = proposal.command.as_ref().map(describe::request);
             tracing::warn!(
                 ?took,
                 expected_duration = ?expected,
@@ -388,7 +388,7 @@ fn command(parts: &StateParts, position: LogPosition, proposal: &Proposal) -> Re
         return Ok(Err(rejection));
     }
     if parts.auth.is_enabled()
-        && let Err(rejection) = permit::check(parts, proposal, command)
+        && let Err(rejection) = authorize::check(parts, proposal, command)
     {
         return Ok(Err(rejection.into()));
     }

@@ -13,7 +13,7 @@
 //! ([`replacing_any`]). For most grants both rules agree, and those are logged in the form that all
 //! members can read.
 
-use super::order;
+use super::go_sort;
 use crate::command::Permission;
 
 fn is_for_same_range(one: &Permission, other: &Permission) -> bool {
@@ -28,7 +28,7 @@ pub(super) fn replacing_first(granted: &[Permission], new: &Permission) -> Vec<P
         Some(old) => old.kind = new.kind,
         None => {
             permissions.push(new.clone());
-            order::sort(&mut permissions);
+            go_sort::sort(&mut permissions);
         }
     }
     permissions

@@ -28,9 +28,9 @@
 //! Passwords are hashed and verified before anything is proposed; this module holds only hashes,
 //! which no `Debug` output shows. For tokens see [`crate::command::TokenChange`].
 
-mod backwards;
+mod interval_tree;
 mod grants;
-mod order;
+mod go_sort;
 mod permissions;
 mod ranges;
 mod rules;

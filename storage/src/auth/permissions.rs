@@ -1,6 +1,6 @@
 //! A user's effective key permissions: the union over all its roles.
 
-use super::backwards::{IntervalTree, is_inverted};
+use super::interval_tree::{IntervalTree, is_inverted};
 use super::ranges::RangeSet;
 use crate::command::Permission;
 use crate::command::permission::Kind;

@@ -2,8 +2,8 @@
 //! the responses from applying them.
 
 mod encoded;
-mod hidden;
-mod later;
+mod redacted;
+mod deferred;
 mod limits;
 mod nested;
 mod range;
@@ -20,8 +20,8 @@ mod generated {
 }
 pub use encoded::{EntryPayloadKind, EncodedProposal, PROPOSAL_BYTES_MAX, InvalidProposal};
 pub use generated::*;
-pub use hidden::Hidden;
-pub use later::Later;
+pub use redacted::Hidden;
+pub use deferred::Later;
 pub use nested::{NESTED_MAX, Nested};
 pub use since::{DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE, since};
 pub use tokens::TokenChange;

@@ -11,7 +11,7 @@
 //! `FORMAT` also contains `journal` while a journal may hold the newest writes.
 
 use super::files::{LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
-use super::place::StorePath;
+use super::store_path::StorePath;
 use super::space::free_bytes;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;

@@ -20,8 +20,8 @@ pub use writable::open_unlocked;
 use super::files::{allocate, failed};
 use super::frame::Header;
 use super::journal;
-use super::pages;
-use super::place::StorePath;
+use super::page_cache;
+use super::store_path::StorePath;
 use super::sled_reader::SEGMENT_BYTES;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
@@ -333,7 +333,7 @@ impl Disk {
     /// Records a clean shutdown for the next start. Call it right after a sync.
     pub fn record_clean_shutdown(&self) {
         if !self.without_sync {
-            pages::record_clean_shutdown(&self.file, &self.path);
+            page_cache::record_clean_shutdown(&self.file, &self.path);
         }
     }
 

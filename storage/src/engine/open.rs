@@ -24,7 +24,7 @@ use super::state::FrameLocation;
 use super::writer::{Writer, decode_position};
 use super::{Engine, FrameId, Inner, Options, Recovered, Shared, RecoveryEvent, StateFrame};
 use crate::error::StorageError;
-use crate::headway::ProgressTracker;
+use crate::progress::ProgressTracker;
 use crate::types::LogPosition;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};

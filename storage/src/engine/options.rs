@@ -1,6 +1,6 @@
 //! Engine configuration and fault-injection hooks.
 
-use crate::headway::ProgressTracker;
+use crate::progress::ProgressTracker;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Free disk space, and the thresholds derived from the disk's size.
 
-use super::root::may_use_reserved_blocks;
+use super::reserved_blocks::may_use_reserved_blocks;
 use std::path::Path;
 
 /// The headroom is an eighth of the disk, within these bounds.

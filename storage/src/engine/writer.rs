@@ -17,7 +17,7 @@
 
 mod changes;
 mod cutover;
-mod full;
+mod disk_full;
 mod switch;
 
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};

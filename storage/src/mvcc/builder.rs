@@ -4,8 +4,8 @@ use super::Store;
 use super::entry::{IndexEntry, ChangeRef, PruneOutcome};
 use super::index::KeyIndex;
 use super::item::PackedKv;
-use super::order::{self, HeadedKv};
-use super::resident::{CacheBudget, CacheUsage};
+use super::key_sort::{self, HeadedKv};
+use super::value_cache::{CacheBudget, CacheUsage};
 use super::tree::KeyTree;
 use crate::statelog::StateLog;
 use crate::types::Record;
@@ -72,7 +72,7 @@ impl StoreBuilder {
         self.insert_sorted(usize::MAX);
         let mut batch = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_CHANGES));
         self.batch_bytes = 0;
-        order::sort(&mut batch);
+        key_sort::sort(&mut batch);
         self.sorted = batch.into_iter();
     }
 

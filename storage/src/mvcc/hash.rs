@@ -1,6 +1,6 @@
 //! etcd's HashKV: the CRC-32C of the history, encoded as in etcd's `key` bucket.
 
-use super::{CHUNK_RECORDS, ReadError, Store, etcd_form};
+use super::{CHUNK_RECORDS, ReadError, Store, etcd_encoding};
 use crate::error::{Rejection, StorageError};
 use crate::measure::{Histogram, Stopwatch};
 use crate::types::Record;
@@ -132,8 +132,8 @@ impl Store {
             let counting: Vec<&Record> = records.iter().filter(counts).collect();
             drop(index);
             for record in counting {
-                etcd_form::put_key(record, &mut bytes);
-                etcd_form::put_value(record, &mut bytes);
+                etcd_encoding::put_key(record, &mut bytes);
+                etcd_encoding::put_value(record, &mut bytes);
             }
         }
         hashing.hash = crc32c::crc32c_append(hashing.hash, &bytes);

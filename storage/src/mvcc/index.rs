@@ -3,9 +3,9 @@
 
 use super::entry::IndexEntry;
 use super::item::PackedKv;
-use super::resident::{CacheBudget, CacheUsage};
+use super::value_cache::{CacheBudget, CacheUsage};
 use super::tree::KeyTree;
-use super::turns::CountDeltas;
+use super::count_deltas::CountDeltas;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 
 use super::entry::KeyVersion;
 use super::read::PinnedRange;
-use super::walk::{BatchLimits, RangeKey, ScanCursor, kvs, missing};
+use super::scan::{BatchLimits, RangeKey, ScanCursor, kvs, missing};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::{KeyValue, Revision};

@@ -16,24 +16,24 @@
 //! | 5 | put | 4 | 2 | kept: it is newer |
 
 #[cfg(test)]
-mod at_size;
+mod scale_tests;
 mod builder;
 mod check;
 mod compact;
 mod entry;
-pub mod etcd_form;
+pub mod etcd_encoding;
 mod hash;
-mod held;
+mod read_budget;
 mod index;
 mod item;
 mod leaf;
 mod listing;
-mod order;
-mod pages;
-mod parts;
-mod previous;
+mod key_sort;
+mod readahead;
+mod partitions;
+mod prev_kv;
 mod read;
-mod resident;
+mod value_cache;
 mod retention;
 mod search;
 mod spans;
@@ -41,18 +41,18 @@ mod sum;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod turns;
+mod count_deltas;
 mod txn;
-mod walk;
-mod weight;
-mod whole;
+mod scan;
+mod read_cost;
+mod leased_keys;
 
 pub use builder::StoreBuilder;
 pub use check::CheckProgress;
 pub use compact::Pin;
-pub use held::MIN_READ_BATCH_BYTES;
+pub use read_budget::MIN_READ_BATCH_BYTES;
 pub use listing::{RangeListing, KvShape};
-pub use parts::{KeyPartition, prefix_end};
+pub use partitions::{KeyPartition, prefix_end};
 pub use read::{MaybeDeferred, PinnedRange, RangeCursor};
 pub use search::{RangeSearch, SearchHit};
 pub use spans::Spans;
@@ -66,7 +66,7 @@ use crate::types::Record;
 use compact::{Pins, CompactionWork};
 use hash::HashState;
 use index::KeyIndex;
-use pages::Readahead;
+use readahead::Readahead;
 use parking_lot::{Mutex, RwLock};
 use retention::WatchRetention;
 use std::collections::VecDeque;

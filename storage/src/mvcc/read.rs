@@ -1,7 +1,7 @@
 //! Range reads, with etcd's semantics.
 
 use super::compact::Pin;
-use super::walk::{BatchLimits, RangeKey, ScanCursor, kvs};
+use super::scan::{BatchLimits, RangeKey, ScanCursor, kvs};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::command::{SortOrder, SortTarget};

@@ -7,7 +7,7 @@
 use super::entry::KeyVersion;
 use super::item::PackedKv;
 use super::read::PinnedRange;
-use super::walk::{ScanCursor, missing};
+use super::scan::{ScanCursor, missing};
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::Revision;

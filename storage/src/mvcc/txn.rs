@@ -4,7 +4,7 @@
 use super::entry::IndexEntry;
 use super::item::PackedKv;
 use super::read::MAX_INLINE_KEYS;
-use super::walk::{BatchLimits, ScanCursor, missing};
+use super::scan::{BatchLimits, ScanCursor, missing};
 use super::{MaybeDeferred, ReadError, Store, in_range};
 use crate::command::{DeleteRange, Put, Range};
 use crate::error::{Rejection, StorageError};

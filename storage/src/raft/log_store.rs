@@ -4,7 +4,7 @@
 //! is an entry without payload. A body that begins with a zero byte, as no protobuf message does,
 //! is `0, flags, membership length (u32 LE), membership, command`.
 
-use super::sole::SingleMemberTracker;
+use super::single_member::SingleMemberTracker;
 use super::types::{Command, Entry, LogId, Payload, TypeConfig, Vote, log_id, membership_from_state, membership_to_state, position};
 use super::{damaged, durable};
 use crate::apply::State;

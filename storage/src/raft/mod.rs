@@ -1,23 +1,23 @@
 //! openraft's storage traits, implemented on the engine and the state machine. Only this module,
 //! the network crate and `src/server` use openraft.
 
-mod alone;
-mod contradiction;
+mod force_new_cluster;
+mod divergence;
 mod defragment;
 mod import;
 mod inspect;
 pub mod log_store;
 mod responder;
-mod sole;
+mod single_member;
 mod state_machine;
 pub mod types;
 
-pub use contradiction::{LeaderLogClaim, can_share_log};
+pub use divergence::{LeaderLogClaim, can_share_log};
 pub use import::{ImportEnd, Import};
 pub use inspect::inspect;
 pub use log_store::{LogStore, VoteCell};
 pub use responder::{ProposalLoss, ProposalLossSink, Responder};
-pub use sole::{SingleMemberTracker, Voters};
+pub use single_member::{SingleMemberTracker, Voters};
 pub use state_machine::{StateMachine, run_blocking};
 
 use crate::apply::{StateRecovery, State};

@@ -1,7 +1,7 @@
 //! The Raft state machine: openraft's `RaftStateMachine` on [`State`]. It applies batches of
 //! entries, provides snapshots at a pinned revision, and installs received ones.
 
-use super::sole::SingleMemberTracker;
+use super::single_member::SingleMemberTracker;
 use super::types::{
     Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id, membership_from_state, membership_to_state, position,
 };

@@ -11,7 +11,7 @@ pub(crate) mod open;
 mod read;
 mod recovery;
 mod self_check;
-mod sweep;
+mod gc;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -76,7 +76,7 @@ pub struct StateLog {
     /// it.
     applied: Mutex<Option<LogPosition>>,
     table: RwLock<FrameTable>,
-    gc: Mutex<sweep::GcState>,
+    gc: Mutex<gc::GcState>,
     measures: Arc<Measures>,
 }
 

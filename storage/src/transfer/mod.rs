@@ -19,11 +19,11 @@
 //! where the image is stored.
 
 mod import;
-mod moment;
+mod pinned_state;
 mod progress;
 
 pub use import::Import;
-pub use moment::PinnedState;
+pub use pinned_state::PinnedState;
 pub use progress::{SnapshotGuard, Progress};
 
 use crate::apply::{StateParts, StateRecovery};

@@ -10,16 +10,16 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod disk;
-mod engine_judge;
+mod engine_checker;
 mod engine_model;
 mod engine_trace;
-mod flips;
+mod corruption;
 mod member_trace;
 mod record;
 mod rng;
 
 use disk::{Disk, LOSSES, Loss};
-use engine_judge::Progress;
+use engine_checker::Progress;
 use engine_trace::{TraceOptions, Trace};
 use rng::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -172,7 +172,7 @@ fn sweep_engine(trace: &Trace, points: &[CrashPoint]) -> usize {
     let judged = sweep(Disk::default(), &trace.ops, points, |image, point, made| {
         made[seen..].iter().for_each(|op| progress.see(op, trace));
         seen = made.len();
-        engine_judge::check_image(image, trace, &progress, point.at % 4 == 0)
+        engine_checker::check_image(image, trace, &progress, point.at % 4 == 0)
     });
     record::skip_syncs(false);
     println!("{} steps, {} operations, {judged} images judged", trace.steps.len(), trace.ops.len());
@@ -233,7 +233,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         seen = made.len();
         let before = Disk::of(image);
         record::start(image);
-        let result = engine_judge::check_image(image, &trace, &progress, false);
+        let result = engine_checker::check_image(image, &trace, &progress, false);
         let ops = record::stop();
         result?;
         // The first cuts are already sharded. Sharding these too would leave most of them in no
@@ -241,7 +241,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
         second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
         record::skip_syncs(true);
-        judged += sweep(before, &ops, &second, |image, _, _| engine_judge::check_image(image, &trace, &progress, true));
+        judged += sweep(before, &ops, &second, |image, _, _| engine_checker::check_image(image, &trace, &progress, true));
         record::skip_syncs(false);
         Ok(())
     });
@@ -285,14 +285,14 @@ fn corrupt(bits: bool, some: u64) {
     let _alone = SERIAL.lock();
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path().join("member");
-    let expected = flips::store(&directory, !bits);
-    let files = flips::files(&directory);
-    let (mut rng, mut count) = (Rng::new(seed()), flips::Outcomes::default());
+    let expected = corruption::store(&directory, !bits);
+    let files = corruption::files(&directory);
+    let (mut rng, mut count) = (Rng::new(seed()), corruption::Outcomes::default());
     record::skip_syncs(true);
     for (at, file) in files.iter().enumerate() {
-        let mut damages = flips::damages(file, bits);
+        let mut damages = corruption::damages(file, bits);
         choose(&mut damages, some, part(), &mut rng);
-        damages.into_iter().for_each(|damage| flips::damage(&directory, &files, at, damage, &expected, &mut count));
+        damages.into_iter().for_each(|damage| corruption::damage(&directory, &files, at, damage, &expected, &mut count));
     }
     record::skip_syncs(false);
     println!("{count:?}");

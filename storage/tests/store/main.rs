@@ -19,24 +19,24 @@
 //! | `self_check` | the index checked against the disk |
 //! | `defragment`, `online_defrag` | defragmentation at startup and while in use |
 
-mod anew;
+mod interrupted_replace;
 mod apply;
 mod auth;
 #[path = "../common/mod.rs"]
 mod common;
-mod contradictions;
+mod divergence;
 mod defragment;
 mod engine;
 mod engine_scale;
 mod grants;
 mod journal;
 mod large;
-mod last;
+mod revision_exhaustion;
 mod leases;
 mod limits;
 mod raft;
 mod resume;
 mod self_check;
-mod smaller;
+mod online_defrag;
 mod snapshot;
 mod untouched;

@@ -14,11 +14,11 @@ mod common;
 mod parse;
 mod script;
 mod show;
-mod teller;
+mod runner;
 
 use script::Script;
 use std::path::{Path, PathBuf};
-use teller::Runner;
+use runner::Runner;
 
 /// How a script is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

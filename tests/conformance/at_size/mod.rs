@@ -16,12 +16,12 @@ mod both;
 mod keys;
 mod reply;
 mod steps;
-mod story;
+mod scenario;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
-use story::{Plan, Scenario};
+use scenario::{Plan, Scenario};
 
 const KEYS: std::ops::RangeInclusive<f64> = 5_000.0..=300_000.0;
 

@@ -3,7 +3,7 @@
 //!
 //! It only knows etcd's messages, and nothing of the commands in rusd's log.
 
-mod refuse;
+mod validate;
 mod txn;
 
 use bytes::Bytes;
@@ -174,7 +174,7 @@ impl Model {
     }
 
     pub fn range(&self, request: &pb::RangeRequest) -> ModelResult<pb::RangeResponse> {
-        refuse::range(request)?;
+        validate::range(request)?;
         self.range_at(request, self.revision)
     }
 
@@ -204,7 +204,7 @@ impl Model {
     }
 
     pub fn put(&mut self, request: &pb::PutRequest) -> ModelResult<pb::PutResponse> {
-        refuse::put(request)?;
+        validate::put(request)?;
         self.guard(true)?;
         self.may_put(request)?;
         self.fits(|model| drop(model.put_in(request, &mut Changes::default())))?;
@@ -223,7 +223,7 @@ impl Model {
     }
 
     pub fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> ModelResult<pb::DeleteRangeResponse> {
-        refuse::delete(request)?;
+        validate::delete(request)?;
         self.guard(false)?;
         let mut changes = Changes::default();
         let response = self.delete_in(request, &mut changes);

@@ -1,7 +1,7 @@
 //! Transactions in the model. The path is chosen on the state before the transaction, and validated
 //! before anything is written.
 
-use super::{ModelResult, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, refuse, within};
+use super::{ModelResult, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, validate, within};
 use bytes::Bytes;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
@@ -26,7 +26,7 @@ fn puts(request: &pb::TxnRequest) -> bool {
 
 impl Model {
     pub fn txn(&mut self, request: &pb::TxnRequest, operations_max: usize) -> ModelResult<pb::TxnResponse> {
-        refuse::txn(request, operations_max)?;
+        validate::txn(request, operations_max)?;
         self.guard(puts(request))?;
         let path = self.path(request);
         self.may_run(&path, &mut Vec::new())?;

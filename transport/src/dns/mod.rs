@@ -6,7 +6,7 @@
 mod config;
 mod message;
 
-use crate::words;
+use crate::go_errors;
 use message::{Query, Reply};
 use config::ResolvConf;
 use simple_dns::TYPE;
@@ -48,7 +48,7 @@ enum Failure {
     Misbehaving,
     #[error("i/o timeout")]
     Timeout,
-    #[error("{}", words::system(.0))]
+    #[error("{}", go_errors::system(.0))]
     Io(#[from] io::Error),
 }
 

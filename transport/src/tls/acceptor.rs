@@ -5,9 +5,9 @@ use super::pair::CertResolver;
 use super::settings::{Settings, TlsError, Versions};
 use super::verify::Verifier;
 use super::x509::Certificate;
-use super::{addresses, refusal};
+use super::{addresses, rejection};
 use crate::stream::{Address, Buffered, RejectedConnection, RemotePeer, Stream};
-use crate::words;
+use crate::go_errors;
 use rustls::crypto::SecureRandom;
 use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
@@ -76,7 +76,7 @@ impl Acceptor {
             start.client_hello().server_name().unwrap_or_default().clone_into(&mut server_name);
             start.into_stream(self.config.clone()).await
         };
-        let stream = match refusal::run_handshake(handshake).await {
+        let stream = match rejection::run_handshake(handshake).await {
             Ok(stream) => stream,
             Err((error, refused)) => return Err(RejectedConnection { server_name, ..self.refused(address, &error, refused) }),
         };
@@ -92,16 +92,16 @@ impl Acceptor {
     }
 
     /// Explains a failed handshake.
-    fn refused(&self, address: Address, error: &io::Error, refused: Option<refusal::RejectedCertificate>) -> RejectedConnection {
+    fn refused(&self, address: Address, error: &io::Error, refused: Option<rejection::RejectedCertificate>) -> RejectedConnection {
         let (certificate, why) = match refused {
             Some(refused) => (Some(refused.certificate), refused.explanation),
             None => {
                 let now_secs = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
                 let trusted = self.verifier.as_ref().and_then(|verifier| verifier.trusted_file());
-                (None, refusal::explain_handshake(error, self.presented.0.get().leaf.as_ref(), trusted, now_secs))
+                (None, rejection::explain_handshake(error, self.presented.0.get().leaf.as_ref(), trusted, now_secs))
             }
         };
-        RejectedConnection { explanation: why, hung_up: hung_up(error), ..RejectedConnection::new(RemotePeer { address, certificate }, words::of_io(error)) }
+        RejectedConnection { explanation: why, hung_up: hung_up(error), ..RejectedConnection::new(RemotePeer { address, certificate }, go_errors::of_io(error)) }
     }
 }
 

@@ -7,7 +7,7 @@ use super::settings::{Settings, TlsError};
 use super::verify::Verifier;
 use super::x509::Certificate;
 use crate::stream::{Address, Buffered, RemotePeer, Stream};
-use crate::words;
+use crate::go_errors;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -65,7 +65,7 @@ impl Connector {
         let host = host.strip_suffix('.').unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let protocols = if grpc { vec![b"h2".to_vec()] } else { Vec::new() };
-        let stream = self.tls.with_alpn(protocols).connect(name, socket).await.map_err(words::to_go_error)?;
+        let stream = self.tls.with_alpn(protocols).connect(name, socket).await.map_err(go_errors::to_go_error)?;
         let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = presented.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
         Ok(Stream::tls(TlsStream::Client(stream), RemotePeer { address, certificate }))

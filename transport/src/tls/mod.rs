@@ -33,7 +33,7 @@ mod in_use;
 mod issue;
 mod pair;
 pub mod pem;
-mod refusal;
+mod rejection;
 mod settings;
 mod short_rsa;
 mod suites;

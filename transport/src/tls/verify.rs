@@ -5,7 +5,7 @@ use super::file_content::FileContent;
 use super::files::{Reloading, content};
 use super::in_use::{self, CertificateInUse};
 use super::pem;
-use super::refusal;
+use super::rejection;
 use super::settings::{Allowed, Settings, TlsError};
 use super::trust::roots;
 use super::x509::{Certificate, Hash, ChainError, Roots, Scheme, revoked, verify};
@@ -56,7 +56,7 @@ impl Verifier {
         let sent = sent.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
         let Err((error, explanation)) = self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
         if host.is_none() {
-            refusal::record(leaf, explanation);
+            rejection::record(leaf, explanation);
         }
         Err(error)
     }
@@ -64,14 +64,14 @@ impl Verifier {
     /// Verifies the parsed certificates. An error comes with an explanation for the operator.
     fn verify_peer(&self, leaf: &Certificate, sent: &[Certificate], host: Option<&str>, now_secs: i64) -> Result<(), (Error, String)> {
         verify(leaf, sent, &self.roots.get(), host, now_secs)
-            .map_err(|refusal| (to_rustls_error(&refusal, host.is_some()), refusal::explain_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
+            .map_err(|refusal| (to_rustls_error(&refusal, host.is_some()), rejection::explain_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
         // As in etcd, a CRL applies regardless of its issuer, and to every certificate that was
         // sent.
         if let Some(file) = &self.revoked {
             let list = file.get();
             let is_revoked = |one: &Certificate| (*list).as_ref().is_none_or(|serials| serials.contains(&one.serial));
             if is_revoked(leaf) || sent.iter().any(is_revoked) {
-                return Err((CertificateError::Revoked.into(), refusal::explain_revocation(file.paths(), list.is_some())));
+                return Err((CertificateError::Revoked.into(), rejection::explain_revocation(file.paths(), list.is_some())));
             }
         }
         let is_allowed = match &self.allowed {
@@ -80,7 +80,7 @@ impl Verifier {
             Allowed::Hosts(hosts) => hosts.iter().any(|host| leaf.matches_host(host)),
         };
         // The alert that follows is `bad certificate`, which etcd's clients know.
-        if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), refusal::explain_allow_list(&self.allowed))) }
+        if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), rejection::explain_allow_list(&self.allowed))) }
     }
 
     /// The trusted CAs, unless verification is skipped.

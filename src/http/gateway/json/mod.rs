@@ -13,13 +13,13 @@ mod number;
 mod read;
 mod scan;
 mod text;
-mod unreadable;
+mod error;
 mod wire;
 mod write;
 
 pub use read::read;
 pub use scan::{EofState, JsonScanner};
-pub use unreadable::ParseError;
+pub use error::ParseError;
 pub use write::{JsonWriter, escape};
 
 #[cfg(test)]

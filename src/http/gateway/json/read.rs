@@ -5,7 +5,7 @@
 use super::super::schema::{Field, FieldKind, SCHEMA};
 use super::number::{parse_integer, parse_quoted_integer};
 use super::text;
-use super::unreadable::ParseError;
+use super::error::ParseError;
 use super::wire::WireEncoder;
 use base64::Engine;
 use base64::alphabet::{self, Alphabet};

@@ -1,6 +1,6 @@
 //! Decodes JSON string literals, with Go's error messages.
 
-use super::unreadable::ParseError;
+use super::error::ParseError;
 use rusd_gocompat::quote;
 use std::borrow::Cow;
 

@@ -6,7 +6,7 @@ use super::{Disk, RingName};
 use crate::engine::files::failed;
 use crate::engine::frame::{self, Header};
 use crate::engine::sled_reader::{DEFAULT_TREE, SledReader};
-use crate::engine::{Options, journal, pages, readable};
+use crate::engine::{Options, journal, page_cache, readable};
 use crate::error::StorageError;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -34,7 +34,7 @@ impl Disk {
         // Linux reports writeback errors to each descriptor open at the time, so keep this one.
         let file = OpenOptions::new().read(true).write(!options.read_only).open(&file_path).map_err(failed("open", &file_path))?;
         if !options.read_only {
-            pages::sync_and_invalidate(&file, path).map_err(failed("sync", &file_path))?;
+            page_cache::sync_and_invalidate(&file, path).map_err(failed("sync", &file_path))?;
             readable::check(&file).map_err(failed("read", &file_path))?;
         }
         let mut disk = Self::new(path, file, options);

@@ -3,7 +3,7 @@
 use super::{Disk, RingName, guarded};
 use crate::engine::files::{disable_copy_on_write, failed, keep_owner, sync_directory};
 use crate::engine::sled_reader::SEGMENT_BYTES;
-use crate::engine::{Options, pages};
+use crate::engine::{Options, page_cache};
 use crate::error::StorageError;
 use std::fs::{self, File, OpenOptions};
 use std::path::Path;
@@ -39,7 +39,7 @@ impl Disk {
     pub fn make_writable(&self, options: &Options) -> Result<(), StorageError> {
         let mut stored = self.stored.write();
         let Some(reader) = stored.as_ref().map(|stored| &stored.reader) else { return Ok(()) };
-        pages::clear_clean_shutdown(&self.path).map_err(failed("write", &self.path))?;
+        page_cache::clear_clean_shutdown(&self.path).map_err(failed("write", &self.path))?;
         let entries = fs::read_dir(&*self.path).map_err(failed("list", &self.path))?.flatten().map(|entry| entry.path());
         let unfinished = entries.filter(|path| path.extension().is_some_and(|extension| extension == "generating"));
         for path in unfinished.chain(reader.foreign_snapshots().iter().cloned()) {

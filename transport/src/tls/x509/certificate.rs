@@ -3,7 +3,7 @@
 //! Unused fields aren't parsed: CRL distribution points, for example, may be malformed.
 
 use super::der::{self, BOOLEAN, Fields, INTEGER, OCTETS, SEQUENCE, SET, compound, simple};
-use super::limits::NameConstraints;
+use super::name_constraints::NameConstraints;
 use super::policies::Policies;
 use super::signature::{Key, Scheme};
 use super::{Malformed, names};

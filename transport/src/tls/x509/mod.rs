@@ -28,17 +28,17 @@ mod certificate;
 mod chain;
 mod der;
 mod hosts;
-mod limits;
+mod name_constraints;
 mod names;
 mod policies;
-mod revoked;
+mod crl;
 mod signature;
 #[cfg(test)]
 pub(super) mod tests;
 
 pub use certificate::Certificate;
 pub(super) use chain::{ChainError, Roots, verify};
-pub(super) use revoked::revoked;
+pub(super) use crl::revoked;
 pub use signature::{Curve, Hash, Key, Scheme};
 
 /// Returns the first DER SEQUENCE in `bytes`.

@@ -1,0 +1,166 @@
+//! Health checks of individual members: alarms, quota, disk space, certificate expiry and
+//! fragmentation.
+
+use super::member::Member;
+use super::report::{Finding, CheckContext, Step, names};
+use crate::print::iec_bytes;
+
+/// Quota usage at which a finding is reported.
+const QUOTA_WARN_PERCENT: u64 = 80;
+/// Matches the threshold at which a rusd member starts to warn in its log.
+const CERT_WARN_DAYS: i64 = 30;
+const DAY_SECS: i64 = 24 * 60 * 60;
+/// The metric gives the remaining time, so the expiry derived from it is off by a few seconds.
+const EXPIRY_TOLERANCE_SECS: u64 = 60;
+/// Smaller databases are not worth defragmenting.
+const MIN_DEFRAG_BYTES: u64 = 100 << 20;
+
+fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -> Finding {
+    Finding { name, members: vec![member.name.clone()], text, next }
+}
+
+/// Reports active alarms, deduplicated: every member lists all of them.
+pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let mut alarms = Vec::new();
+    for alarm in scene.reachable().flat_map(|member| &member.alarms) {
+        if !alarms.contains(&alarm) {
+            alarms.push(alarm);
+        }
+    }
+    let of = |alarm: &super::member::Alarm| scene.cluster.members.iter().find(|member| member.id == alarm.member_id);
+    let mut found: Vec<Finding> = Vec::new();
+    for alarm in alarms {
+        let member = of(alarm);
+        let name = member.map_or("unknown member", |member| &member.name);
+        let members: Vec<&Member> = member.into_iter().collect();
+        let (kind, text, next) = match &alarm.name[..] {
+            "NOSPACE" => {
+                ("alarm_nospace", format!("NOSPACE alarm on {name}: the cluster rejects writes. {}", nospace_remedy(member)), free_space(scene, true))
+            }
+            "CORRUPT" => (
+                "alarm_corrupt",
+                format!(
+                    "CORRUPT alarm: data on {} is inconsistent with the other members, so writes are rejected. Find the corrupt member, keep its data dir, replace it, and disarm the alarm.",
+                    member.map_or("some member", |member| &member.name)
+                ),
+                vec![scene.connection.ctl("endpoint hashkv --cluster"), scene.connection.ctl("alarm disarm")],
+            ),
+            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.connection.ctl("alarm list")]),
+        };
+        found.push(Finding { name: kind, members: names(&members), text, next });
+    }
+    found
+}
+
+/// Returns the remedy for NOSPACE, depending on whether the disk or the quota is exhausted.
+fn nospace_remedy(member: Option<&Member>) -> String {
+    let quota = member.and_then(|member| Some((member.db_size_bytes?, member.quota_bytes?)));
+    let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
+    match (quota, disk) {
+        (_, Some((free, low))) if free < low => {
+            format!("Its disk has {} free. Free disk space, then disarm the alarm.", iec_bytes(free))
+        }
+        (Some((size, quota)), _) => {
+            format!("Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; current keys are kept.", iec_bytes(size), iec_bytes(quota))
+        }
+        _ => "Compact, defragment and disarm the alarm; current keys are kept.".to_owned(),
+    }
+}
+
+/// The commands that reclaim database space.
+fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
+    let revision = scene.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
+    let all: Vec<&Member> = scene.reachable().collect();
+    let mut steps = vec![scene.connection.ctl(&format!("compaction {revision}")), scene.connection.ctl_at(&all, "defrag")];
+    steps.extend(is_alarmed.then(|| scene.connection.ctl("alarm disarm")));
+    steps
+}
+
+/// Warns about quota and disk usage before an alarm is raised.
+pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let alarmed = |member: &Member| member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id);
+    for member in scene.reachable().filter(|member| !alarmed(member)) {
+        if let (Some(size), Some(quota)) = (member.db_size_bytes, member.quota_bytes)
+            && let Some(percent) = (u128::from(size) * 100).checked_div(u128::from(quota))
+            && percent >= u128::from(QUOTA_WARN_PERCENT)
+        {
+            let text = format!(
+                "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
+                member.name,
+                iec_bytes(quota)
+            );
+            found.push(finding("quota", member, text, free_space(scene, false)));
+        }
+        if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
+            && free < low.saturating_mul(2)
+        {
+            let text = format!("Low disk space on {}: {} free. Writes are rejected below {}.", member.name, iec_bytes(free), iec_bytes(low));
+            found.push(finding("disk", member, text, vec![Step { on: Some(member.name.clone()), command: "df -h".into() }]));
+        }
+    }
+    found
+}
+
+pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for member in &scene.cluster.members {
+        let sides = match (member.certificate_ends, member.peer_certificate_ends) {
+            // Most members use one certificate for both.
+            (Some(client), Some(peer)) if client.abs_diff(peer) < EXPIRY_TOLERANCE_SECS => {
+                vec![("client and peer", "--cert-file and --peer-cert-file", client)]
+            }
+            (client, peer) => {
+                let client = client.map(|expiry| ("client", "--cert-file", expiry));
+                client.into_iter().chain(peer.map(|expiry| ("peer", "--peer-cert-file", expiry))).collect()
+            }
+        };
+        for (audience, flag, expiry) in sides {
+            let left = expiry - scene.now_secs;
+            if left >= CERT_WARN_DAYS * DAY_SECS {
+                continue;
+            }
+            let when = if left < 0 { format!("expired {} ago", days(-left)) } else { format!("expires in {}", days(left)) };
+            let text = format!(
+                "The {audience} certificate of {} {when}. Replace the file given by {flag}; no restart is needed.",
+                member.name
+            );
+            let command = "openssl x509 -noout -subject -enddate -in FILE".into();
+            found.push(finding("certificate", member, text, vec![Step { on: Some(member.name.clone()), command }]));
+        }
+    }
+    found
+}
+
+/// Formats a duration in minutes, hours or days.
+pub fn days(secs: i64) -> String {
+    match secs {
+        ..3600 => format!("{} min", (secs / 60).max(1)),
+        3600..172_800 => format!("{} h", secs / 3600),
+        _ => format!("{} days", secs / DAY_SECS),
+    }
+}
+
+/// Reports errors from members that no other check covers.
+pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let of = |member: &Member| {
+        let each = member.complaints.iter().map(|complaint| format!("Error on {}: {complaint}.", member.name));
+        each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)])).collect::<Vec<_>>()
+    };
+    scene.reachable().flat_map(of).collect()
+}
+
+/// Reports databases that are mostly free space.
+pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let sizes = scene.reachable().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
+    let fragmented = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
+    let text = |name: &str, size, used| {
+        format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", iec_bytes(size), iec_bytes(used))
+    };
+    fragmented
+        .map(|(member, size, used)| {
+            let next = vec![scene.connection.ctl_at(&[member], "defrag")];
+            finding("store_loose", member, text(&member.name, size, used), next)
+        })
+        .collect()
+}

@@ -1,0 +1,119 @@
+//! Listeners: serves the client, metrics and peer ports.
+//!
+//! | port | runtime | served from | until |
+//! |---|---|---|---|
+//! | peers | consensus | before a quorum is awaited | process exit: a leader transfer needs them |
+//! | metrics | front | when the member is assembled | the last request has finished |
+//! | clients | front | when it has caught up | the first signal; then requests are drained |
+
+use super::{BootError, DRAIN_TIMEOUT};
+use crate::config::KeepAlive;
+use crate::grpc::Api;
+use crate::grpc::middleware::Middleware;
+use crate::http;
+use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
+use crate::server::Server;
+use rusd_transport::{Listener as Open, Port};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+
+/// The client listeners, and the tokens that stop them.
+pub struct Listeners {
+    front: tokio::runtime::Handle,
+    /// The member.
+    pub api: Api,
+    /// Stops serving clients.
+    pub shutdown: CancellationToken,
+    /// One task per client port, each of which waits for its requests.
+    pub tasks: TaskTracker,
+    /// Stops what must outlive the client requests.
+    pub end: CancellationToken,
+}
+
+impl Listeners {
+    /// `front` is the runtime that serves clients.
+    pub fn new(front: tokio::runtime::Handle, api: Api, end: CancellationToken) -> Self {
+        Self { front, api, shutdown: CancellationToken::new(), tasks: TaskTracker::new(), end }
+    }
+
+    /// Serves clients until `shutdown`.
+    pub fn serve_clients(&self, client: Vec<Port>, client_http: Vec<Port>) -> Result<(), BootError> {
+        let _entered = self.front.enter();
+        let front = Middleware::new(self.api.clone());
+        let pages = http::client_router(self.api.clone(), &front);
+        let min_ping_interval = self.api.server.config.keep_alive.min_ping_interval;
+        let (front, traffic, pings) = match client_http.is_empty() {
+            true => (front.with_http_routes(pages.clone()), "grpc+http", PingPolicy::WithoutTls(min_ping_interval)),
+            false => (front, "grpc", PingPolicy::Always(min_ping_interval)),
+        };
+        for port in client {
+            log_serving(&port, traffic);
+            self.spawn(serve::serve(open(port)?, front.clone(), ServeOptions { pings, ..self.terms(ConnKind::Client) }));
+        }
+        for port in client_http {
+            log_serving(&port, "http");
+            self.spawn(serve::serve_http(open(port)?, pages.clone(), self.terms(ConnKind::Client)));
+        }
+        Ok(())
+    }
+
+    /// Serves the metrics ports until `end`.
+    pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
+        let _entered = self.front.enter();
+        for port in ports {
+            let terms = ServeOptions { shutdown: self.end.clone(), grace: Duration::ZERO, ..self.terms(ConnKind::Other) };
+            self.front.spawn(serve::serve_router(open(port)?, http::metrics_router(self.api.clone()), terms));
+        }
+        Ok(())
+    }
+
+    fn terms(&self, guest: ConnKind) -> ServeOptions {
+        let (shutdown, keep_alive) = (self.shutdown.clone(), self.api.server.config.keep_alive);
+        ServeOptions { endpoint: "client", conn_kind: guest, shutdown, grace: DRAIN_TIMEOUT, keep_alive, pings: PingPolicy::Never }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn_on(task, &self.front);
+    }
+}
+
+/// Serves the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
+pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: Vec<Port>) -> Result<(), BootError> {
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
+        .build_v1()
+        .expect("made from our protocols");
+    let services = Routes::new(service.into_server()).add_service(reflection).prepare().into_axum_router();
+    let clients_at = server.config.advertise_client_urls.join(" and ");
+    let router = services.merge(http::peer_router(server.clone())).fallback(move |request| http::wrong_port(request, clients_at.clone()));
+    for port in ports {
+        let terms = ServeOptions {
+            endpoint: "peer",
+            conn_kind: ConnKind::Other,
+            // (5) of `assemble.rs`: this is never cancelled.
+            shutdown: CancellationToken::new(),
+            grace: Duration::ZERO,
+            keep_alive: KeepAlive::default(),
+            pings: PingPolicy::Never,
+        };
+        tokio::spawn(serve::serve_router(open(port)?, router.clone(), terms));
+    }
+    Ok(())
+}
+
+/// Logs how a port is served, with etcd's messages.
+fn log_serving(port: &Port, traffic: &str) {
+    if port.accepts_plaintext() {
+        tracing::info!(traffic, address = %port, "serving client traffic insecurely; this is strongly discouraged!");
+    }
+    if port.accepts_tls() {
+        tracing::info!(traffic, address = %port, "serving client traffic securely");
+    }
+}
+
+fn open(port: Port) -> Result<Open, BootError> {
+    port.listen().map_err(BootError::Listener)
+}

@@ -1,0 +1,115 @@
+//! Graceful shutdown: stop accepting, transfer leadership, drain requests, close the store. If that
+//! takes more than a second, the log and systemd show what it waits for.
+//!
+//! | step | waits for | a second signal |
+//! |---|---|---|
+//! | transfer leadership | another member | leaves it to an election |
+//! | drain requests | clients | cuts them off |
+//! | checkpoint the leases' remaining TTLs | the disk | skips the wait: leases then last longer |
+//! | close the store | the disk | has no effect for `FORCED_CLOSE_TIMEOUT` |
+//!
+//! Only a single-member cluster checkpoints the leases.
+//!
+//! Everything acknowledged is already durable, so the process may exit in any of these steps, just
+//! as it may be killed at any time.
+
+use super::listeners::Listeners;
+use super::notify;
+use super::signals::Signals;
+use crate::http::serve;
+use crate::server::Server;
+use parking_lot::Mutex;
+use rusd_storage::progress::{LogBackoff, format_duration};
+use std::time::Duration;
+
+/// Total timeout of the leader transfer attempts. Shutdown must not wait for a slow election, which
+/// proceeds without this member.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A shutdown that takes longer logs what it waits for.
+const LOG_AFTER_SECS: u64 = 1;
+/// Interval between checks whether a log line is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the store may take to close after a second signal.
+pub const FORCED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the shutdown is waiting for.
+#[derive(Debug, Default)]
+struct ShutdownStep(Mutex<&'static str>);
+
+impl ShutdownStep {
+    fn set(&self, what: &'static str) {
+        *self.0.lock() = what;
+    }
+
+    async fn report(&self) {
+        let mut reminder = LogBackoff::after(LOG_AFTER_SECS);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if !reminder.is_due() {
+                continue;
+            }
+            let mut what = (*self.0.lock()).to_owned();
+            if what == CLIENTS {
+                what = format!("{what} (connections: {})", serve::clients());
+            }
+            let so_far = format_duration(reminder.elapsed());
+            tracing::info!(so_far, "still shutting down: waiting for {what}; send a second signal to stop waiting");
+            notify::stopping(&format!("shutting down: waiting for {what}"));
+        }
+    }
+}
+
+const CLIENTS: &str = "client requests to finish";
+
+/// Shuts the member down. A `healthy` one transfers leadership first. Requests may continue for
+/// `drain_timeout`.
+pub async fn shut_down(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals) {
+    let step = ShutdownStep::default();
+    tokio::select! {
+        () = steps(listeners, healthy, drain_timeout, signals, &step) => {}
+        () = step.report() => unreachable!("it never returns"),
+    }
+}
+
+async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals, step: &ShutdownStep) {
+    let server = &listeners.api.server;
+    notify::stopping("shutting down");
+    listeners.shutdown.cancel();
+    listeners.tasks.close();
+    if healthy {
+        step.set("another member to take over leadership");
+        signals.force.run_until_cancelled(transfer_leadership(server)).await;
+    }
+    step.set(CLIENTS);
+    let _ = signals.force.run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait())).await;
+    step.set("the disk");
+    if healthy {
+        // A single member is still the leader here, and no client can renew a lease any more.
+        signals.force.run_until_cancelled(listeners.api.leases.checkpoint_all()).await;
+    }
+    listeners.end.cancel();
+    server.consensus.shutdown().await;
+    let (engine, state) = (server.engine.clone(), server.state.clone());
+    let close = move || {
+        state.flush();
+        engine.close()
+    };
+    match tokio::task::spawn_blocking(close).await {
+        Ok(Ok(())) => tracing::info!("closed the member"),
+        Ok(Err(error)) if healthy => tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log"),
+        _ => {}
+    }
+}
+
+/// Transfers leadership, so that the other members don't have to wait for an election.
+async fn transfer_leadership(server: &Server) {
+    let is_leader = server.consensus.believed_leader() == server.identity.member_id;
+    let others = server.state.members().iter().any(|member| member.id != server.identity.member_id && !member.is_learner);
+    if !is_leader || !others {
+        return;
+    }
+    match server.members.leader_transfer().to_best(LEADER_TRANSFER_TIMEOUT).await {
+        Ok(to) => tracing::info!(to = format!("{to:x}"), "transferred leadership"),
+        Err(error) => tracing::warn!(%error, "leader transfer failed"),
+    }
+}

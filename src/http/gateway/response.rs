@@ -1,0 +1,139 @@
+//! Transcodes gRPC response bodies to JSON, chunk by chunk, with backpressure from the client.
+
+use super::json::JsonWriter;
+use super::schema::Method;
+use super::{cancelled, json_response, error, deadline_exceeded};
+use crate::grpc::middleware::ResponseBody;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode};
+use http_body::Frame;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, Sleep, sleep_until};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::{Code, Status};
+
+/// As in Go, a unary response up to this size is sent with a `Content-Length`.
+const BUFFERED_BYTES_MAX: usize = 2048;
+
+/// A service's response, as JSON.
+pub struct JsonResponse {
+    body: ResponseBody,
+    writer: JsonWriter,
+    /// The error status, if the RPC failed before sending a message.
+    end: Option<Status>,
+    deadline: Option<Pin<Box<Sleep>>>,
+    disconnected: Pin<Box<WaitForCancellationFutureOwned>>,
+    is_stream: bool,
+    /// Buffered output, which is sent first.
+    first: Bytes,
+    ended: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl JsonResponse {
+    /// Wraps a method's response. It ends, and releases the permit, when the client has
+    /// `disconnected`.
+    pub fn new(
+        response: http::Response<ResponseBody>,
+        method: &Method,
+        deadline: Option<Instant>,
+        disconnected: CancellationToken,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        let end = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
+        Self {
+            body: response.into_body(),
+            writer: JsonWriter::new(method.response, method.is_server_streaming),
+            end,
+            deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
+            disconnected: Box::pin(disconnected.cancelled_owned()),
+            is_stream: method.is_server_streaming,
+            first: Bytes::new(),
+            ended: false,
+            _permit: permit,
+        }
+    }
+
+    /// Waits for the start of the response, so that an early failure sets the HTTP status.
+    pub async fn send(mut self) -> Response {
+        let mut first = Vec::new();
+        while first.is_empty() || (!self.is_stream && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message())) {
+            match poll_fn(|cx| self.poll_chunk(cx)).await {
+                Some(Ok(chunk)) if first.is_empty() => first = chunk,
+                Some(Ok(chunk)) => first.extend_from_slice(&chunk),
+                Some(Err(status)) if self.is_stream => return error::stream_error(&status),
+                Some(Err(status)) => return error::unary_error(&status),
+                // An empty body has no content type.
+                None if first.is_empty() => return StatusCode::OK.into_response(),
+                None => return ok_response(first.into()),
+            }
+        }
+        self.first = first.into();
+        ok_response(Body::new(self))
+    }
+
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
+        if let Some(end) = self.end.take() {
+            return Poll::Ready(Some(Err(end)));
+        }
+        if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Some(Err(deadline_exceeded())));
+        }
+        if self.disconnected.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Some(Err(cancelled())));
+        }
+        loop {
+            let Some(frame) = ready!(http_body::Body::poll_frame(Pin::new(&mut self.body), cx)) else { return Poll::Ready(None) };
+            let data = match frame.map_err(Status::from_error).map(Frame::into_data) {
+                Ok(Ok(data)) => data,
+                Ok(Err(trailers)) => match trailers.trailers_ref().and_then(Status::from_header_map) {
+                    Some(status) if status.code() != Code::Ok => return Poll::Ready(Some(Err(status))),
+                    _ => continue,
+                },
+                Err(status) => return Poll::Ready(Some(Err(status))),
+            };
+            let mut chunk = Vec::with_capacity(data.len() + data.len() / 2);
+            self.writer.write(&data, &mut chunk);
+            if !chunk.is_empty() {
+                return Poll::Ready(Some(Ok(chunk)));
+            }
+        }
+    }
+}
+
+fn ok_response(body: Body) -> Response {
+    let mut response = json_response(StatusCode::OK, body);
+    // grpc-gateway forwards the RPC's headers, and this is the only one that etcd sends.
+    response.headers_mut().insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
+    response
+}
+
+impl http_body::Body for JsonResponse {
+    type Data = Bytes;
+    /// A message was truncated. The connection is aborted, so that the client cannot mistake it for
+    /// a complete one.
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if !self.first.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.first)))));
+        }
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(match ready!(self.poll_chunk(cx)) {
+            Some(Ok(chunk)) => Some(Ok(Frame::data(chunk.into()))),
+            Some(Err(status)) => {
+                self.ended = true;
+                let is_line = self.is_stream && !self.writer.is_mid_message();
+                Some(if is_line { Ok(Frame::data(error::last_line(&status).into())) } else { Err(status) })
+            }
+            None => None,
+        })
+    }
+}

@@ -1,0 +1,166 @@
+//! `rusd grpc-proxy start`: a stateless proxy that forwards RPCs to live members.
+//!
+//! etcd's proxy also caches responses and coalesces watches. That only helps where the cluster is
+//! the bottleneck, and a cache may return stale values, so this one does neither.
+
+use super::endpoints::{SrvLookupError, EndpointSource, host_and_port};
+use super::upstream::{Upstream, forward};
+use super::namespace::Namespace;
+use super::http_routes;
+use super::balancer::{KeepaliveConfig, Balancer};
+use crate::boot::{PortError, Ports, TlsSetupError, TlsSetup};
+use crate::config::{Config, ConfigError, ParseError};
+use crate::http::profiles;
+use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
+use crate::identity::remote;
+use crate::metrics::Metrics;
+use crate::pb::etcdserverpb::Member;
+use axum::Router;
+use futures::future::join_all;
+use rusd_transport::Dialer;
+use rusd_transport::dns::{self, LookupError};
+use rusd_transport::tls::{Connector, Settings, TlsError};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How long open RPCs may continue during shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+
+/// The configuration from the flags.
+#[derive(Clone, Debug)]
+pub struct GrpcProxy {
+    /// Client-facing settings. To clients the proxy looks like a member, so this is a member's
+    /// configuration.
+    pub clients: Config,
+    /// How to find the members.
+    pub members: EndpointSource,
+    /// TLS settings for connections to members, if configured.
+    pub upstream_tls: Option<Settings>,
+    /// Keepalive settings for connections to members.
+    pub keepalive: KeepaliveConfig,
+    /// `--endpoints-auto-sync-interval`: how often the member list is refreshed; 0 means never.
+    pub sync_interval: Duration,
+    /// `--advertise-client-url`, which MemberList returns. If it is empty, MemberList returns the
+    /// real members.
+    pub advertised: String,
+    /// `--namespace`.
+    pub namespace: Option<Namespace>,
+}
+
+/// Why the proxy cannot start.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ProxyError {
+    #[error(transparent)]
+    Flags(#[from] ParseError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("only etcd's proxy has --{flag}: {instead}")]
+    NotBuilt { flag: &'static str, instead: &'static str },
+    #[error("listen tcp: address {0}: {1}")]
+    Address(String, &'static str),
+    #[error("listen tcp: {0}")]
+    Host(#[from] LookupError),
+    #[error(transparent)]
+    NoRecords(#[from] SrvLookupError),
+    #[error("no endpoints found")]
+    NoEndpoints,
+    #[error("cert has non empty Common Name ({name}): {file}")]
+    NamedCertificate { name: String, file: String },
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Secure(#[from] TlsSetupError),
+    #[error(transparent)]
+    Port(#[from] PortError),
+    #[error("can't use a bound port: {0}")]
+    Listener(#[from] std::io::Error),
+}
+
+/// A proxy whose ports are bound.
+pub struct BoundProxy {
+    ports: Ports,
+    clients: Config,
+    members: Arc<Upstream>,
+    sync_interval: Duration,
+}
+
+/// Resolves `--listen-addr`. Without a host it means all interfaces.
+///
+/// # Errors
+/// The host cannot be resolved, or the port is invalid.
+pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
+    let (host, _) = host_and_port(text).ok_or_else(|| ProxyError::Address(text.into(), "missing port in address"))?;
+    let port = text.rsplit(':').next().unwrap_or_default();
+    let port: u16 = port.parse().map_err(|_| ProxyError::Address(port.into(), "invalid port"))?;
+    if !host.is_empty() {
+        return Ok(dns::address(&host, port).await?);
+    }
+    // An IPv6 socket also accepts IPv4, but the machine may lack IPv6.
+    let has_v6 = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+    Ok(if has_v6 { (Ipv6Addr::UNSPECIFIED, port).into() } else { (Ipv4Addr::UNSPECIFIED, port).into() })
+}
+
+impl GrpcProxy {
+    /// Discovers the members and binds the ports.
+    ///
+    /// # Errors
+    /// The flags are invalid, or a port cannot be bound.
+    pub async fn bind(self) -> Result<BoundProxy, ProxyError> {
+        let clients = Config { listen_peer_urls: Vec::new(), ..self.clients };
+        let ports = Ports::bind(&clients, &TlsSetup::new(&clients)?)?;
+        let found = self.members.servers().await?;
+        let endpoints = if found.is_empty() { self.members.endpoints } else { found.into_iter().map(|(url, _)| url).collect() };
+        if endpoints.is_empty() {
+            return Err(ProxyError::NoEndpoints);
+        }
+        let urls = remote::urls_of(&endpoints, self.upstream_tls.is_some());
+        let dialer = match &self.upstream_tls {
+            Some(settings) => Dialer::new(Arc::new(Connector::new(settings)?)),
+            None => Dialer::default(),
+        };
+        let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        let advertised = Some(self.advertised).filter(|url| !url.is_empty());
+        let members = Upstream {
+            balancer: Balancer::new(&dialer, &urls, self.keepalive),
+            advertised: advertised.map(|url| Member { name, client_ur_ls: vec![url], ..Member::default() }),
+            namespace: self.namespace,
+            metrics: Arc::new(Metrics::new(false, vec![tokio::runtime::Handle::current()])),
+            dialer,
+        };
+        Ok(BoundProxy { ports, clients, members: Arc::new(members), sync_interval: self.sync_interval })
+    }
+}
+
+impl BoundProxy {
+    /// Serves until `stop` is cancelled.
+    ///
+    /// # Errors
+    /// A listener cannot be registered with the runtime.
+    pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
+        let Self { ports, clients, members, sync_interval } = self;
+        let (pages, keep_alive) = (http_routes::router(members.clone()), clients.keep_alive);
+        let options = |conn_kind, pings| ServeOptions { endpoint: "client", conn_kind, shutdown: stop.clone(), grace: SHUTDOWN_GRACE, keep_alive, pings };
+        let grpc_routes = pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
+        let grpc_routes = if clients.enable_pprof { grpc_routes.merge(profiles::router()) } else { grpc_routes };
+        let mut served = Vec::new();
+        let client_ports =
+            ports.client.into_iter().map(|port| (port, &grpc_routes, options(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval))));
+        let metrics_ports = ports.metrics.into_iter().map(|port| (port, &pages, options(ConnKind::Other, PingPolicy::Never)));
+        for (port, router, options) in client_ports.chain(metrics_ports) {
+            let address = port.to_string();
+            served.push(serve::serve_with_stream_limit(port.listen()?, router.clone(), clients.max_concurrent_streams, options));
+            tracing::info!(address, "listening for gRPC proxy client requests");
+        }
+        tracing::info!(endpoints = members.balancer.urls().join(","), "started gRPC proxy");
+        crate::boot::notify::ready();
+        tokio::select! {
+            _ = join_all(served) => {}
+            () = members.balancer.fail_back() => {}
+            () = members.balancer.sync_endpoints(sync_interval) => {}
+        }
+        Ok(())
+    }
+}

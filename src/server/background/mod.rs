@@ -1,0 +1,13 @@
+//! Background tasks, each an independent loop that is cancelled when the member stops. Leader-only
+//! tasks start each iteration with `Consensus::wait_until_leader`.
+
+pub mod backups;
+pub mod certificates;
+pub mod cluster_version;
+pub mod compactor;
+pub mod corruption;
+pub mod publish;
+pub mod self_check;
+pub mod slow_disk;
+pub mod space;
+pub mod revision_times;
