@@ -53,7 +53,8 @@ impl Member {
         let mut member = Self { opened, next: 0, runtime, _directory: directory };
         // A log starts with two entries that change no key: the bootstrap membership and the
         // leader's blank entry.
-        let blank = (0..2).map(|index| Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
+        let blank = (0..2)
+            .map(|index| Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
         member.append(&blank.collect::<Vec<_>>());
         member.next = 2;
         member
@@ -64,9 +65,21 @@ impl Member {
             .map(|_| {
                 let index = self.next;
                 self.next += 1;
-                let put = Put { key: key(index.wrapping_mul(7919) % KEYS), value: vec![b'v'; VALUE_BYTES].into(), ..Put::default() };
-                let proposal = Proposal { origin: 1, sequence: index, command: Some(Kind::Put(put)), ..Proposal::default() };
-                let payload = Payload { command: Some(Command::logged(proposal.encode_to_vec().into())), membership: None };
+                let put = Put {
+                    key: key(index.wrapping_mul(7919) % KEYS),
+                    value: vec![b'v'; VALUE_BYTES].into(),
+                    ..Put::default()
+                };
+                let proposal = Proposal {
+                    origin: 1,
+                    sequence: index,
+                    command: Some(Kind::Put(put)),
+                    ..Proposal::default()
+                };
+                let payload = Payload {
+                    command: Some(Command::logged(proposal.encode_to_vec().into())),
+                    membership: None,
+                };
                 Entry::new(log_id(LogPosition { term: 1, index }), payload)
             })
             .collect()
@@ -185,14 +198,25 @@ fn key_index(c: &mut Criterion) {
             store.range(&Range { key: key(number), ..Range::default() }).expect("a read").kvs.len()
         });
     });
-    let page = Range { key: key(KEYS / 2), range_end: Bytes::from_static(b"/registry/pods0"), limit: 500, ..Range::default() };
-    c.bench_function("key_index/page_of_500", |b| b.iter(|| store.range(&page).expect("a read").kvs.len()));
+    let page = Range {
+        key: key(KEYS / 2),
+        range_end: Bytes::from_static(b"/registry/pods0"),
+        limit: 500,
+        ..Range::default()
+    };
+    c.bench_function("key_index/page_of_500", |b| {
+        b.iter(|| store.range(&page).expect("a read").kvs.len())
+    });
     let count = Range { count_only: true, limit: 0, ..page.clone() };
     c.bench_function("key_index/count", |b| b.iter(|| store.range(&count).expect("a read").count));
     let result = store.range(&page).expect("a read");
     assert_eq!(result.kvs.len(), 500, "a full page");
     c.bench_function("range_encode/page_of_500", |b| {
-        b.iter_batched(|| result.clone(), |result| RangeResponse::from(result).encode_to_vec(), BatchSize::SmallInput);
+        b.iter_batched(
+            || result.clone(),
+            |result| RangeResponse::from(result).encode_to_vec(),
+            BatchSize::SmallInput,
+        );
     });
 }
 

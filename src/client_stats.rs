@@ -8,12 +8,12 @@
 //! top lists are capped to bound memory and metric cardinality. Unlisted clients are summed into
 //! one series.
 
-mod samples;
 mod rejections;
+mod samples;
 mod slow;
 
-pub use samples::{RequestGroup, RequestSamples};
 pub use rejections::{LimitExceeded, RejectionCounts, kind_name};
+pub use samples::{RequestGroup, RequestSamples};
 pub use slow::{SlowCall, SlowCalls};
 
 use http::HeaderValue;
@@ -107,15 +107,28 @@ impl ClientConn {
     /// Returns this connection attributed to the user of a request's auth token. Tokens may have
     /// been issued on other connections or members, and several users may share a connection.
     /// `user` is called only when the token changes.
-    pub fn with_token(self: &Arc<Self>, token: &HeaderValue, user: impl FnOnce() -> Option<String>) -> Arc<Self> {
-        if let Some((_, known)) = self.by_token.read().as_ref().filter(|(shown, _)| shown == token) {
+    pub fn with_token(
+        self: &Arc<Self>,
+        token: &HeaderValue,
+        user: impl FnOnce() -> Option<String>,
+    ) -> Arc<Self> {
+        if let Some((_, known)) = self.by_token.read().as_ref().filter(|(shown, _)| shown == token)
+        {
             return known.clone();
         }
         // Copy the token so that it doesn't pin the connection's buffer, and mark it sensitive so
         // that it is never logged.
-        let (Some(user), Ok(mut token)) = (user(), HeaderValue::from_bytes(token.as_bytes())) else { return self.clone() };
+        let (Some(user), Ok(mut token)) = (user(), HeaderValue::from_bytes(token.as_bytes()))
+        else {
+            return self.clone();
+        };
         token.set_sensitive(true);
-        let named = self.stats.connection(self.remote.clone(), self.address.clone(), &self.first.host, &user);
+        let named = self.stats.connection(
+            self.remote.clone(),
+            self.address.clone(),
+            &self.first.host,
+            &user,
+        );
         *self.by_token.write() = Some((token, named.clone()));
         named
     }
@@ -166,7 +179,12 @@ struct CounterRank {
 
 impl ClientStats {
     /// Registers a connection from `remote`, with the user named by its certificate.
-    pub fn connected(self: &Arc<Self>, address: Address, remote: Arc<str>, user: &str) -> Arc<ClientConn> {
+    pub fn connected(
+        self: &Arc<Self>,
+        address: Address,
+        remote: Arc<str>,
+        user: &str,
+    ) -> Arc<ClientConn> {
         let (host, address) = match address {
             Address::Tcp(address) => {
                 let host = address.ip().to_canonical().to_string();
@@ -177,9 +195,22 @@ impl ClientStats {
         self.connection(remote, address, &host, user)
     }
 
-    fn connection(self: &Arc<Self>, remote: Arc<str>, address: Arc<str>, host: &str, user: &str) -> Arc<ClientConn> {
+    fn connection(
+        self: &Arc<Self>,
+        remote: Arc<str>,
+        address: Arc<str>,
+        host: &str,
+        user: &str,
+    ) -> Arc<ClientConn> {
         let first = self.client(host, user);
-        Arc::new(ClientConn { remote, address, stats: self.clone(), first, user: OnceLock::new(), by_token: RwLock::default() })
+        Arc::new(ClientConn {
+            remote,
+            address,
+            stats: self.clone(),
+            first,
+            user: OnceLock::new(),
+            by_token: RwLock::default(),
+        })
     }
 
     fn client(&self, host: &str, user: &str) -> Arc<Client> {
@@ -196,14 +227,21 @@ impl ClientStats {
             return table.overflow.clone();
         }
         let client = Arc::new(Client { host, user, ..Client::default() });
-        table.known.insert(key, TrackedClient { client: client.clone(), shares: Default::default() });
+        table
+            .known
+            .insert(key, TrackedClient { client: client.clone(), shares: Default::default() });
         client
     }
 
     /// Returns all tracked clients, plus one without a host for the overflow.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let table = self.table.lock();
-        table.known.values().map(|known| known.client.clone()).chain([table.overflow.clone()]).collect()
+        table
+            .known
+            .values()
+            .map(|known| known.client.clone())
+            .chain([table.overflow.clone()])
+            .collect()
     }
 
     /// Returns the top clients by a counter, and the sum of all others. Every returned value is
@@ -219,7 +257,11 @@ impl ClientStats {
     }
 
     /// Ranks clients, merging those with the same `name`.
-    fn ranked<N: Eq + Hash>(&self, counter: ClientCounter, name: impl Fn(&Client) -> N) -> (Vec<(Arc<Client>, u64)>, u64) {
+    fn ranked<N: Eq + Hash>(
+        &self,
+        counter: ClientCounter,
+        name: impl Fn(&Client) -> N,
+    ) -> (Vec<(Arc<Client>, u64)>, u64) {
         let (mut table, at) = (self.table.lock(), counter as usize);
         let ClientTable { known, overflow, unlisted } = &mut *table;
         let mut groups: HashMap<N, Group<'_>> = HashMap::new();
@@ -273,9 +315,15 @@ impl ClientTable {
     fn evict_idle(&mut self) {
         let unlisted = &mut self.unlisted;
         self.known.retain(|_, known| {
-            let stays = Arc::strong_count(&known.client) > 1 || known.shares.iter().any(|share| share.is_listed);
+            let stays = Arc::strong_count(&known.client) > 1
+                || known.shares.iter().any(|share| share.is_listed);
             if !stays {
-                let counters = known.client.counters.iter().zip(&known.shares).map(|(counter, share)| counter.get() - share.seen);
+                let counters = known
+                    .client
+                    .counters
+                    .iter()
+                    .zip(&known.shares)
+                    .map(|(counter, share)| counter.get() - share.seen);
                 unlisted.iter_mut().zip(counters).for_each(|(unlisted, delta)| *unlisted += delta);
             }
             stays
@@ -295,7 +343,12 @@ mod tests {
     /// The listed clients for a counter, by host and user, and the sum of the others.
     fn listed(stats: &ClientStats, counter: ClientCounter) -> (Vec<(String, String, u64)>, u64) {
         let (rows, others) = stats.top_clients(counter);
-        (rows.into_iter().map(|(client, count)| (client.host.clone(), client.user.clone(), count)).collect(), others)
+        (
+            rows.into_iter()
+                .map(|(client, count)| (client.host.clone(), client.user.clone(), count))
+                .collect(),
+            others,
+        )
     }
 
     #[test]
@@ -322,9 +375,17 @@ mod tests {
     fn a_call_counts_for_the_user_of_its_token() {
         let shared = connected(&Arc::default(), 1, "");
         shared.logged_in("ann");
-        let user =
-            |token, user: Option<&str>| shared.with_token(&HeaderValue::from_static(token), || user.map(str::to_owned)).client().user.clone();
-        assert_eq!([user("b", Some("bob")), user("b", None), user("c", Some("cat")), user("bad", None)], ["bob", "bob", "cat", "ann"]);
+        let user = |token, user: Option<&str>| {
+            shared
+                .with_token(&HeaderValue::from_static(token), || user.map(str::to_owned))
+                .client()
+                .user
+                .clone()
+        };
+        assert_eq!(
+            [user("b", Some("bob")), user("b", None), user("c", Some("cat")), user("bad", None)],
+            ["bob", "bob", "cat", "ann"]
+        );
     }
 
     #[test]
@@ -334,14 +395,16 @@ mod tests {
             connected(&stats, host, user).client().add(ClientCounter::Writes, count);
         }
         let (rows, others) = stats.top_hosts(ClientCounter::Writes);
-        let rows: Vec<_> = rows.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
+        let rows: Vec<_> =
+            rows.iter().map(|(client, count)| (client.host.as_str(), *count)).collect();
         assert_eq!((rows, others), (vec![("0.0.0.2", 7), ("0.0.0.1", 5)], 0));
     }
 
     #[test]
     fn recent_top_writers_are_listed_and_counters_are_monotonic() {
         let stats = Arc::new(ClientStats::default());
-        let clients: Vec<_> = (0..2 * MAX_LISTED as u32).map(|host| connected(&stats, host, "")).collect();
+        let clients: Vec<_> =
+            (0..2 * MAX_LISTED as u32).map(|host| connected(&stats, host, "")).collect();
         let (mut seen, mut others) = (HashMap::new(), 0);
         for round in 0..8 {
             // First one half of the clients is busy, then the other.
@@ -356,8 +419,12 @@ mod tests {
                 assert!(seen.insert(host, count).is_none_or(|before| before <= count));
             }
         }
-        let last: Vec<String> = listed(&stats, ClientCounter::Writes).0.into_iter().map(|(host, ..)| host).collect();
-        assert!(clients[MAX_LISTED..].iter().all(|connection| last.contains(&connection.client().host)), "{last:?}");
+        let last: Vec<String> =
+            listed(&stats, ClientCounter::Writes).0.into_iter().map(|(host, ..)| host).collect();
+        assert!(
+            clients[MAX_LISTED..].iter().all(|connection| last.contains(&connection.client().host)),
+            "{last:?}"
+        );
     }
 
     #[test]
@@ -368,7 +435,9 @@ mod tests {
         }
         let (rows, others) = listed(&stats, ClientCounter::WrittenBytes);
         assert_eq!(rows.len() as u64 + others, 2 * MAX_TRACKED as u64);
-        let all: Vec<_> = (0..2 * MAX_TRACKED as u32).map(|host| connected(&stats, host, &"x".repeat(10_000))).collect();
+        let all: Vec<_> = (0..2 * MAX_TRACKED as u32)
+            .map(|host| connected(&stats, host, &"x".repeat(10_000)))
+            .collect();
         assert!(stats.table.lock().known.len() <= MAX_TRACKED);
         assert!(all.iter().all(|connection| connection.client().user.len() <= MAX_USER_CHARS));
     }

@@ -7,17 +7,17 @@
 #![recursion_limit = "256"]
 
 pub mod access;
-pub mod memory_limit;
 pub mod backup;
 pub mod boot;
-pub mod client_stats;
 pub mod cli;
+pub mod client_stats;
 pub mod config;
 pub mod doctor;
 pub mod grpc;
 pub mod http;
 pub mod identity;
 pub mod logging;
+pub mod memory_limit;
 pub mod metrics;
 pub mod names;
 pub mod pb;

@@ -16,7 +16,6 @@ mod rate_limit;
 mod sinks;
 
 use crate::config::text::os_error_text;
-use rusd_gocompat::quote;
 use crate::config::{Flags, Rotation, RotationError, flags};
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use journal::NoJournal;
@@ -24,6 +23,7 @@ use line::Line;
 pub use member_names::register_members;
 use parking_lot::Mutex;
 use rate_limit::LogRateLimiter;
+use rusd_gocompat::quote;
 use rusd_network::log_targets::{NOISY_AT_SHUTDOWN, REPETITIVE};
 use sinks::{JOURNAL, Sink};
 use std::io;
@@ -36,7 +36,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Crates whose log lines are of no use to an operator.
-const NOISY: &[&str] = &["openraft", "sled", "h2", "hyper", "hyper_util", "tonic", "tower", "axum", "rustls"];
+const NOISY: &[&str] =
+    &["openraft", "sled", "h2", "hyper", "hyper_util", "tonic", "tower", "axum", "rustls"];
 
 /// Why the logging flags are invalid. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
@@ -63,8 +64,8 @@ pub enum LoggingError {
     #[error(transparent)]
     Journal(#[from] NoJournal),
     #[error(
-        "running with systemd/journal but other '--log-outputs' values ([{0}]) are configured with 'default'; override 'default' value with \
-         something else"
+        "running with systemd/journal but other '--log-outputs' values ([{0}]) are configured \
+         with 'default'; override 'default' value with something else"
     )]
     JournalWithOthers(String),
 }
@@ -82,7 +83,13 @@ pub struct Logging {
 impl Logging {
     /// Returns the configuration used before the flags are parsed, or if they are invalid.
     pub fn early() -> Self {
-        Self { level: LevelFilter::INFO, only_fatal: false, json: true, member_name: None, sinks: vec![Sink::Stderr] }
+        Self {
+            level: LevelFilter::INFO,
+            only_fatal: false,
+            json: true,
+            member_name: None,
+            sinks: vec![Sink::Stderr],
+        }
     }
 
     /// Checks the flags and opens the files.
@@ -93,21 +100,35 @@ impl Logging {
             other => return Err(LoggingError::Logger(other.into())),
         }
         let outputs = outputs(flags.text("log-outputs"))?;
-        let rotation = if flags.boolean("enable-log-rotation") { Some(rotation(&outputs, flags)?) } else { None };
+        let rotation = if flags.boolean("enable-log-rotation") {
+            Some(rotation(&outputs, flags)?)
+        } else {
+            None
+        };
         if outputs.len() > 1 && outputs.contains(&JOURNAL) {
-            return Err(LoggingError::JournalWithOthers(outputs.iter().map(|output| quote(output)).collect::<Vec<_>>().join(" ")));
+            return Err(LoggingError::JournalWithOthers(
+                outputs.iter().map(|output| quote(output)).collect::<Vec<_>>().join(" "),
+            ));
         }
         let (level, only_fatal) = level(flags.text("log-level"))?;
         let json = match flags.text("log-format") {
             "json" | "" => {
-                flags.is_set("log-format") || !is_interactive(flags.text("log-outputs"), terminal_size_of(io::stderr()).is_some())
+                flags.is_set("log-format")
+                    || !is_interactive(
+                        flags.text("log-outputs"),
+                        terminal_size_of(io::stderr()).is_some(),
+                    )
             }
             "console" => false,
             other => return Err(LoggingError::Format(other.into())),
         };
-        let sinks = outputs.into_iter().map(|output| Sink::open(output, rotation)).collect::<Result<_, _>>()?;
+        let sinks = outputs
+            .into_iter()
+            .map(|output| Sink::open(output, rotation))
+            .collect::<Result<_, _>>()?;
         let name = flags.text("name");
-        let member_name = (Some(name) != flags::find("name").map(|flag| flag.default)).then(|| name.to_owned());
+        let member_name =
+            (Some(name) != flags::find("name").map(|flag| flag.default)).then(|| name.to_owned());
         Ok(Self { level, only_fatal, json, member_name, sinks })
     }
 
@@ -117,14 +138,21 @@ impl Logging {
         let noise = self.level.min(if debug { LevelFilter::INFO } else { LevelFilter::WARN });
         let noisy = NOISY.iter().map(|target| (*target, noise));
         // At debug level, openraft's repetitive lines are logged too.
-        let repetitive = REPETITIVE.iter().map(|target| (*target, if debug { noise } else { LevelFilter::ERROR }));
+        let repetitive = REPETITIVE
+            .iter()
+            .map(|target| (*target, if debug { noise } else { LevelFilter::ERROR }));
         let parting = NOISY_AT_SHUTDOWN.iter().map(|target| (*target, LevelFilter::OFF));
-        let excluded = if self.json { Some(HUMAN_LOG_TARGET) } else { Some(STRUCTURED_LOG_TARGET).filter(|_| !debug) };
+        let excluded = if self.json {
+            Some(HUMAN_LOG_TARGET)
+        } else {
+            Some(STRUCTURED_LOG_TARGET).filter(|_| !debug)
+        };
         let excluded = excluded.map(|target| (target, LevelFilter::OFF));
         let noise = noisy.chain(repetitive).chain(parting).chain(excluded);
         let filter = Targets::new().with_default(self.level).with_targets(noise);
         let output = self.output();
-        let subscriber = tracing_subscriber::registry().with(filter).with(OutputLayer(output.clone()));
+        let subscriber =
+            tracing_subscriber::registry().with(filter).with(OutputLayer(output.clone()));
         if tracing::subscriber::set_global_default(subscriber).is_ok() {
             let _ = OUTPUT.set(output);
         }
@@ -164,13 +192,20 @@ fn outputs(text: &str) -> Result<Vec<&str>, LoggingError> {
     let mut outputs: Vec<&str> = text.split(',').collect();
     outputs.sort_unstable();
     outputs.dedup();
-    if outputs.len() > 1 && outputs.contains(&"default") { Err(LoggingError::SeveralWithDefault) } else { Ok(outputs) }
+    if outputs.len() > 1 && outputs.contains(&"default") {
+        Err(LoggingError::SeveralWithDefault)
+    } else {
+        Ok(outputs)
+    }
 }
 
 /// Returns the rotation settings. At most one output may be a file, and a single output must be
 /// one.
 fn rotation(outputs: &[&str], flags: &Flags) -> Result<Rotation, LoggingError> {
-    let files = outputs.iter().filter(|output| !matches!(**output, "default" | "stderr" | "stdout")).count();
+    let files = outputs
+        .iter()
+        .filter(|output| !matches!(**output, "default" | "stderr" | "stdout"))
+        .count();
     if files > 1 || (files == 0 && outputs.len() == 1) {
         return Err(LoggingError::RotationNeedsFile);
     }
@@ -200,7 +235,8 @@ pub fn flush() {
 
 impl Output {
     fn write(&self, line: &Line) {
-        let mut text = if self.json { line.to_json() } else { line.to_console(self.member_name.as_deref()) };
+        let mut text =
+            if self.json { line.to_json() } else { line.to_console(self.member_name.as_deref()) };
         text.push('\n');
         self.sinks.iter().for_each(|sink| sink.write(text.as_bytes()));
     }
@@ -215,7 +251,8 @@ impl Output {
         let digest = rate_limit::digest(&line);
         let mut limiter = repeats.lock();
         let admitted = limiter.admit(digest, line, Instant::now());
-        let needs_flusher = admitted.is_none() && !std::mem::replace(&mut limiter.has_flusher, true);
+        let needs_flusher =
+            admitted.is_none() && !std::mem::replace(&mut limiter.has_flusher, true);
         drop(limiter);
         if let Some(line) = admitted {
             self.write(&line);
@@ -223,7 +260,9 @@ impl Output {
         if needs_flusher {
             let output = self.clone();
             // If the spawn fails, the next suppressed line retries.
-            let spawned = std::thread::Builder::new().name("log".into()).spawn(move || output.write_due_summaries());
+            let spawned = std::thread::Builder::new()
+                .name("log".into())
+                .spawn(move || output.write_due_summaries());
             repeats.lock().has_flusher &= spawned.is_ok();
         }
     }
@@ -281,13 +320,18 @@ mod tests {
     #[test]
     fn a_line_is_json_with_etcds_keys_first() {
         let path = tempfile::NamedTempFile::new().expect("a file");
-        let subscriber = tracing_subscriber::registry().with(OutputLayer(logging(LevelFilter::INFO, path.path()).output()));
+        let subscriber = tracing_subscriber::registry()
+            .with(OutputLayer(logging(LevelFilter::INFO, path.path()).output()));
         tracing::subscriber::with_default(subscriber, || {
             tracing::error!(fatal = true, data_dir = "a\n\"b\"", size = 3, level = 1, "it broke");
         });
         let text = std::fs::read_to_string(path.path()).expect("it reads");
         let line: Map<String, Value> = serde_json::from_str(&text).expect("JSON");
-        assert!(text.starts_with("{\"level\":\"fatal\",\"ts\":\"") && text.contains(",\"caller\":\"src/logging.rs:"), "{text}");
+        assert!(
+            text.starts_with("{\"level\":\"fatal\",\"ts\":\"")
+                && text.contains(",\"caller\":\"src/logging.rs:"),
+            "{text}"
+        );
         assert_eq!(
             (&line["msg"], &line["data-dir"], &line["size"], &line["level_"]),
             (&"it broke".into(), &"a\n\"b\"".into(), &3.into(), &1.into())
@@ -306,8 +350,13 @@ mod tests {
                 tracing::error!(fatal = true, "it broke");
             });
             let text = std::fs::read_to_string(path.path()).expect("it reads");
-            let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-            assert_eq!((lines.len(), &lines[lines.len() - 1]["msg"]), (written, &"it broke".into()), "{text}");
+            let lines: Vec<Value> =
+                text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+            assert_eq!(
+                (lines.len(), &lines[lines.len() - 1]["msg"]),
+                (written, &"it broke".into()),
+                "{text}"
+            );
             let events: u64 = lines.iter().map(|line| line["repeated"].as_u64().unwrap_or(1)).sum();
             assert_eq!(events, 1001);
         }
@@ -316,7 +365,11 @@ mod tests {
     #[test]
     fn only_a_terminal_with_a_width_gets_console_format() {
         assert_eq!(
-            [is_interactive("default", true), is_interactive("default", false), is_interactive("stdout", true)],
+            [
+                is_interactive("default", true),
+                is_interactive("default", false),
+                is_interactive("stdout", true)
+            ],
             [true, false, false]
         );
     }
@@ -329,13 +382,23 @@ mod tests {
         };
         assert_eq!(refusal("--logger=capnslog"), "--logger=capnslog is removed in v3.5");
         assert_eq!(refusal("--log-level=foo"), "unrecognized level: \"foo\"");
-        assert_eq!(refusal("--log-format=foo"), "unknown log format: foo, supported values json, console");
-        assert_eq!(refusal("--log-outputs=default,stdout"), "multi logoutput for \"default\" is not supported yet");
-        assert_eq!(refusal("--log-outputs=/nowhere/at"), "open sink \"/nowhere/at\": open /nowhere/at: no such file or directory");
+        assert_eq!(
+            refusal("--log-format=foo"),
+            "unknown log format: foo, supported values json, console"
+        );
+        assert_eq!(
+            refusal("--log-outputs=default,stdout"),
+            "multi logoutput for \"default\" is not supported yet"
+        );
+        assert_eq!(
+            refusal("--log-outputs=/nowhere/at"),
+            "open sink \"/nowhere/at\": open /nowhere/at: no such file or directory"
+        );
         assert_eq!(
             refusal("--log-outputs=systemd/journal,stderr"),
-            "running with systemd/journal but other '--log-outputs' values ([\"stderr\" \"systemd/journal\"]) are configured with 'default'; \
-             override 'default' value with something else"
+            "running with systemd/journal but other '--log-outputs' values ([\"stderr\" \
+             \"systemd/journal\"]) are configured with 'default'; override 'default' value with \
+             something else"
         );
         assert_eq!(refusal("--log-outputs="), "open sink \"\": open : no such file or directory");
     }

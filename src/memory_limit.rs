@@ -11,7 +11,8 @@ const FALLBACK_BYTES: u64 = 2 << 30;
 
 /// The limit files of each cgroup version. A process above `memory.high` isn't killed, but
 /// throttled to a standstill.
-const LIMIT_FILES: [(&str, &[&str]); 2] = [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
+const LIMIT_FILES: [(&str, &[&str]); 2] =
+    [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
 
 /// Returns the memory limit in bytes: the smallest cgroup limit, or the host's RAM.
 /// `RUSD_TEST_MEMORY=BYTES` overrides both, so that tests can simulate a small host.
@@ -43,7 +44,8 @@ fn limits(root: &Path) -> Vec<u64> {
     for mount in mounts.lines().filter_map(CgroupMount::of) {
         let Some(group) = groups.lines().find_map(|line| mount.group(line)) else { continue };
         for directory in mount.directories(group) {
-            let configured = mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
+            let configured =
+                mount.files.iter().map(|file| read(root, &directory.join(file).to_string_lossy()));
             // "max" doesn't parse as a number, and means no limit.
             found.extend(configured.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
@@ -67,10 +69,13 @@ impl<'a> CgroupMount<'a> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
         let mut kind = kind.split(' ');
-        let (name, files) = LIMIT_FILES.into_iter().find(|(name, _)| kind.clone().next() == Some(name))?;
+        let (name, files) =
+            LIMIT_FILES.into_iter().find(|(name, _)| kind.clone().next() == Some(name))?;
         let is_v2 = name == "cgroup2";
-        let has_memory_controller = is_v2 || kind.nth(2)?.split(',').any(|controller| controller == "memory");
-        Some(Self { root_group: place.next()?, point: place.next()?, is_v2, files }).filter(|_| has_memory_controller)
+        let has_memory_controller =
+            is_v2 || kind.nth(2)?.split(',').any(|controller| controller == "memory");
+        Some(Self { root_group: place.next()?, point: place.next()?, is_v2, files })
+            .filter(|_| has_memory_controller)
     }
 
     /// Returns the process's cgroup if this line of `/proc/self/cgroup` (ID, controllers, path) is
@@ -78,17 +83,27 @@ impl<'a> CgroupMount<'a> {
     fn group<'l>(&self, line: &'l str) -> Option<&'l str> {
         let (_, rest) = line.split_once(':')?;
         let (controllers, group) = rest.split_once(':')?;
-        let ours = if self.is_v2 { controllers.is_empty() } else { controllers.split(',').any(|name| name == "memory") };
+        let ours = if self.is_v2 {
+            controllers.is_empty()
+        } else {
+            controllers.split(',').any(|name| name == "memory")
+        };
         ours.then_some(group)
     }
 
     /// Returns the directories of the cgroup and its visible ancestors. A container may see only
     /// its own cgroup, at the root.
     fn directories(&self, group: &str) -> Vec<PathBuf> {
-        let below = Path::new(group).strip_prefix(self.root_group).ok().filter(|below| !below.starts_with(".."));
+        let below = Path::new(group)
+            .strip_prefix(self.root_group)
+            .ok()
+            .filter(|below| !below.starts_with(".."));
         let point = Path::new(self.point);
         let own = point.join(below.unwrap_or(Path::new("")));
-        own.ancestors().take_while(|directory| directory.starts_with(point)).map(Path::to_path_buf).collect()
+        own.ancestors()
+            .take_while(|directory| directory.starts_with(point))
+            .map(Path::to_path_buf)
+            .collect()
     }
 }
 
@@ -96,10 +111,12 @@ impl<'a> CgroupMount<'a> {
 mod tests {
     use super::*;
 
-    const MEMINFO: (&str, &str) = ("proc/meminfo", "MemTotal:        8000 kB\nMemFree:          100 kB\n");
+    const MEMINFO: (&str, &str) =
+        ("proc/meminfo", "MemTotal:        8000 kB\nMemFree:          100 kB\n");
     const CGROUP_V2: (&str, &str) = (
         "proc/self/mountinfo",
-        "21 1 0:5 / /proc rw - proc proc rw\n42 32 0:39 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
+        "21 1 0:5 / /proc rw - proc proc rw\n42 32 0:39 / /sys/fs/cgroup rw,nosuid shared:4 - \
+         cgroup2 cgroup2 rw,nsdelegate\n",
     );
 
     fn memory(files: &[(&str, &str)]) -> u64 {
@@ -123,18 +140,25 @@ mod tests {
                 ("sys/fs/cgroup/elsewhere/memory.max", "1\n"),
             ]
         };
-        let configured = |limits: [(&'static str, &'static str); 4]| memory(&[&[MEMINFO, CGROUP_V2, own], &limits[..]].concat());
+        let configured = |limits: [(&'static str, &'static str); 4]| {
+            memory(&[&[MEMINFO, CGROUP_V2, own], &limits[..]].concat())
+        };
         assert_eq!(configured(limits("3000000\n", "max\n", "max\n")), 3_000_000);
         assert_eq!(configured(limits("3000000\n", "2000000\n", "max\n")), 2_000_000);
         assert_eq!(configured(limits("3000000\n", "max\n", "1000000\n")), 1_000_000);
         assert_eq!(configured(limits("max\n", "max\n", "max\n")), 8000 << 10, "the machine");
-        assert_eq!(configured(limits("90000000\n", "max\n", "max\n")), 8000 << 10, "more than the machine has");
+        assert_eq!(
+            configured(limits("90000000\n", "max\n", "max\n")),
+            8000 << 10,
+            "more than the machine has"
+        );
     }
 
     #[test]
     fn cgroup_v1_works_next_to_v2() {
-        let mounts = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
-                      42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
+        let mounts = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n36 32 0:33 / \
+             /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n42 32 0:39 / \
+             /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let groups = "8:cpu:/\n4:memory:/a/b\n0::/\n";
         let files = [
             MEMINFO,
@@ -151,7 +175,11 @@ mod tests {
     fn a_container_finds_its_own_limit() {
         let limit = ("sys/fs/cgroup/memory.max", "4000000\n");
         for group in ["0::/\n", "0::/../other\n", "0::/docker/4711\n"] {
-            assert_eq!(memory(&[MEMINFO, CGROUP_V2, ("proc/self/cgroup", group), limit]), 4_000_000, "{group}");
+            assert_eq!(
+                memory(&[MEMINFO, CGROUP_V2, ("proc/self/cgroup", group), limit]),
+                4_000_000,
+                "{group}"
+            );
         }
         let mounts = "36 32 0:33 /docker/4711 /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
         let groups = ("proc/self/cgroup", "4:memory:/docker/4711\n");

@@ -6,8 +6,6 @@
 
 mod allocator;
 mod client_stats;
-mod rpcs;
-mod stubs;
 mod health;
 mod limits;
 mod member;
@@ -17,11 +15,13 @@ mod prefixes;
 mod process;
 pub mod recent;
 mod requests;
+mod rpcs;
 mod runtime;
 mod state;
+mod stubs;
 
 pub use allocator::AllocatorStats;
-pub use rpcs::{CallKind, Method, InFlightRpc};
+pub use rpcs::{CallKind, InFlightRpc, Method};
 
 use crate::client_stats::ClientStats;
 use crate::server::Server;
@@ -68,8 +68,15 @@ struct Scrapes {
 
 impl Scrapes {
     fn read(&self, page: &mut Page) {
-        page.gauge("promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.", self.in_flight.get() as f64);
-        let mut codes = page.counters("promhttp_metric_handler_requests_total", "Total number of scrapes by HTTP status code.");
+        page.gauge(
+            "promhttp_metric_handler_requests_in_flight",
+            "Current number of scrapes being served.",
+            self.in_flight.get() as f64,
+        );
+        let mut codes = page.counters(
+            "promhttp_metric_handler_requests_total",
+            "Total number of scrapes by HTTP status code.",
+        );
         // No scrape fails here.
         for (code, count) in [("200", self.done.get()), ("500", 0), ("503", 0)] {
             codes.add(&[("code", code)], count);
@@ -113,9 +120,11 @@ impl Metrics {
 
     /// Whether any method belongs to this service.
     pub fn has_service(&self, service: &str) -> bool {
-        self.methods
-            .keys()
-            .any(|path| path.strip_prefix('/').and_then(|path| path.rsplit_once('/')).is_some_and(|(known, _)| known == service))
+        self.methods.keys().any(|path| {
+            path.strip_prefix('/')
+                .and_then(|path| path.rsplit_once('/'))
+                .is_some_and(|(known, _)| known == service)
+        })
     }
 
     /// Counts a stream that failed on an undecodable client message. `api` is etcd's name for the
@@ -158,8 +167,15 @@ impl Metrics {
     }
 
     fn traffic(&self, page: &mut Page) {
-        let (received, sent) = ("etcd_network_client_grpc_received_bytes_total", "etcd_network_client_grpc_sent_bytes_total");
-        page.counter(received, "The total number of bytes received from grpc clients.", &self.received_bytes);
+        let (received, sent) = (
+            "etcd_network_client_grpc_received_bytes_total",
+            "etcd_network_client_grpc_sent_bytes_total",
+        );
+        page.counter(
+            received,
+            "The total number of bytes received from grpc clients.",
+            &self.received_bytes,
+        );
         page.counter(sent, "The total number of bytes sent to grpc clients.", &self.sent_bytes);
         let help = "The total number of stream failures from the local server.";
         let mut family = page.counters("etcd_network_server_stream_failures_total", help);
@@ -183,12 +199,14 @@ mod tests {
     fn all_methods_are_there_from_the_start() {
         let metrics = Metrics::default();
         assert_eq!(metrics.methods.len(), 6 + 1 + 5 + 5 + 8 + 17 + 2 + 5 + 3 + 5 + 3);
-        assert_eq!(metrics.method("/etcdserverpb.Watch/Watch").expect("it is etcd's").kind, CallKind::BidiStream);
+        assert_eq!(
+            metrics.method("/etcdserverpb.Watch/Watch").expect("it is etcd's").kind,
+            CallKind::BidiStream
+        );
         let put = metrics.method("/etcdserverpb.KV/Put").expect("it is etcd's");
         put.refused(tonic::Code::Cancelled);
         let text = String::from_utf8(metrics.render_proxy()).expect("text");
-        let want =
-            r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+        let want = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
         assert!(text.contains(want), "{text}");
         assert!(text.contains(
             r#"grpc_server_started_total{grpc_method="Snapshot",grpc_service="etcdserverpb.Maintenance",grpc_type="server_stream"} 0"#

@@ -13,7 +13,9 @@
 use crate::config::TracingConfig;
 use http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
-use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, TraceContextExt, Tracer, TracerProvider};
+use opentelemetry::trace::{
+    Span as _, SpanBuilder, SpanKind, TraceContextExt, Tracer, TracerProvider,
+};
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_otlp::{ExporterBuildError, WithExportConfig};
 use opentelemetry_sdk::Resource;
@@ -21,7 +23,9 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::resource::EnvResourceDetector;
 pub use opentelemetry_sdk::trace::Span;
-use opentelemetry_sdk::trace::{BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
+use opentelemetry_sdk::trace::{
+    BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter,
+};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -47,9 +51,15 @@ impl Spans {
     /// # Errors
     /// The collector's address is invalid.
     pub fn new(config: &TracingConfig) -> Result<Self, ExporterBuildError> {
-        let exporter =
-            opentelemetry_otlp::SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", config.address)).build()?;
-        let collector = LoggingExporter { exporter, address: config.address.clone(), failing: AtomicBool::new(false) };
+        let exporter = opentelemetry_otlp::SpanExporter::builder()
+            .with_tonic()
+            .with_endpoint(format!("http://{}", config.address))
+            .build()?;
+        let collector = LoggingExporter {
+            exporter,
+            address: config.address.clone(),
+            failing: AtomicBool::new(false),
+        };
         let id = Some(&config.instance_id).filter(|id| !id.is_empty());
         let resource = Resource::builder_empty()
             .with_detector(Box::new(EnvResourceDetector::new()))
@@ -58,21 +68,27 @@ impl Spans {
         let provider = SdkTracerProvider::builder()
             .with_span_processor(BatchSpanProcessor::builder(collector).build())
             .with_resource(resource.build())
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sampling_ratio))))
+            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(
+                config.sampling_ratio,
+            ))))
             .build();
         Ok(Self { tracer: provider.tracer(SCOPE), provider })
     }
 
     /// Starts the span of an RPC with these headers. `None` if the RPC isn't sampled.
     pub fn begin(&self, name: &str, headers: &HeaderMap) -> Option<Span> {
-        let client = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
+        let client =
+            TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
         let span = SpanBuilder::from_name(name.to_owned()).with_kind(SpanKind::Server);
         Some(self.tracer.build_with_context(span, &client)).filter(Span::is_recording)
     }
 
     /// Returns a handle for creating children of `span`.
     pub fn parent_handle(&self, span: &Span) -> ParentSpan {
-        ParentSpan { tracer: self.tracer.clone(), parent: Context::new().with_remote_span_context(span.span_context().clone()) }
+        ParentSpan {
+            tracer: self.tracer.clone(),
+            parent: Context::new().with_remote_span_context(span.span_context().clone()),
+        }
     }
 
     /// Flushes the remaining spans and stops exporting. Blocks the thread for at most 2 s.
@@ -93,7 +109,10 @@ pub struct ParentSpan {
 impl ParentSpan {
     /// Starts a child span, which ends when it is dropped.
     pub fn begin(&self, name: &'static str, attributes: Vec<KeyValue>) -> Span {
-        self.tracer.build_with_context(SpanBuilder::from_name(name).with_attributes(attributes), &self.parent)
+        self.tracer.build_with_context(
+            SpanBuilder::from_name(name).with_attributes(attributes),
+            &self.parent,
+        )
     }
 }
 
@@ -130,7 +149,9 @@ impl SpanExporter for LoggingExporter {
             Err(error) if !was_failing => {
                 tracing::warn!(address = self.address, spans, %error, "span export failed; dropping spans until the collector is reachable");
             }
-            Ok(()) if was_failing => tracing::info!(address = self.address, "span export recovered"),
+            Ok(()) if was_failing => {
+                tracing::info!(address = self.address, "span export recovered")
+            }
             _ => {}
         }
         sent
@@ -151,9 +172,18 @@ mod tests {
     use super::*;
 
     fn traced(sampled: f64, traceparent: Option<&'static str>) -> Option<Span> {
-        let (address, service_name, instance_id) = ("127.0.0.1:1".into(), "etcd".into(), String::new());
-        let spans = Spans::new(&TracingConfig { address, service_name, instance_id, sampling_ratio: sampled }).expect("an address");
-        let headers = traceparent.map(|parent| ("traceparent".parse().expect("a name"), parent.parse().expect("a value")));
+        let (address, service_name, instance_id) =
+            ("127.0.0.1:1".into(), "etcd".into(), String::new());
+        let spans = Spans::new(&TracingConfig {
+            address,
+            service_name,
+            instance_id,
+            sampling_ratio: sampled,
+        })
+        .expect("an address");
+        let headers = traceparent.map(|parent| {
+            ("traceparent".parse().expect("a name"), parent.parse().expect("a value"))
+        });
         let span = spans.begin("a call", &headers.into_iter().collect());
         if let Some(span) = &span {
             let step = spans.parent_handle(span).begin("a step", Vec::new());
@@ -175,7 +205,11 @@ mod tests {
             (1.0, Some("garbage"), true),
             (0.0, Some("00-é-x-1"), false),
         ] {
-            assert_eq!(traced(sampled, traceparent).is_some(), expected, "{sampled} {traceparent:?}");
+            assert_eq!(
+                traced(sampled, traceparent).is_some(),
+                expected,
+                "{sampled} {traceparent:?}"
+            );
         }
     }
 }

@@ -26,9 +26,13 @@ pub fn commit(_: TokenStream) -> TokenStream {
     let date = secs.map(date).unwrap_or_default();
     // The compiler tracks these as dependencies, so cargo rebuilds when they change. They add
     // nothing to the binary.
-    let log = log.filter(|log| log.exists()).map(|log| format!("const _: &[u8] = include_bytes!({:?});", log.display().to_string()));
+    let log = log
+        .filter(|log| log.exists())
+        .map(|log| format!("const _: &[u8] = include_bytes!({:?});", log.display().to_string()));
     let noted = r#"const _: [Option<&str>; 2] = [option_env!("RUSD_GIT_SHA"), option_env!("SOURCE_DATE_EPOCH")];"#;
-    format!("{{ {noted} {} ({sha:?}, {date:?}, {is_changed}) }}", log.unwrap_or_default()).parse().expect("it is an expression")
+    format!("{{ {noted} {} ({sha:?}, {date:?}, {is_changed}) }}", log.unwrap_or_default())
+        .parse()
+        .expect("it is an expression")
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -50,7 +54,8 @@ fn find(root: &Path) -> Commit {
         return Commit { sha, ..Commit::default() };
     }
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap_or_default();
-    let recorded = of_archive(&read("build-info/commit.txt")).or_else(|| of_package(&read(".cargo_vcs_info.json")));
+    let recorded = of_archive(&read("build-info/commit.txt"))
+        .or_else(|| of_package(&read(".cargo_vcs_info.json")));
     // An unpacked archive may be checked into an unrelated repository, so git comes last.
     recorded.or_else(|| root.join(".git").exists().then(|| of_clone(root))).unwrap_or_default()
 }
@@ -63,7 +68,11 @@ fn of_archive(text: &str) -> Option<Commit> {
 
 fn of_package(json: &str) -> Option<Commit> {
     let sha = json.split_once("\"sha1\"")?.1.split('"').nth(1).filter(|sha| is_hash(sha))?;
-    Some(Commit { sha: sha.into(), is_changed: json.contains("\"dirty\": true"), ..Commit::default() })
+    Some(Commit {
+        sha: sha.into(),
+        is_changed: json.contains("\"dirty\": true"),
+        ..Commit::default()
+    })
 }
 
 fn is_hash(text: &str) -> bool {
@@ -74,14 +83,23 @@ fn of_clone(root: &Path) -> Commit {
     let git = |arguments: &[&str]| {
         // When a git hook runs the build, it sets variables that must not apply here.
         let mut command = Command::new("git");
-        command.current_dir(root).args(arguments).env("GIT_OPTIONAL_LOCKS", "0").env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE");
+        command
+            .current_dir(root)
+            .args(arguments)
+            .env("GIT_OPTIONAL_LOCKS", "0")
+            .env_remove("GIT_DIR")
+            .env_remove("GIT_INDEX_FILE");
         let output = command.output().ok().filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).map_or_else(|| root.join(".git/logs/HEAD"), |path| root.join(path));
+    let log = git(&["rev-parse", "--git-path", "logs/HEAD"])
+        .map_or_else(|| root.join(".git/logs/HEAD"), |path| root.join(path));
     let found = git(&["log", "-1", "--format=%H %ct"]).and_then(|text| of_archive(&text));
-    let found = found.or_else(|| of_log(&std::fs::read_to_string(&log).unwrap_or_default())).unwrap_or_default();
-    let is_changed = git(&["status", "--porcelain", "--untracked-files=no"]).is_some_and(|files| !files.is_empty());
+    let found = found
+        .or_else(|| of_log(&std::fs::read_to_string(&log).unwrap_or_default()))
+        .unwrap_or_default();
+    let is_changed = git(&["status", "--porcelain", "--untracked-files=no"])
+        .is_some_and(|files| !files.is_empty());
     Commit { is_changed, log: Some(log), ..found }
 }
 
@@ -90,7 +108,11 @@ fn of_clone(root: &Path) -> Commit {
 fn of_log(text: &str) -> Option<Commit> {
     let entry = text.lines().last()?.split('\t').next()?;
     let sha = entry.split(' ').nth(1).filter(|sha| is_hash(sha))?;
-    Some(Commit { sha: sha.into(), secs: entry.rsplit(' ').nth(1).and_then(|secs| secs.parse().ok()), ..Commit::default() })
+    Some(Commit {
+        sha: sha.into(),
+        secs: entry.rsplit(' ').nth(1).and_then(|secs| secs.parse().ok()),
+        ..Commit::default()
+    })
 }
 
 /// Formats a time in UTC: `2026-12-23T01:07:00Z`. Years start in March, so that leap days come
@@ -104,7 +126,12 @@ fn date(secs: u64) -> String {
     let day = day - (153 * month + 2) / 5 + 1;
     let month = if month < 10 { month + 3 } else { month - 9 };
     let year = era * 400 + year + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", second / 3600, second / 60 % 60, second % 60)
+    format!(
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z",
+        second / 3600,
+        second / 60 % 60,
+        second % 60
+    )
 }
 
 #[cfg(test)]
@@ -128,12 +155,19 @@ mod tests {
 
     #[test]
     fn archives_packages_and_logs_name_their_commit() {
-        let commit = |secs, is_changed| Some(Commit { sha: SHA.into(), secs, is_changed, log: None });
+        let commit =
+            |secs, is_changed| Some(Commit { sha: SHA.into(), secs, is_changed, log: None });
         assert_eq!(of_archive(&format!("{SHA} 1766452020\n")), commit(Some(1_766_452_020), false));
         assert_eq!(of_archive("$Format:%H %ct$\n"), None);
-        assert_eq!(of_package(&format!("{{\n \"git\": {{\n  \"sha1\": \"{SHA}\"\n }}\n}}")), commit(None, false));
+        assert_eq!(
+            of_package(&format!("{{\n \"git\": {{\n  \"sha1\": \"{SHA}\"\n }}\n}}")),
+            commit(None, false)
+        );
         assert_eq!(of_package(""), None);
-        let log = format!("{SHA} {SHA} A B <a@b> 1 +0000\tclone: x\n{SHA} {SHA} A B <a@b> 5 +0100\tcommit: 7 8 9\n");
+        let log = format!(
+            "{SHA} {SHA} A B <a@b> 1 +0000\tclone: x\n{SHA} {SHA} A B <a@b> 5 +0100\tcommit: 7 \
+             8 9\n"
+        );
         assert_eq!(of_log(&log), commit(Some(5), false));
         assert_eq!(of_log(""), None);
     }
@@ -142,7 +176,8 @@ mod tests {
     fn a_clone_names_its_last_commit_and_an_archive_its_own() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         assert!(!find(&root).sha.is_empty() || !root.join(".git").exists());
-        let text = std::fs::read_to_string(root.join("build-info/commit.txt")).expect("it is there");
+        let text =
+            std::fs::read_to_string(root.join("build-info/commit.txt")).expect("it is there");
         assert!(text.starts_with("$Format:%H %ct$") || of_archive(&text).is_some(), "{text}");
     }
 }

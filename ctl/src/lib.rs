@@ -33,11 +33,11 @@
 //!                                                       print: responses in five formats
 //! ```
 
+mod args;
 mod client;
 mod commands;
 mod exit;
 pub mod limits;
-mod args;
 mod log;
 pub mod members;
 mod native;
@@ -50,9 +50,9 @@ mod tree;
 pub mod undo;
 pub mod utl;
 
+use args::{Arg, Command, CommandPath, Flags};
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
-use args::{Command, Flags, CommandPath, Arg};
 pub use native::FlagInfo;
 use print::stderr_line;
 use std::ffi::OsString;
@@ -76,9 +76,12 @@ struct Invocation {
 
 /// Returns etcdctl's arguments if the binary was invoked as `etcdctl` (through a link) or as `rusd
 /// ctl`.
-pub fn args(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterator<Item = OsString>> {
+pub fn args(
+    mut arguments: impl Iterator<Item = OsString>,
+) -> Option<impl Iterator<Item = OsString>> {
     let name = arguments.next().unwrap_or_default();
-    let is_named = std::path::Path::new(&name).file_name().is_some_and(|name| name == tree::PROGRAM.name());
+    let is_named =
+        std::path::Path::new(&name).file_name().is_some_and(|name| name == tree::PROGRAM.name());
     let mut arguments = arguments.peekable();
     let is_ctl = is_named || arguments.next_if(|first| first == "ctl").is_some();
     is_ctl.then_some(arguments)
@@ -86,7 +89,10 @@ pub fn args(mut arguments: impl Iterator<Item = OsString>) -> Option<impl Iterat
 
 /// Entry point of etcdctl. `arguments` exclude the binary name.
 #[must_use]
-pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
+pub fn main(
+    arguments: impl Iterator<Item = OsString>,
+    environment: impl Iterator<Item = (OsString, OsString)>,
+) -> ExitCode {
     start(&tree::PROGRAM, arguments, environment)
 }
 
@@ -97,15 +103,21 @@ fn start(
     environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
     let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
-    let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    if let Some((b"__complete", args)) = raw_args.split_first().map(|(first, args)| (&first[..], args)) {
+    let environment =
+        environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
+    if let Some((b"__complete", args)) =
+        raw_args.split_first().map(|(first, args)| (&first[..], args))
+    {
         print::stdout(args::complete(program, args).as_bytes());
         return ExitCode::SUCCESS;
     }
     let (path, args) = match args::find(program, &raw_args) {
         Ok(found) => found,
         Err(message) => {
-            stderr_line(format_args!("Error: {message}\nRun '{} --help' for usage.", program.name()));
+            stderr_line(format_args!(
+                "Error: {message}\nRun '{} --help' for usage.",
+                program.name()
+            ));
             repeat_error(program, &message);
             return ExitCode::from(exit::FAILED);
         }
@@ -123,7 +135,10 @@ fn start(
 }
 
 /// Runs a command on a new runtime, reports its error if any, and returns the exit code.
-fn execute(call: Invocation, run: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome>) -> ExitCode {
+fn execute(
+    call: Invocation,
+    run: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome>,
+) -> ExitCode {
     let path = call.path.clone();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
@@ -161,7 +176,9 @@ fn repeat_error(program: &Command, message: &str) {
 
 #[test]
 fn ctl_is_selected_by_binary_name_or_subcommand() {
-    let called = |raw_args: &[&str]| args(raw_args.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>());
+    let called = |raw_args: &[&str]| {
+        args(raw_args.iter().map(OsString::from)).map(|words| words.collect::<Vec<_>>())
+    };
     assert_eq!(called(&["/usr/bin/etcdctl", "ctl"]), Some(vec!["ctl".into()]));
     assert_eq!(called(&["rusd", "ctl", "get"]), Some(vec!["get".into()]));
     assert_eq!((called(&["rusd", "get"]), called(&[])), (None, None));

@@ -31,9 +31,17 @@ fn write(level: &str, logger: Logger, message: &str, fields: &[(&str, Value)]) {
         return;
     }
     let now = chrono::Local::now();
-    let zone = if now.offset().local_minus_utc() == 0 { "Z".to_owned() } else { now.format("%z").to_string() };
-    let mut line = format!("{{\"level\":\"{level}\",\"ts\":\"{}{zone}\"", now.format("%Y-%m-%dT%H:%M:%S%.6f"));
-    let named = logger.map(|name| ("logger", Value::from(name))).into_iter().chain([("msg", Value::from(message))]);
+    let zone = if now.offset().local_minus_utc() == 0 {
+        "Z".to_owned()
+    } else {
+        now.format("%z").to_string()
+    };
+    let mut line =
+        format!("{{\"level\":\"{level}\",\"ts\":\"{}{zone}\"", now.format("%Y-%m-%dT%H:%M:%S%.6f"));
+    let named = logger
+        .map(|name| ("logger", Value::from(name)))
+        .into_iter()
+        .chain([("msg", Value::from(message))]);
     for (name, value) in named.chain(fields.iter().map(|(name, value)| (*name, value.clone()))) {
         let _ = write!(line, ",\"{name}\":{value}");
     }

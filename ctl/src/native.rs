@@ -1,8 +1,8 @@
 //! Shared entry point of rusd's own commands, which etcdctl lacks. They accept etcdctl's global
 //! flags and variables, and export their flags for rusd's help and completion.
 
+use crate::args::{Arg, Command, CommandPath, DEFAULT_COMMAND, FlagKind};
 use crate::exit::Outcome;
-use crate::args::{DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg};
 use crate::print::stderr_line;
 use crate::settings::RUSD;
 use crate::tree::GLOBAL;
@@ -40,17 +40,30 @@ pub struct FlagInfo {
 
 /// The flags of a command, followed by the global ones.
 pub fn flag_infos(command: &'static Command) -> impl Iterator<Item = FlagInfo> {
-    command.flags.iter().map(|flag| (flag, false)).chain(PROGRAM.persistent_flags.iter().map(|flag| (flag, true))).map(|(flag, is_global)| {
-        let value_name = match flag.kind {
-            FlagKind::Bool => None,
-            FlagKind::Int | FlagKind::Uint => Some("N"),
-            FlagKind::Duration => Some("DURATION"),
-            FlagKind::Text => Some("TEXT"),
-            FlagKind::List => Some("URL,..."),
-        };
-        let default = if matches!(flag.default, "0" | "0s" | "false") { "" } else { flag.default };
-        FlagInfo { name: flag.name, shorthand: flag.shorthand, value_name, default, help: flag.help, is_global }
-    })
+    command
+        .flags
+        .iter()
+        .map(|flag| (flag, false))
+        .chain(PROGRAM.persistent_flags.iter().map(|flag| (flag, true)))
+        .map(|(flag, is_global)| {
+            let value_name = match flag.kind {
+                FlagKind::Bool => None,
+                FlagKind::Int | FlagKind::Uint => Some("N"),
+                FlagKind::Duration => Some("DURATION"),
+                FlagKind::Text => Some("TEXT"),
+                FlagKind::List => Some("URL,..."),
+            };
+            let default =
+                if matches!(flag.default, "0" | "0s" | "false") { "" } else { flag.default };
+            FlagInfo {
+                name: flag.name,
+                shorthand: flag.shorthand,
+                value_name,
+                default,
+                help: flag.help,
+                is_global,
+            }
+        })
 }
 
 /// Parses the arguments after a command's name, and runs it.
@@ -65,7 +78,10 @@ pub fn start(
     let mut flags = path.flags();
     match flags.parse(&raw_args) {
         Ok(args) => {
-            let environment = environment.into_iter().map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
+            let environment = environment
+                .into_iter()
+                .map(|(name, value)| (name.into_vec(), value.into_vec()))
+                .collect();
             execute(Invocation { path, flags, args, raw_args, environment }, run)
         }
         Err(message) => {
@@ -77,6 +93,10 @@ pub fn start(
 
 /// Appends a syntax hint to Go's error for an invalid duration.
 pub fn with_duration_hint(message: &str) -> String {
-    let hint = if message.contains(" flag: time: ") { ". Use a duration such as 90s, 5m or 24h; hours are the largest unit" } else { "" };
+    let hint = if message.contains(" flag: time: ") {
+        ". Use a duration such as 90s, 5m or 24h; hours are the largest unit"
+    } else {
+        ""
+    };
     format!("{message}{hint}")
 }

@@ -1,8 +1,8 @@
 //! Client configuration from the global flags and `ETCDCTL_*` environment variables: endpoints,
 //! TLS, timeouts and credentials.
 
-use crate::exit::{self, BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
 use crate::args::text;
+use crate::exit::{self, BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
 use crate::print::{Format, Printer, stderr_line};
 use crate::{Invocation, log};
 use rusd_transport::dns;
@@ -59,7 +59,8 @@ impl Invocation {
     pub async fn settings(&mut self) -> Outcome<Settings> {
         self.read_environment()?;
         if self.flags.bool("debug") {
-            let mut names: Vec<&str> = self.flags.inherited().into_iter().map(|(name, _)| name).collect();
+            let mut names: Vec<&str> =
+                self.flags.inherited().into_iter().map(|(name, _)| name).collect();
             names.sort_unstable();
             for name in names {
                 stderr_line(format_args!("{}={}", variable(name), self.flags.shown(name)));
@@ -71,7 +72,10 @@ impl Invocation {
         if let (Some(request), Some(response)) = sizes
             && request > response
         {
-            let message = format!("gRPC message recv limit ({response} bytes) must be greater than send limit ({request} bytes)");
+            let message = format!(
+                "gRPC message recv limit ({response} bytes) must be greater than send limit \
+                 ({request} bytes)"
+            );
             return fail(exit::NO_CONNECTION, message);
         }
         let endpoints = self.endpoints().await?;
@@ -80,7 +84,13 @@ impl Invocation {
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
             // etcdctl's message has no hint, and scripts may match on it.
             let is_own = self.path.0[0].name() == RUSD;
-            return fail(BAD_VALUE, format!("unsupported output format{}", if is_own { ": use -w simple or -w json" } else { "" }));
+            return fail(
+                BAD_VALUE,
+                format!(
+                    "unsupported output format{}",
+                    if is_own { ": use -w simple or -w json" } else { "" }
+                ),
+            );
         };
         let flags = &self.flags;
         Ok(Settings {
@@ -96,24 +106,36 @@ impl Invocation {
     }
 
     fn read_environment(&mut self) -> Outcome {
-        let names: Vec<(String, &str, bool)> =
-            self.flags.inherited().into_iter().map(|(name, is_set)| (variable(name), name, is_set)).collect();
+        let names: Vec<(String, &str, bool)> = self
+            .flags
+            .inherited()
+            .into_iter()
+            .map(|(name, is_set)| (variable(name), name, is_set))
+            .collect();
         for (name, value) in &self.environment {
             let name = text(name);
-            if !name.starts_with(PREFIX) || (self.path.command().name() == "watch" && WATCH_VARIABLES.contains(&&name[..]) && !value.is_empty()) {
+            if !name.starts_with(PREFIX)
+                || (self.path.command().name() == "watch"
+                    && WATCH_VARIABLES.contains(&&name[..])
+                    && !value.is_empty())
+            {
                 continue;
             }
             match names.iter().find(|(variable, ..)| *variable == name) {
                 Some((_, _, true)) => {
-                    let message = "conflicting environment variable is shadowed by corresponding command-line flag \
-                                   (either unset environment variable or disable flag))";
+                    let message = "conflicting environment variable is shadowed by corresponding \
+                         command-line flag (either unset environment variable or disable flag))";
                     log::fatal(None, message, &[("environment-variable", name.into())]);
                     return Err(Exit::Reported(FAILED));
                 }
                 Some((_, flag, false)) if !value.is_empty() => self.flags.set_from_env(flag, value),
                 _ => {
                     let whole = format!("{name}={}", text(value));
-                    log::warn(None, "unrecognized environment variable", &[("environment-variable", whole.into())]);
+                    log::warn(
+                        None,
+                        "unrecognized environment variable",
+                        &[("environment-variable", whole.into())],
+                    );
                 }
             }
         }
@@ -122,18 +144,29 @@ impl Invocation {
 
     /// The value of an environment variable; empty if unset.
     pub fn variable(&self, name: &str) -> Vec<u8> {
-        self.environment.iter().find(|(known, _)| known == name.as_bytes()).map(|(_, value)| value.clone()).unwrap_or_default()
+        self.environment
+            .iter()
+            .find(|(known, _)| known == name.as_bytes())
+            .map(|(_, value)| value.clone())
+            .unwrap_or_default()
     }
 
     /// The endpoints from DNS SRV discovery, or else from `--endpoints`.
     async fn endpoints(&self) -> Outcome<Vec<String>> {
         let domain = self.flags.text("discovery-srv");
-        let named: Vec<String> = self.flags.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect();
+        let named: Vec<String> = self
+            .flags
+            .list("endpoints")
+            .iter()
+            .map(|endpoint| endpoint.trim().to_owned())
+            .collect();
         if domain.is_empty() {
             return Ok(named);
         }
-        let suffix =
-            Some(self.flags.text("discovery-srv-name")).filter(|name| !name.is_empty()).map(|name| format!("-{name}")).unwrap_or_default();
+        let suffix = Some(self.flags.text("discovery-srv-name"))
+            .filter(|name| !name.is_empty())
+            .map(|name| format!("-{name}"))
+            .unwrap_or_default();
         let (secure, plain) = (
             dns::servers(&format!("etcd-client-ssl{suffix}"), &domain).await,
             dns::servers(&format!("etcd-client{suffix}"), &domain).await,
@@ -143,13 +176,21 @@ impl Invocation {
         }
         let mut found: Vec<String> = Vec::new();
         for (scheme, servers) in [("https", secure), ("http", plain)] {
-            found.extend(servers.unwrap_or_default().iter().map(|server| format!("{scheme}://{}:{}", server.host, server.port)));
+            found.extend(
+                servers
+                    .unwrap_or_default()
+                    .iter()
+                    .map(|server| format!("{scheme}://{}:{}", server.host, server.port)),
+            );
         }
         if !self.flags.bool("insecure-discovery") {
             found.retain(|endpoint| {
                 let is_kept = !endpoint.starts_with("http://");
                 if !is_kept {
-                    stderr_line(format_args!("ignoring discovered insecure endpoint {}", rusd_gocompat::quote(endpoint.as_bytes())));
+                    stderr_line(format_args!(
+                        "ignoring discovered insecure endpoint {}",
+                        rusd_gocompat::quote(endpoint.as_bytes())
+                    ));
                 }
                 is_kept
             });
@@ -159,14 +200,20 @@ impl Invocation {
 
     fn secure(&self) -> Outcome<TlsSettings> {
         let file = |name: &str| match self.flags.text(name) {
-            empty if empty.is_empty() && self.flags.is_set(name) => fail(BAD_ARGS, format!("empty string is passed to --{name} option")),
+            empty if empty.is_empty() && self.flags.is_set(name) => {
+                fail(BAD_ARGS, format!("empty string is passed to --{name} option"))
+            }
             path => Ok(path),
         };
         Ok(TlsSettings {
             certificate: file("cert")?,
             key: file("key")?,
             ca_file: file("cacert")?,
-            server_name: if self.flags.bool("insecure-discovery") { String::new() } else { self.flags.text("discovery-srv") },
+            server_name: if self.flags.bool("insecure-discovery") {
+                String::new()
+            } else {
+                self.flags.text("discovery-srv")
+            },
             is_plaintext: self.flags.bool("insecure-transport"),
             skips_verification: self.flags.bool("insecure-skip-tls-verify"),
         })
@@ -187,7 +234,10 @@ impl User {
             ("", _) => Self::Anonymous,
             _ if !password.is_empty() => Self::Password(user.to_owned(), password),
             (_, Some((user, password))) => Self::Password(user.to_owned(), password.to_owned()),
-            _ => Self::Password(user.to_owned(), prompt_password(prompt).or_else(|error| fail(FAILED, error))?),
+            _ => Self::Password(
+                user.to_owned(),
+                prompt_password(prompt).or_else(|error| fail(FAILED, error))?,
+            ),
         })
     }
 }

@@ -3,8 +3,13 @@
 
 mod users;
 
-use crate::commands::{about, auth, check, cluster, elect, endpoint, keys, lease, lock, member, mirror, snapshot, txn, watch};
-use crate::args::{ACCESS, DEFAULT_COMMAND, CLUSTER, CONCURRENCY, Command, Flag, FlagKind, KEYS, UTILITY};
+use crate::args::{
+    ACCESS, CLUSTER, CONCURRENCY, Command, DEFAULT_COMMAND, Flag, FlagKind, KEYS, UTILITY,
+};
+use crate::commands::{
+    about, auth, check, cluster, elect, endpoint, keys, lease, lock, member, mirror, snapshot, txn,
+    watch,
+};
 use users::{ROLE, USER};
 
 const fn string(name: &'static str, help: &'static str) -> Flag {
@@ -29,7 +34,9 @@ pub static PROGRAM: Command = Command {
             about: "Run a transaction read from stdin",
             details: TXN,
             group: KEYS,
-            flags: &[Flag::bool("interactive", "Prompt for each part of the transaction").short('i')],
+            flags: &[
+                Flag::bool("interactive", "Prompt for each part of the transaction").short('i')
+            ],
             run: Some(|call| Box::pin(txn::txn(call, &OPERATIONS))),
             ..DEFAULT_COMMAND
         },
@@ -47,8 +54,18 @@ pub static PROGRAM: Command = Command {
             about: "List or disarm alarms",
             group: CLUSTER,
             subcommands: &[
-                Command { usage: "disarm", about: "Disarm all alarms", run: Some(|call| Box::pin(cluster::disarm(call))), ..DEFAULT_COMMAND },
-                Command { usage: "list", about: "List all alarms", run: Some(|call| Box::pin(cluster::alarms(call))), ..DEFAULT_COMMAND },
+                Command {
+                    usage: "disarm",
+                    about: "Disarm all alarms",
+                    run: Some(|call| Box::pin(cluster::disarm(call))),
+                    ..DEFAULT_COMMAND
+                },
+                Command {
+                    usage: "list",
+                    about: "List all alarms",
+                    run: Some(|call| Box::pin(cluster::alarms(call))),
+                    ..DEFAULT_COMMAND
+                },
             ],
             ..DEFAULT_COMMAND
         },
@@ -74,15 +91,22 @@ pub static PROGRAM: Command = Command {
                 },
                 Command {
                     usage: "status",
-                    about: "Print the version, database size, leader and Raft indexes of each endpoint",
-                    details: "Prints a line for each endpoint: endpoint, ID, version, storage version, database size, size in use, percentage not in use, quota, is leader, is learner, Raft term, Raft index, applied index, errors, downgrade target version, downgrade enabled.\n",
+                    about: "Print the version, database size, leader and Raft indexes of each \
+                         endpoint",
+                    details: "Prints a line for each endpoint: endpoint, ID, version, storage \
+                         version, database size, size in use, percentage not in use, quota, is \
+                         leader, is learner, Raft term, Raft index, applied index, errors, \
+                         downgrade target version, downgrade enabled.\n",
                     run: Some(|call| Box::pin(endpoint::status(call))),
                     ..DEFAULT_COMMAND
                 },
                 Command {
                     usage: "hashkv",
                     about: "Print the KV history hash of each endpoint",
-                    persistent_flags: &[int("rev", "Highest revision to hash (default: the latest)")],
+                    persistent_flags: &[int(
+                        "rev",
+                        "Highest revision to hash (default: the latest)",
+                    )],
                     run: Some(|call| Box::pin(endpoint::hash_kv(call))),
                     ..DEFAULT_COMMAND
                 },
@@ -92,7 +116,8 @@ pub static PROGRAM: Command = Command {
         Command {
             usage: "move-leader <transferee-member-id>",
             about: "Transfer leadership to another member",
-            details: "Transfers leadership to the member with this ID or name. The current leader must be among the endpoints.\n",
+            details: "Transfers leadership to the member with this ID or name. The current leader \
+                 must be among the endpoints.\n",
             group: CLUSTER,
             run: Some(|call| Box::pin(cluster::move_leader(call))),
             ..DEFAULT_COMMAND
@@ -102,7 +127,8 @@ pub static PROGRAM: Command = Command {
             about: "Watch keys and print each event, or run a command for it",
             group: KEYS,
             flags: &[
-                Flag::bool("interactive", "Read watch requests from stdin, one per line").short('i'),
+                Flag::bool("interactive", "Read watch requests from stdin, one per line")
+                    .short('i'),
                 Flag::bool("prefix", "Watch all keys with this prefix"),
                 int("rev", "Revision to start watching from"),
                 Flag::bool("prev-kv", "Print the previous key-value pair of each event"),
@@ -111,7 +137,13 @@ pub static PROGRAM: Command = Command {
             run: Some(|call| Box::pin(watch::watch(call))),
             ..DEFAULT_COMMAND
         },
-        Command { usage: "version", about: "Print the version", group: UTILITY, run: Some(|call| Box::pin(about::version(call))), ..DEFAULT_COMMAND },
+        Command {
+            usage: "version",
+            about: "Print the version",
+            group: UTILITY,
+            run: Some(|call| Box::pin(about::version(call))),
+            ..DEFAULT_COMMAND
+        },
         LEASE,
         MEMBER,
         Command {
@@ -140,7 +172,12 @@ pub static PROGRAM: Command = Command {
             usage: "lock <lockname> [exec-command arg1 arg2 ...]",
             about: "Acquire a named lock, optionally while a command runs",
             group: CONCURRENCY,
-            flags: &[Flag::new("ttl", FlagKind::Int, "10", "Session TTL in seconds: the lock is released this long after its holder dies")],
+            flags: &[Flag::new(
+                "ttl",
+                FlagKind::Int,
+                "10",
+                "Session TTL in seconds: the lock is released this long after its holder dies",
+            )],
             run: Some(|call| Box::pin(lock::lock(call))),
             ..DEFAULT_COMMAND
         },
@@ -157,9 +194,24 @@ pub static PROGRAM: Command = Command {
             about: "Enable or disable authentication",
             group: ACCESS,
             subcommands: &[
-                Command { usage: "enable", about: "Enable authentication", run: Some(|call| Box::pin(auth::enable(call))), ..DEFAULT_COMMAND },
-                Command { usage: "disable", about: "Disable authentication", run: Some(|call| Box::pin(auth::disable(call))), ..DEFAULT_COMMAND },
-                Command { usage: "status", about: "Print whether authentication is enabled", run: Some(|call| Box::pin(auth::status(call))), ..DEFAULT_COMMAND },
+                Command {
+                    usage: "enable",
+                    about: "Enable authentication",
+                    run: Some(|call| Box::pin(auth::enable(call))),
+                    ..DEFAULT_COMMAND
+                },
+                Command {
+                    usage: "disable",
+                    about: "Disable authentication",
+                    run: Some(|call| Box::pin(auth::disable(call))),
+                    ..DEFAULT_COMMAND
+                },
+                Command {
+                    usage: "status",
+                    about: "Print whether authentication is enabled",
+                    run: Some(|call| Box::pin(auth::status(call))),
+                    ..DEFAULT_COMMAND
+                },
             ],
             ..DEFAULT_COMMAND
         },
@@ -173,14 +225,24 @@ pub static PROGRAM: Command = Command {
                 Command {
                     usage: "perf [options]",
                     about: "Write for 60 s and check throughput and latency",
-                    flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-perf/", PREFIX), COMPACT, DEFRAG],
+                    flags: &[
+                        LOAD,
+                        Flag::new("prefix", FlagKind::Text, "/etcdctl-check-perf/", PREFIX),
+                        COMPACT,
+                        DEFRAG,
+                    ],
                     run: Some(|call| Box::pin(check::perf(call))),
                     ..DEFAULT_COMMAND
                 },
                 Command {
                     usage: "datascale [options]",
                     about: "Write many keys and report the memory usage of the first endpoint",
-                    flags: &[LOAD, Flag::new("prefix", FlagKind::Text, "/etcdctl-check-datascale/", PREFIX), COMPACT, DEFRAG],
+                    flags: &[
+                        LOAD,
+                        Flag::new("prefix", FlagKind::Text, "/etcdctl-check-datascale/", PREFIX),
+                        COMPACT,
+                        DEFRAG,
+                    ],
                     run: Some(|call| Box::pin(check::datascale(call))),
                     ..DEFAULT_COMMAND
                 },
@@ -219,23 +281,62 @@ pub static PROGRAM: Command = Command {
 static OPERATIONS: Command = Command { subcommands: &[PUT, GET, DEL], ..DEFAULT_COMMAND };
 
 const ALL_MEMBERS: Flag = Flag::bool("cluster", "Use all endpoints from the cluster's member list");
-const CONSISTENCY: Flag = Flag::new("consistency", FlagKind::Text, "l", "Read consistency: linearizable (l), or serializable (s), which may be stale");
+const CONSISTENCY: Flag = Flag::new(
+    "consistency",
+    FlagKind::Text,
+    "l",
+    "Read consistency: linearizable (l), or serializable (s), which may be stale",
+);
 
 /// The global flags: connection, credentials and output format.
 pub const GLOBAL: &[Flag] = &[
     Flag::new("endpoints", FlagKind::List, "127.0.0.1:2379", "Comma-separated client endpoints"),
     Flag::bool("debug", "Print the effective flags and environment variables"),
-    Flag::new("write-out", FlagKind::Text, "simple", "Output format (fields, json, protobuf, simple, table)").short('w'),
+    Flag::new(
+        "write-out",
+        FlagKind::Text,
+        "simple",
+        "Output format (fields, json, protobuf, simple, table)",
+    )
+    .short('w'),
     Flag::bool("hex", "Print byte strings in hex"),
-    Flag::new("dial-timeout", FlagKind::Duration, "2s", "Timeout for connecting and authenticating"),
-    Flag::new("command-timeout", FlagKind::Duration, "5s", "Timeout for short-running commands, excluding the dial timeout"),
-    Flag::new("keepalive-time", FlagKind::Duration, "2s", "Idle time before a keepalive ping is sent"),
+    Flag::new(
+        "dial-timeout",
+        FlagKind::Duration,
+        "2s",
+        "Timeout for connecting and authenticating",
+    ),
+    Flag::new(
+        "command-timeout",
+        FlagKind::Duration,
+        "5s",
+        "Timeout for short-running commands, excluding the dial timeout",
+    ),
+    Flag::new(
+        "keepalive-time",
+        FlagKind::Duration,
+        "2s",
+        "Idle time before a keepalive ping is sent",
+    ),
     Flag::new("keepalive-timeout", FlagKind::Duration, "6s", "Timeout for a keepalive ping"),
     int("max-request-bytes", "Maximum request size in bytes (0: 2 MiB)"),
     int("max-recv-bytes", "Maximum response size in bytes (0: 2 GiB)"),
-    Flag::new("insecure-transport", FlagKind::Bool, "true", "Disable TLS unless the endpoints or certificate flags require it"),
-    Flag::new("insecure-discovery", FlagKind::Bool, "true", "Accept plaintext endpoints from SRV records"),
-    Flag::bool("insecure-skip-tls-verify", "Skip server certificate verification (allows man-in-the-middle attacks)"),
+    Flag::new(
+        "insecure-transport",
+        FlagKind::Bool,
+        "true",
+        "Disable TLS unless the endpoints or certificate flags require it",
+    ),
+    Flag::new(
+        "insecure-discovery",
+        FlagKind::Bool,
+        "true",
+        "Accept plaintext endpoints from SRV records",
+    ),
+    Flag::bool(
+        "insecure-skip-tls-verify",
+        "Skip server certificate verification (allows man-in-the-middle attacks)",
+    ),
     string("cert", "TLS client certificate file"),
     string("key", "TLS client key file"),
     string("cacert", "CA bundle for verifying server certificates"),
@@ -274,7 +375,9 @@ const GET: Command = Command {
 const PUT: Command = Command {
     usage: "put [options] <key> <value> (<value> can also be given from stdin)",
     about: "Set a key to a value",
-    details: "Sets a key to a value. If the value is omitted, it is read from stdin:\n\n  cat file | etcdctl put <key>\n\nPut -- before a value that begins with '-', or it is parsed as a flag:\n\n  etcdctl put <key> -- <value>\n",
+    details: "Sets a key to a value. If the value is omitted, it is read from stdin:\n\n  cat file | \
+         etcdctl put <key>\n\nPut -- before a value that begins with '-', or it is parsed as a \
+         flag:\n\n  etcdctl put <key> -- <value>\n",
     group: KEYS,
     flags: &[
         Flag::new("lease", FlagKind::Text, "0", "ID (in hex) of the lease to attach the key to"),
@@ -305,8 +408,18 @@ const LEASE: Command = Command {
     about: "Grant, renew and revoke leases",
     group: KEYS,
     subcommands: &[
-        Command { usage: "grant <ttl>", about: "Grant a lease with a TTL in seconds", run: Some(|call| Box::pin(lease::grant(call))), ..DEFAULT_COMMAND },
-        Command { usage: "revoke <leaseID>", about: "Revoke a lease and delete its keys", run: Some(|call| Box::pin(lease::revoke(call))), ..DEFAULT_COMMAND },
+        Command {
+            usage: "grant <ttl>",
+            about: "Grant a lease with a TTL in seconds",
+            run: Some(|call| Box::pin(lease::grant(call))),
+            ..DEFAULT_COMMAND
+        },
+        Command {
+            usage: "revoke <leaseID>",
+            about: "Revoke a lease and delete its keys",
+            run: Some(|call| Box::pin(lease::revoke(call))),
+            ..DEFAULT_COMMAND
+        },
         Command {
             usage: "timetolive <leaseID> [options]",
             about: "Print the remaining TTL of a lease",
@@ -314,7 +427,12 @@ const LEASE: Command = Command {
             run: Some(|call| Box::pin(lease::time_to_live(call))),
             ..DEFAULT_COMMAND
         },
-        Command { usage: "list", about: "List all leases", run: Some(|call| Box::pin(lease::list(call))), ..DEFAULT_COMMAND },
+        Command {
+            usage: "list",
+            about: "List all leases",
+            run: Some(|call| Box::pin(lease::list(call))),
+            ..DEFAULT_COMMAND
+        },
         Command {
             usage: "keep-alive [options] <leaseID>",
             about: "Keep a lease alive",
@@ -329,7 +447,8 @@ const LEASE: Command = Command {
 const MEMBER: Command = Command {
     usage: "member <subcommand>",
     about: "Manage cluster membership",
-    details: "Lists, adds, removes and updates members. A member's name or one of its peer URLs may be given instead of its ID.\n",
+    details: "Lists, adds, removes and updates members. A member's name or one of its peer URLs may \
+         be given instead of its ID.\n",
     group: CLUSTER,
     subcommands: &[
         Command {
@@ -358,12 +477,18 @@ const MEMBER: Command = Command {
         Command {
             usage: "list",
             about: "List all members",
-            details: "Prints a line for each member: ID, status, name, peer URLs, client URLs, is learner.\n",
+            details: "Prints a line for each member: ID, status, name, peer URLs, client URLs, is \
+                 learner.\n",
             flags: &[CONSISTENCY],
             run: Some(|call| Box::pin(member::list(call))),
             ..DEFAULT_COMMAND
         },
-        Command { usage: "promote <memberID>", about: "Promote a learner to voter", run: Some(|call| Box::pin(member::promote(call))), ..DEFAULT_COMMAND },
+        Command {
+            usage: "promote <memberID>",
+            about: "Promote a learner to voter",
+            run: Some(|call| Box::pin(member::promote(call))),
+            ..DEFAULT_COMMAND
+        },
     ],
     ..DEFAULT_COMMAND
 };
@@ -409,7 +534,12 @@ const MIRROR: &[Flag] = &[
     string("dest-password", "Password for the destination"),
 ];
 
-const LOAD: Flag = Flag::new("load", FlagKind::Text, "s", "Workload size: s(small), m(medium), l(large), xl(xLarge)");
+const LOAD: Flag = Flag::new(
+    "load",
+    FlagKind::Text,
+    "s",
+    "Workload size: s(small), m(medium), l(large), xl(xLarge)",
+);
 const COMPACT: Flag = Flag::bool("auto-compact", "Compact after the test");
 const DEFRAG: Flag = Flag::bool("auto-defrag", "Defragment after the test");
 const PREFIX: &str = "Prefix of the test keys";

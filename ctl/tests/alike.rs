@@ -28,12 +28,16 @@ const ONLY: &str = "ONLY";
 #[test]
 fn output_matches_upstream_etcdctl() {
     let (Some(etcdctl), Some(server)) = (tool("etcdctl"), rusd()) else {
-        return skipped::skipped("etcdctl beside the real one", "tools/bin/etcdctl or rusd isn't built");
+        return skipped::skipped(
+            "etcdctl beside the real one",
+            "tools/bin/etcdctl or rusd isn't built",
+        );
     };
     let real = Side::new(&etcdctl, &server);
     let ours = Side::new(&server, &server);
     let only = std::env::var(ONLY).unwrap_or_default();
-    let lines = include_str!("lines.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines =
+        include_str!("lines.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (mut count, mut different, mut report) = (0, 0, String::new());
     for line in lines {
         let (expected, found) = std::thread::scope(|scope| {
@@ -41,7 +45,8 @@ fn output_matches_upstream_etcdctl() {
             let found = ours.run(line);
             (expected.join().expect("it runs"), found)
         });
-        let (found, expected) = (Normalized::new(line, &ours, &found), Normalized::new(line, &real, &expected));
+        let (found, expected) =
+            (Normalized::new(line, &ours, &found), Normalized::new(line, &real, &expected));
         count += 1;
         if found != expected && line.contains(&only) {
             different += 1;

@@ -3,7 +3,8 @@
 //! Every database that etcd has opened contains all of [`BUCKETS`].
 
 /// All buckets, sorted by name as in the database.
-pub const BUCKETS: [&[u8]; 10] = [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META];
+pub const BUCKETS: [&[u8]; 10] =
+    [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META];
 
 /// All revisions of all keys: [`Revision`] to `mvccpb.KeyValue`. A tombstone has only the key set.
 pub const KEY: &[u8] = b"key";
@@ -106,9 +107,11 @@ mod tests {
         for length in 0..17 {
             assert_eq!(Revision::decode(&whole[..length]), None, "{length} bytes");
         }
-        for wrong in
-            [&b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x"[..], b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0", b"\xff\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0"]
-        {
+        for wrong in [
+            &b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x"[..],
+            b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0",
+            b"\xff\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0",
+        ] {
             assert_eq!(Revision::decode(wrong), None, "{wrong:?}");
         }
     }

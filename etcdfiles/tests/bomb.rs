@@ -28,10 +28,29 @@ impl Drop for Etcd {
 impl Etcd {
     /// Starts one on `data` and waits until it serves.
     fn start(etcd: &Path, data: &str, client: &str, peer: &str) -> Self {
-        let arguments = ["--name=one", "--data-dir", data, "--initial-cluster", &format!("one={peer}"), "--unsafe-no-fsync"];
-        let urls = ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--listen-client-urls", client];
+        let arguments = [
+            "--name=one",
+            "--data-dir",
+            data,
+            "--initial-cluster",
+            &format!("one={peer}"),
+            "--unsafe-no-fsync",
+        ];
+        let urls = [
+            "--listen-peer-urls",
+            peer,
+            "--initial-advertise-peer-urls",
+            peer,
+            "--listen-client-urls",
+            client,
+        ];
         let mut command = Command::new(etcd);
-        command.args(arguments).args(urls).args(["--advertise-client-urls", client]).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .args(arguments)
+            .args(urls)
+            .args(["--advertise-client-urls", client])
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         let mut started = Self(command.spawn().expect("it starts"));
         let mut log = BufReader::new(started.0.stderr.take().expect("piped"));
         let mut line = String::new();
@@ -46,7 +65,8 @@ impl Etcd {
 }
 
 fn free_url() -> String {
-    let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
+    let port =
+        TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
     format!("http://127.0.0.1:{port}")
 }
 
@@ -55,7 +75,16 @@ fn leaves(count: usize) -> common::Elements {
     let record = |index: usize| {
         let main = index as i64 + 2;
         let number = [main as u8 & 127 | 128, (main >> 7) as u8 & 127 | 128, (main >> 14) as u8];
-        let head = [b"\x0a\x07", format!("{index:07}").as_bytes(), b"\x10", &number, b"\x18", &number, b"\x20\x01\x2a\x80\x07"].concat();
+        let head = [
+            b"\x0a\x07",
+            format!("{index:07}").as_bytes(),
+            b"\x10",
+            &number,
+            b"\x18",
+            &number,
+            b"\x20\x01\x2a\x80\x07",
+        ]
+        .concat();
         (common::revision(main, 0, false), [head, vec![b'v'; 896]].concat())
     };
     (0..4 * count).map(record).collect()
@@ -67,18 +96,33 @@ fn check_survives(count: usize, tools: [&Path; 4]) {
     let [etcd_tool, etcdctl, etcdutl, bbolt] = tools;
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
-    let (snapshot, data, client, peer) = (path("snapshot.db"), path("data"), free_url(), free_url());
+    let (snapshot, data, client, peer) =
+        (path("snapshot.db"), path("data"), free_url(), free_url());
     save(Path::new(&snapshot), &database(&etcd(leaves(count))));
     let cluster = format!("one={peer}");
-    let flags = ["--name", "one", "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer, "--data-dir", &data];
+    let flags = [
+        "--name",
+        "one",
+        "--initial-cluster",
+        &cluster,
+        "--initial-advertise-peer-urls",
+        &peer,
+        "--data-dir",
+        &data,
+    ];
     run(etcdutl, &[&["snapshot", "restore", &snapshot][..], &flags].concat());
     let stored = format!("{data}/member/snap/db");
     assert_eq!(run(bbolt, &["check", &stored]).trim(), "OK");
 
     let server = Etcd::start(etcd_tool, &data, &client, &peer);
-    let ctl = |arguments: &[&str]| run(etcdctl, &[&["--endpoints", &client, "--command-timeout", "60s"], arguments].concat());
+    let ctl = |arguments: &[&str]| {
+        run(etcdctl, &[&["--endpoints", &client, "--command-timeout", "60s"], arguments].concat())
+    };
     let keys = 4 * count;
-    assert!(ctl(&["get", "", "--prefix", "--count-only", "--write-out=fields"]).contains(&format!("\"Count\" : {keys}\n")));
+    assert!(
+        ctl(&["get", "", "--prefix", "--count-only", "--write-out=fields"])
+            .contains(&format!("\"Count\" : {keys}\n"))
+    );
     // Each round deletes a fifth of the remaining keys, from the front, the middle and the end in
     // turn.
     let (mut left, mut round) = ((0..keys).collect::<Vec<_>>(), 0);
@@ -117,5 +161,22 @@ fn etcd_survives_compactions() {
 #[test]
 #[ignore = "takes minutes"]
 fn etcd_survives_compactions_at_every_edge() {
-    check_survives_all([1, 3, 4, 121, 122, 123, 124, 126, 127, 245, 246, 247, 248, 122 * 122 - 1, 122 * 122 + 1, 124 * 124]);
+    check_survives_all([
+        1,
+        3,
+        4,
+        121,
+        122,
+        123,
+        124,
+        126,
+        127,
+        245,
+        246,
+        247,
+        248,
+        122 * 122 - 1,
+        122 * 122 + 1,
+        124 * 124,
+    ]);
 }

@@ -16,7 +16,10 @@ fn the_bytes_stay_the_same() {
     assert_eq!(at(12288, 16), b"\x03\0\0\0\0\0\0\0\x02\0\x02\0\0\0\0\0");
     assert_eq!(at(12304, 16), b"\0\0\0\0\x20\0\0\0\x11\0\0\0\x10\0\0\0");
     assert_eq!(at(12320, 16), b"\0\0\0\0\x31\0\0\0\x12\0\0\0\x05\0\0\0");
-    assert_eq!(at(12336, 33), b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar");
+    assert_eq!(
+        at(12336, 33),
+        b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar"
+    );
     assert_eq!(at(12369, 23), b"\0\0\0\0\0\0\0\x03_\0\0\0\0\0\0\0\0t\x0a\x03foo");
     let digest = "2e064385f37423aec18b01e3926b618a39adc4059f56ab19685fdbd6cdde8892";
     let found: String = Sha256::digest(&written).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -30,7 +33,9 @@ fn etcdutl_reads_it() {
     let path = folder.path().join("example.db");
     save(&path, &database(&example()));
     let path = path.to_str().expect("text");
-    let status: serde_json::Value = serde_json::from_str(&run(&etcdutl, &["snapshot", "status", path, "-w", "json"])).expect("JSON");
+    let status: serde_json::Value =
+        serde_json::from_str(&run(&etcdutl, &["snapshot", "status", path, "-w", "json"]))
+            .expect("JSON");
     let expected = serde_json::json!({"hash": 0xdd9a_adfcu32, "revision": 3, "totalKey": 0, "totalSize": 24576, "version": "3.7.0"});
     assert_eq!(status, expected);
     for (revision, hash) in [("2", 3_305_255_506u32), ("3", 2_489_925_301)] {

@@ -45,7 +45,9 @@ fn mutate(bytes: &mut [u8], rng: &mut StdRng) {
 fn no_database_harms_its_reader() {
     let seed = seed();
     let mut rng = StdRng::seed_from_u64(seed);
-    let records: Elements = (2..400).map(|main| (revision(main, 0, main % 7 == 0), vec![b'v'; main as usize * 3])).collect();
+    let records: Elements = (2..400)
+        .map(|main| (revision(main, 0, main % 7 == 0), vec![b'v'; main as usize * 3]))
+        .collect();
     let good = database(&etcd(records));
     let (until, mut whole) = (Instant::now() + fuzz_duration(), 0);
     while Instant::now() < until {
@@ -59,8 +61,16 @@ fn no_database_harms_its_reader() {
             // A page cycle would never finish, and a bad length would yield more bytes than the
             // file has.
             if let Ok(buckets) = common::read(&opened) {
-                let bytes: usize = buckets.iter().flat_map(|(_, elements)| elements).map(|(key, value)| key.len() + value.len()).sum();
-                assert!(bytes <= good.len(), "seed {seed}: {bytes} bytes of a file with {}", good.len());
+                let bytes: usize = buckets
+                    .iter()
+                    .flat_map(|(_, elements)| elements)
+                    .map(|(key, value)| key.len() + value.len())
+                    .sum();
+                assert!(
+                    bytes <= good.len(),
+                    "seed {seed}: {bytes} bytes of a file with {}",
+                    good.len()
+                );
                 whole += 1;
             }
         }
@@ -113,7 +123,12 @@ fn read(folder: &Path, file: &[u8]) -> Option<usize> {
     let log = Log::open(folder).ok()?;
     let indexes = log.indexes();
     // A caller may pass any of these: the first index, one in the middle, and one past the end.
-    log.entries(0).chain(log.entries(indexes.end / 2)).chain(log.entries(u64::MAX)).filter_map(Result::ok).count().into()
+    log.entries(0)
+        .chain(log.entries(indexes.end / 2))
+        .chain(log.entries(u64::MAX))
+        .filter_map(Result::ok)
+        .count()
+        .into()
 }
 
 #[test]

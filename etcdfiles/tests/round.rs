@@ -3,7 +3,9 @@
 
 mod common;
 
-use common::{Buckets, Elements, database, etcd, example, open, read, revision, run, save, seed, tool};
+use common::{
+    Buckets, Elements, database, etcd, example, open, read, revision, run, save, seed, tool,
+};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
@@ -21,7 +23,17 @@ fn put(key: &str, main: i64, value: usize) -> (Vec<u8>, Vec<u8>) {
         bytes
     };
     let (length, main_bytes) = (number(key.len() as u64), number(main as u64));
-    let mut encoded = [b"\x0a", &length[..], key.as_bytes(), b"\x10", &main_bytes, b"\x18", &main_bytes, b"\x20\x01"].concat();
+    let mut encoded = [
+        b"\x0a",
+        &length[..],
+        key.as_bytes(),
+        b"\x10",
+        &main_bytes,
+        b"\x18",
+        &main_bytes,
+        b"\x20\x01",
+    ]
+    .concat();
     if value > 0 {
         encoded.extend([b"\x2a", &number(value as u64)[..], &vec![b'v'; value]].concat());
     }
@@ -40,17 +52,44 @@ fn check_with_etcd_tools(written: &[u8], keys: usize) {
     std::fs::write(&path, written).expect("written");
     let path = path.to_str().expect("text");
     assert_eq!(run(&bbolt, &["check", path]).trim(), "OK");
-    let status: serde_json::Value = serde_json::from_str(&run(&etcdutl, &["snapshot", "status", path, "-w", "json"])).expect("JSON");
+    let status: serde_json::Value =
+        serde_json::from_str(&run(&etcdutl, &["snapshot", "status", path, "-w", "json"]))
+            .expect("JSON");
     assert_eq!((&status["totalKey"], &status["totalSize"]), (&keys.into(), &written.len().into()));
 }
 
 #[test]
 fn records_of_all_sizes_round_trip() {
-    let sizes = [0, 1, 4000, 4095, 4096, 4097, 65_535, 1_500_000, 0, 10 << 20, 3, 2000, 2000, 2000, 2000, 2000];
-    for records in [Vec::new(), records([5].into_iter()), records(sizes.into_iter()), records((0..20_000).map(|index| index % 600))] {
+    let sizes = [
+        0,
+        1,
+        4000,
+        4095,
+        4096,
+        4097,
+        65_535,
+        1_500_000,
+        0,
+        10 << 20,
+        3,
+        2000,
+        2000,
+        2000,
+        2000,
+        2000,
+    ];
+    for records in [
+        Vec::new(),
+        records([5].into_iter()),
+        records(sizes.into_iter()),
+        records((0..20_000).map(|index| index % 600)),
+    ] {
         let (count, buckets) = (records.len(), etcd(records));
         let written = database(&buckets);
-        assert!(read(&open(&written).expect("opened")).expect("read") == buckets, "{count} records differ");
+        assert!(
+            read(&open(&written).expect("opened")).expect("read") == buckets,
+            "{count} records differ"
+        );
         check_with_etcd_tools(&written, count);
     }
 }
@@ -77,12 +116,18 @@ fn random_buckets_round_trip() {
         for (name, elements) in buckets.iter().filter(|(_, elements)| !elements.is_empty()) {
             let bucket = database.bucket(name).expect("read").expect("there");
             let at = random.random_range(0..elements.len());
-            let rest: Vec<_> = bucket.records_from(&elements[at].0).map(|record| record.expect("read").0.to_vec()).collect();
+            let rest: Vec<_> = bucket
+                .records_from(&elements[at].0)
+                .map(|record| record.expect("read").0.to_vec())
+                .collect();
             assert!(rest.iter().eq(elements[at..].iter().map(|(key, _)| key)));
             let between = [&elements[at].0[..], b"\0"].concat();
             let next = bucket.records_from(&between).next().map(|record| record.expect("read").0);
             assert_eq!(next.as_deref(), elements.get(at + 1).map(|(key, _)| &key[..]));
-            assert_eq!(bucket.get(&elements[at].0).expect("read").as_deref(), Some(&elements[at].1[..]));
+            assert_eq!(
+                bucket.get(&elements[at].0).expect("read").as_deref(),
+                Some(&elements[at].1[..])
+            );
         }
     }
 }
@@ -101,9 +146,12 @@ fn a_second_pass_that_differs_is_refused() {
         writer.finish()
     };
     assert!(write(&[(b"a", 5000), (b"b", 10)]).is_ok());
-    for other in
-        [&[(&b"a"[..], 5000)][..], &[(b"a", 5000), (b"b", 10), (b"c", 10)], &[(b"a", 9000), (b"b", 10)], &[(b"a", 500), (b"b", 10)]]
-    {
+    for other in [
+        &[(&b"a"[..], 5000)][..],
+        &[(b"a", 5000), (b"b", 10), (b"c", 10)],
+        &[(b"a", 9000), (b"b", 10)],
+        &[(b"a", 500), (b"b", 10)],
+    ] {
         assert!(matches!(write(other), Err(WriteError::Changed)), "{other:?}");
     }
     assert!(matches!(write(&[(b"b", 10), (b"a", 5000)]), Err(WriteError::Order)));

@@ -56,12 +56,15 @@ pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
         if whole.is_empty() && part.is_empty() {
             return Err(invalid());
         }
-        let whole = if whole.is_empty() { 0 } else { whole.parse::<u64>().map_err(|_| invalid())? };
-        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len()));
+        let whole =
+            if whole.is_empty() { 0 } else { whole.parse::<u64>().map_err(|_| invalid())? };
+        let (unit, tail) = tail
+            .split_at(tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len()));
         if unit.is_empty() {
             return Err(DurationError::NoUnit(text.into()));
         }
-        let nanos = unit_nanos(unit).ok_or_else(|| DurationError::UnknownUnit(unit.into(), text.into()))?;
+        let nanos =
+            unit_nanos(unit).ok_or_else(|| DurationError::UnknownUnit(unit.into(), text.into()))?;
         let whole = whole.checked_mul(nanos).ok_or_else(invalid)?;
         sum = sum
             .checked_add(whole)
@@ -84,7 +87,10 @@ fn end_of_digits(text: &str) -> usize {
 fn fraction_nanos(digits: &str, unit: u64) -> u64 {
     let (mut part, mut scale) = (0_u64, 1.0_f64);
     for digit in digits.bytes() {
-        let more = part.checked_mul(10).and_then(|part| part.checked_add((digit - b'0').into())).filter(|part| *part <= NANOS_MAX);
+        let more = part
+            .checked_mul(10)
+            .and_then(|part| part.checked_add((digit - b'0').into()))
+            .filter(|part| *part <= NANOS_MAX);
         let Some(more) = more else { break };
         (part, scale) = (more, scale * 10.0);
     }

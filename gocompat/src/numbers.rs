@@ -31,7 +31,9 @@ pub fn parse_int(input: &str, base: u32) -> Result<i64, NumError<i64>> {
     let is_negative = input.starts_with('-');
     let out_of_range = || error(NumErrorKind::Range, if is_negative { i64::MIN } else { i64::MAX });
     match magnitude(input.strip_prefix(['-', '+']).unwrap_or(input), base).map(i128::from) {
-        Ok(size) => i64::try_from(if is_negative { -size } else { size }).map_err(|_| out_of_range()),
+        Ok(size) => {
+            i64::try_from(if is_negative { -size } else { size }).map_err(|_| out_of_range())
+        }
         Err(NumErrorKind::Range) => Err(out_of_range()),
         Err(kind) => Err(error(kind, 0)),
     }
@@ -50,7 +52,12 @@ pub fn parse_bool(input: &str) -> Result<bool, NumError<bool>> {
     match input {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(NumError { function: "ParseBool", input: input.into(), kind: NumErrorKind::Syntax, value: false }),
+        _ => Err(NumError {
+            function: "ParseBool",
+            input: input.into(),
+            kind: NumErrorKind::Syntax,
+            value: false,
+        }),
     }
 }
 
@@ -68,10 +75,13 @@ fn magnitude(input: &str, base: u32) -> Result<u64, NumErrorKind> {
     for digit in digits.chars().filter(|digit| base != 0 || *digit != '_') {
         let digit = digit.to_digit(radix).ok_or(NumErrorKind::Syntax)?;
         let shifted = number.checked_mul(radix.into());
-        number = shifted.and_then(|number| number.checked_add(digit.into())).ok_or(NumErrorKind::Range)?;
+        number = shifted
+            .and_then(|number| number.checked_add(digit.into()))
+            .ok_or(NumErrorKind::Range)?;
     }
     // An underscore is valid only between two digits or after the prefix.
-    let is_misplaced = digits.ends_with('_') || digits.contains("__") || (digits.starts_with('_') && !is_prefixed);
+    let is_misplaced =
+        digits.ends_with('_') || digits.contains("__") || (digits.starts_with('_') && !is_prefixed);
     if is_misplaced { Err(NumErrorKind::Syntax) } else { Ok(number) }
 }
 
@@ -97,7 +107,10 @@ mod tests {
         assert_eq!(parse_int("-9223372036854775808", 10), Ok(i64::MIN));
         for input in ["", "0x7f", "1_0"] {
             let error = parse_int(input, 16).expect_err(input);
-            assert_eq!(error.to_string(), format!("strconv.ParseInt: parsing {input:?}: invalid syntax"));
+            assert_eq!(
+                error.to_string(),
+                format!("strconv.ParseInt: parsing {input:?}: invalid syntax")
+            );
         }
         let error = parse_uint("-1", 10).expect_err("it has a sign");
         assert_eq!(error.to_string(), r#"strconv.ParseUint: parsing "-1": invalid syntax"#);
@@ -114,7 +127,14 @@ mod tests {
 
     #[test]
     fn sizes_match_etcds_tools() {
-        let sizes = [(0, "0 B"), (9, "9 B"), (1500, "1.5 kB"), (20_480, "20 kB"), (98_304, "98 kB"), (999_999, "1000 kB")];
+        let sizes = [
+            (0, "0 B"),
+            (9, "9 B"),
+            (1500, "1.5 kB"),
+            (20_480, "20 kB"),
+            (98_304, "98 kB"),
+            (999_999, "1000 kB"),
+        ];
         let large = [(1_500_000, "1.5 MB"), (9_999_999, "10 MB"), (2_147_483_648, "2.1 GB")];
         for (size, expected) in sizes.into_iter().chain(large) {
             assert_eq!(format_size(size), expected);

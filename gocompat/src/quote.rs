@@ -93,7 +93,12 @@ fn unescape(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
                     b'u' => 4,
                     b'U' => 8,
                     b'0'..=b'7' => {
-                        let value = u16::from_str_radix(std::str::from_utf8(&[*escaped, *input.first()?, *input.get(1)?]).ok()?, 8).ok()?;
+                        let value = u16::from_str_radix(
+                            std::str::from_utf8(&[*escaped, *input.first()?, *input.get(1)?])
+                                .ok()?,
+                            8,
+                        )
+                        .ok()?;
                         text.push(u8::try_from(value).ok()?);
                         input = &input[2..];
                         continue;
@@ -103,7 +108,9 @@ fn unescape(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
                         continue;
                     }
                 };
-                let value = u32::from_str_radix(std::str::from_utf8(input.get(..digits)?).ok()?, 16).ok()?;
+                let value =
+                    u32::from_str_radix(std::str::from_utf8(input.get(..digits)?).ok()?, 16)
+                        .ok()?;
                 input = &input[digits..];
                 if digits == 2 {
                     text.push(u8::try_from(value).ok()?);

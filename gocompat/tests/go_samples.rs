@@ -1,15 +1,20 @@
 //! Differential tests against Go. `tools/gorules` records Go's results in `tests/rules`.
 
-use rusd_gocompat::{NumError, NumErrorKind, format_nanos, parse_bool, parse_duration, parse_int, parse_uint, quote};
+use rusd_gocompat::{
+    NumError, NumErrorKind, format_nanos, parse_bool, parse_duration, parse_int, parse_uint, quote,
+};
 use serde_json::Value;
 
 fn check(name: &str, parse: impl Fn(&str) -> Result<Value, String>) {
     let path = format!("{}/../tests/rules/{name}.json", env!("CARGO_MANIFEST_DIR"));
-    let samples: Vec<Value> = serde_json::from_slice(&std::fs::read(&path).expect(&path)).expect(&path);
+    let samples: Vec<Value> =
+        serde_json::from_slice(&std::fs::read(&path).expect(&path)).expect(&path);
     assert!(samples.len() > 10, "{path}");
     for sample in samples {
         let input = sample["sample"].as_str().expect("a string");
-        let expected = sample["error"].as_str().map_or_else(|| Ok(sample["value"].clone()), |error| Err(error.to_owned()));
+        let expected = sample["error"]
+            .as_str()
+            .map_or_else(|| Ok(sample["value"].clone()), |error| Err(error.to_owned()));
         assert_eq!(parse(input), expected, "{input:?}");
     }
 }
@@ -30,7 +35,9 @@ fn quoting_matches_go() {
 
 #[test]
 fn booleans_match_go() {
-    check("booleans", |input| parse_bool(input).map(Value::from).map_err(|error| error.to_string()));
+    check("booleans", |input| {
+        parse_bool(input).map(Value::from).map_err(|error| error.to_string())
+    });
 }
 
 #[test]

@@ -24,7 +24,9 @@ impl CallError {
     pub fn had_no_effect(&self) -> bool {
         match self {
             Self::UnknownPeer(_) => true,
-            Self::Failed(status) => never_sent(status) || crate::peer_admission::parse_rejection(status).is_some(),
+            Self::Failed(status) => {
+                never_sent(status) || crate::peer_admission::parse_rejection(status).is_some()
+            }
             Self::Timeout(_) => false,
         }
     }
@@ -49,7 +51,9 @@ impl PeerLinks {
     {
         let pending = call(self.client(id, purpose)?, self.request(id, message));
         let response = match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, pending).await.map_err(|_| CallError::Timeout(timeout))?,
+            Some(timeout) => tokio::time::timeout(timeout, pending)
+                .await
+                .map_err(|_| CallError::Timeout(timeout))?,
             None => pending.await,
         };
         response.map(Response::into_inner).map_err(|status| {

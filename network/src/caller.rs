@@ -54,15 +54,23 @@ pub struct DataDirBindings([u64; 7]);
 impl DataDirBindings {
     /// The bindings of `members`. Seven is the largest cluster size that etcd recommends.
     pub fn of(members: &[MemberRecord]) -> Self {
-        let mut bound =
-            members.iter().filter(|member| member.data_dir_id != 0).map(|member| member.id << 32 | member.data_dir_id & 0xffff_ffff);
+        let mut bound = members
+            .iter()
+            .filter(|member| member.data_dir_id != 0)
+            .map(|member| member.id << 32 | member.data_dir_id & 0xffff_ffff);
         Self(std::array::from_fn(|_| bound.next().unwrap_or(0)))
     }
 
     /// Whether the two bind the same member to different data dirs, which two states of one log
     /// never do.
     pub fn contradict(&self, other: &Self) -> bool {
-        self.0.iter().any(|own| *own != 0 && other.0.iter().any(|theirs| *theirs != 0 && own >> 32 == theirs >> 32 && own != theirs))
+        self.0.iter().any(|own| {
+            *own != 0
+                && other
+                    .0
+                    .iter()
+                    .any(|theirs| *theirs != 0 && own >> 32 == theirs >> 32 && own != theirs)
+        })
     }
 }
 
@@ -74,7 +82,8 @@ pub fn member_id(headers: &HeaderMap) -> Option<u64> {
 impl Caller {
     /// Encodes the header: hexadecimal fields joined by `-`.
     pub fn to_value(&self) -> MetadataValue<Ascii> {
-        let (known, position) = (u8::from(self.membership.is_some()), self.membership.unwrap_or_default());
+        let (known, position) =
+            (u8::from(self.membership.is_some()), self.membership.unwrap_or_default());
         let mut text = format!(
             "{:x}-{:x}-{:x}-{:x}-{:x}-{known}-{:x}-{:x}-{:x}-{:x}-{:x}-{:x}-{:x}",
             self.cluster_id,
@@ -90,7 +99,13 @@ impl Caller {
             self.incarnation,
             self.serving_voters
         );
-        text.extend(self.bindings.0.iter().take_while(|bound| **bound != 0).map(|bound| format!("-{bound:x}")));
+        text.extend(
+            self.bindings
+                .0
+                .iter()
+                .take_while(|bound| **bound != 0)
+                .map(|bound| format!("-{bound:x}")),
+        );
         MetadataValue::try_from(text).expect("hexadecimal digits are ASCII")
     }
 
@@ -157,7 +172,12 @@ mod tests {
     #[test]
     fn caller_survives_the_wire() {
         for membership in [None, Some(LogPosition { term: 3, index: 0 })] {
-            let legacy = Caller { membership, target_id: 7, target_data_dir_id: 70, ..Caller::new(u64::MAX, 2, 9) };
+            let legacy = Caller {
+                membership,
+                target_id: 7,
+                target_data_dir_id: 70,
+                ..Caller::new(u64::MAX, 2, 9)
+            };
             let caller = Caller {
                 origin: Origin::of_snapshot(u64::MAX),
                 incarnation: 5,
@@ -170,7 +190,14 @@ mod tests {
             assert_eq!(Caller::from_metadata(&metadata), Some(caller));
             assert_eq!(member_id(&metadata.into_headers()), Some(2));
             // An older release's header ends before the origin.
-            let text = caller.to_value().to_str().expect("ASCII").rsplitn(6, '-').last().expect("fields").to_owned();
+            let text = caller
+                .to_value()
+                .to_str()
+                .expect("ASCII")
+                .rsplitn(6, '-')
+                .last()
+                .expect("fields")
+                .to_owned();
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, MetadataValue::try_from(text).expect("ASCII"));
             assert_eq!(Caller::from_metadata(&metadata), Some(legacy));
@@ -179,14 +206,23 @@ mod tests {
 
     #[test]
     fn versions_overlap_or_not() {
-        let with_versions = |oldest_version, version| Caller { oldest_version, version, ..Caller::new(1, 2, 3) };
-        assert!(with_versions(1, 1).is_compatible_with(&with_versions(1, 2)) && with_versions(1, 2).is_compatible_with(&with_versions(2, 3)));
-        assert!(!with_versions(1, 1).is_compatible_with(&with_versions(2, 3)) && !with_versions(2, 3).is_compatible_with(&with_versions(1, 1)));
+        let with_versions =
+            |oldest_version, version| Caller { oldest_version, version, ..Caller::new(1, 2, 3) };
+        assert!(
+            with_versions(1, 1).is_compatible_with(&with_versions(1, 2))
+                && with_versions(1, 2).is_compatible_with(&with_versions(2, 3))
+        );
+        assert!(
+            !with_versions(1, 1).is_compatible_with(&with_versions(2, 3))
+                && !with_versions(2, 3).is_compatible_with(&with_versions(1, 1))
+        );
     }
 
     #[test]
     fn garbage_is_no_caller() {
-        for text in ["", "-", "1-2-3", "x-y-z-a-b-c-d-e", "1-2-3-4-5-1-0-0", "1-2-3-4-ffffffffff-1-0-0-0-1"] {
+        for text in
+            ["", "-", "1-2-3", "x-y-z-a-b-c-d-e", "1-2-3-4-5-1-0-0", "1-2-3-4-ffffffffff-1-0-0-0-1"]
+        {
             let mut metadata = MetadataMap::new();
             metadata.insert(KEY, MetadataValue::try_from(text).expect("ASCII"));
             assert_eq!(Caller::from_metadata(&metadata), None, "{text}");

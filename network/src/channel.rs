@@ -10,15 +10,17 @@ use crate::peer_admission::{self, Fenced};
 use crate::timeouts::{BACKLOG_TIMEOUT, Timeouts};
 use crate::traffic::OutboundMeter;
 use crate::transfer::InterruptedSends;
-use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, MembershipView, caller, pb};
+use crate::{Caller, MembershipView, PeerMetrics, RECEIVE_LIMIT_BYTES, caller, pb};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use pb::raft_internal_client::RaftInternalClient;
-use rusd_storage::progress::ProgressTracker;
 use rusd_storage::measure::Counter;
+use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
-use rusd_transport::limits::{MAX_RESPONSE_HEADER_BYTES, CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, PEER_STREAM_WINDOW_BYTES};
+use rusd_transport::limits::{
+    CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES, PEER_STREAM_WINDOW_BYTES,
+};
 use rusd_transport::{Cork, Dialer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,7 +76,11 @@ impl Default for PeerTable {
 impl PeerTable {
     /// Stores the URLs of `members` and drops removed members. All others stay, because a member
     /// may be contacted before its entry is applied here.
-    pub fn update(&self, members: impl IntoIterator<Item = (u64, Vec<String>)>, is_removed: impl Fn(u64) -> bool) {
+    pub fn update(
+        &self,
+        members: impl IntoIterator<Item = (u64, Vec<String>)>,
+        is_removed: impl Fn(u64) -> bool,
+    ) {
         let mut peers = self.peers.write();
         let mut urls = peers.urls.clone();
         urls.retain(|id, _| !is_removed(*id));
@@ -231,9 +237,16 @@ impl PeerLinks {
         // A connection's tasks run on the runtime that created it.
         let _entered = (purpose == TrafficClass::Read).then(|| self.client_runtime.enter());
         let closer = self.closers.lock().entry(id).or_default().clone();
-        let client = connect(self.dialer.clone(), urls.clone(), purpose, self.timeouts, closer, self.metrics(id))
-            .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
-            .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
+        let client = connect(
+            self.dialer.clone(),
+            urls.clone(),
+            purpose,
+            self.timeouts,
+            closer,
+            self.metrics(id),
+        )
+        .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
+        .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
         open.insert((id, purpose), (urls, client.clone()));
         Ok(client)
     }
@@ -276,7 +289,12 @@ impl PeerLinks {
         match headers.get(&target) {
             Some((known, value)) if *known == cache_key => value.clone(),
             _ => {
-                let target_data_dir_id = if let MemberBinding::Member(bound) = self.roster.record(target) { bound } else { 0 };
+                let target_data_dir_id =
+                    if let MemberBinding::Member(bound) = self.roster.record(target) {
+                        bound
+                    } else {
+                        0
+                    };
                 let value = Caller { target_id: target, target_data_dir_id, ..me }.to_value();
                 headers.insert(target, (cache_key, value.clone()));
                 value
@@ -320,9 +338,13 @@ impl PeerLinks {
         codec::check_term_jump(vote, own)?;
         let (term, me) = (vote.leader_id.term, self.roster.caller().member_id);
         // A member without any vote is new.
-        let Some(own) = own.filter(|own| vote.leader_id.voted_for == me && *own < *vote) else { return Ok(()) };
+        let Some(own) = own.filter(|own| vote.leader_id.voted_for == me && *own < *vote) else {
+            return Ok(());
+        };
         let known = if own.leader_id.term < term { "was a candidate" } else { "was elected" };
-        self.fenced.set(FencingReason::RolledBack(format!("its peers report that it {known} in term {term}, but it has no record of that")));
+        self.fenced.set(FencingReason::RolledBack(format!(
+            "its peers report that it {known} in term {term}, but it has no record of that"
+        )));
         Err(Malformed("vote that this member has lost"))
     }
 
@@ -331,7 +353,8 @@ impl PeerLinks {
         let Some(rejection) = peer_admission::parse_rejection(status) else {
             // A rejection expires when its peer becomes unreachable.
             self.set_rejection(peer, None);
-            if let Some(error) = tls_failure(status).filter(|_| self.log_limiter.allow(peer, "tls")) {
+            if let Some(error) = tls_failure(status).filter(|_| self.log_limiter.allow(peer, "tls"))
+            {
                 tracing::warn!(peer = format!("{peer:x}"), error, "peer connection failed");
             }
             return;
@@ -349,7 +372,9 @@ fn tls_failure(status: &tonic::Status) -> Option<String> {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         let text = error.to_string();
-        if let Some(at) = ["remote error: tls: ", "tls: ", "x509: "].iter().find_map(|start| text.find(start)) {
+        if let Some(at) =
+            ["remote error: tls: ", "tls: ", "x509: "].iter().find_map(|start| text.find(start))
+        {
             return Some(text[at..].to_owned());
         }
         cause = error.source();
@@ -373,7 +398,9 @@ pub(crate) fn connect(
 ) -> Client {
     let ping_timeout = match purpose {
         TrafficClass::Heartbeat | TrafficClass::Read => timeouts.stall,
-        TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => timeouts.stall.max(BACKLOG_TIMEOUT),
+        TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => {
+            timeouts.stall.max(BACKLOG_TIMEOUT)
+        }
     };
     let endpoint = Endpoint::from_static("http://peer")
         .tcp_nodelay(true)
@@ -385,8 +412,11 @@ pub(crate) fn connect(
         .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
         // This timeout covers all URLs together.
-        .connect_timeout(timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)));
-    let (dialer, urls): (_, Arc<[String]>) = (dialer.with_connect_timeout(timeouts.round_trip), urls.into());
+        .connect_timeout(
+            timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)),
+        );
+    let (dialer, urls): (_, Arc<[String]>) =
+        (dialer.with_connect_timeout(timeouts.round_trip), urls.into());
     let connector = tower::service_fn(move |_: Uri| {
         let (dialer, urls, closer) = (dialer.clone(), urls.clone(), closer.clone());
         async move {
@@ -402,7 +432,14 @@ pub(crate) fn connect(
 /// A client of a closed port.
 #[cfg(test)]
 pub(crate) fn to_closed_port() -> Client {
-    connect(Dialer::default(), vec!["http://127.0.0.1:1".into()], TrafficClass::Heartbeat, Timeouts::default(), Arc::default(), Arc::default())
+    connect(
+        Dialer::default(),
+        vec!["http://127.0.0.1:1".into()],
+        TrafficClass::Heartbeat,
+        Timeouts::default(),
+        Arc::default(),
+        Arc::default(),
+    )
 }
 
 #[cfg(test)]

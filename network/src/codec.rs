@@ -4,14 +4,14 @@
 use crate::pb;
 use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rusd_storage::command::state;
 use rusd_storage::raft::can_share_log;
 use rusd_storage::raft::types::{
-    Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id, membership_from_state, membership_to_state,
-    position,
+    Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
+    membership_from_state, membership_to_state, position,
 };
 use rusd_storage::transfer::Progress;
 use rusd_storage::types::LogPosition;
@@ -53,7 +53,11 @@ pub fn log_id_from(message: state::LogPosition) -> Result<LogId, Malformed> {
 
 /// Encodes a vote.
 pub fn vote_to(vote: &Vote) -> pb::Vote {
-    pb::Vote { term: vote.leader_id.term, voted_for: vote.leader_id.voted_for, committed: vote.committed }
+    pb::Vote {
+        term: vote.leader_id.term,
+        voted_for: vote.leader_id.voted_for,
+        committed: vote.committed,
+    }
 }
 
 /// Decodes a vote.
@@ -70,7 +74,9 @@ pub fn vote_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
 /// every later one must be greater.
 pub fn check_term_jump(vote: &Vote, own: Option<Vote>) -> Result<(), Malformed> {
     const MAX_TERM_JUMP: u64 = 1 << 32;
-    match vote.leader_id.term > own.map_or(0, |own| own.leader_id.term).saturating_add(MAX_TERM_JUMP) {
+    match vote.leader_id.term
+        > own.map_or(0, |own| own.leader_id.term).saturating_add(MAX_TERM_JUMP)
+    {
         true => Err(Malformed("term out of range")),
         false => Ok(()),
     }
@@ -79,18 +85,24 @@ pub fn check_term_jump(vote: &Vote, own: Option<Vote>) -> Result<(), Malformed> 
 /// Decodes a leader's vote. openraft asserts that such requests come only from a leader, so
 /// anything else must be rejected here.
 fn leader_from(message: Option<pb::Vote>) -> Result<Vote, Malformed> {
-    vote_from(message).and_then(|vote| if vote.committed { Ok(vote) } else { Err(Malformed("sender is not a leader")) })
+    vote_from(message).and_then(|vote| {
+        if vote.committed { Ok(vote) } else { Err(Malformed("sender is not a leader")) }
+    })
 }
 
 /// Encodes an append; commands are shared, not copied. `acknowledged` is the last position that the
 /// receiver has acknowledged to this leader.
-pub fn append_to(request: AppendEntriesRequest<TypeConfig>, acknowledged: Option<LogPosition>) -> pb::AppendRequest {
+pub fn append_to(
+    request: AppendEntriesRequest<TypeConfig>,
+    acknowledged: Option<LogPosition>,
+) -> pb::AppendRequest {
     pb::AppendRequest {
         vote: Some(vote_to(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to),
         entries: request.entries.into_iter().map(entry_to).collect(),
         committed: request.leader_commit.as_ref().map(log_id_to),
-        acknowledged: acknowledged.map(|LogPosition { term, index }| state::LogPosition { term, index }),
+        acknowledged: acknowledged
+            .map(|LogPosition { term, index }| state::LogPosition { term, index }),
     }
 }
 
@@ -104,7 +116,9 @@ fn entry_to(entry: Entry) -> pb::Entry {
 
 /// Decodes an append. openraft asserts that entries are contiguous, so anything else must be
 /// rejected here.
-pub fn append_from(message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
+pub fn append_from(
+    message: pb::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
     let vote = leader_from(message.vote)?;
     let prev_log_id = message.previous.map(log_id_from).transpose()?;
     let leader_commit = message.committed.map(log_id_from).transpose()?;
@@ -116,7 +130,9 @@ pub fn append_from(message: pb::AppendRequest) -> Result<AppendEntriesRequest<Ty
     let mut last = prev_log_id;
     for entry in &entries {
         let expected = last.map_or(0, |last| last.index.saturating_add(1));
-        if entry.log_id.index != expected || last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
+        if entry.log_id.index != expected
+            || last.is_some_and(|last| entry.log_id.leader_id < last.leader_id)
+        {
             return Err(Malformed("entries are not contiguous"));
         }
         if newer(&entry.log_id) {
@@ -135,10 +151,15 @@ pub fn append_from(message: pb::AppendRequest) -> Result<AppendEntriesRequest<Ty
 fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
     let log_id = log_id_from(message.position.ok_or(Malformed("an entry without position"))?)?;
     let membership = match message.membership {
-        Some(membership) => Some(membership_from_state(&membership).ok_or(Malformed("an inconsistent membership"))?),
+        Some(membership) => Some(
+            membership_from_state(&membership).ok_or(Malformed("an inconsistent membership"))?,
+        ),
         None => None,
     };
-    Ok(Entry { log_id, payload: Payload { command: message.command.map(Command::logged), membership } })
+    Ok(Entry {
+        log_id,
+        payload: Payload { command: message.command.map(Command::logged), membership },
+    })
 }
 
 /// Encodes a response of the append stream.
@@ -147,19 +168,23 @@ pub fn stream_response_to(response: StreamAppendResult<TypeConfig>) -> pb::Appen
     let (outcome, position, vote) = match response {
         Ok(last) => (Outcome::Success, last.as_ref().map(log_id_to), None),
         Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(log_id_to(&at)), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to(&vote))),
+        Err(StreamAppendError::HigherVote(vote)) => {
+            (Outcome::HigherVote, None, Some(vote_to(&vote)))
+        }
     };
     pb::AppendResponse { outcome: outcome as i32, position, vote }
 }
 
 /// Decodes a response of the append stream.
-pub fn stream_response_from(message: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+pub fn stream_response_from(
+    message: pb::AppendResponse,
+) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Success | Outcome::Partial => Ok(message.position.map(log_id_from).transpose()?),
-        Outcome::Conflict => {
-            Err(StreamAppendError::Conflict(log_id_from(message.position.ok_or(Malformed("a conflict without position"))?)?))
-        }
+        Outcome::Conflict => Err(StreamAppendError::Conflict(log_id_from(
+            message.position.ok_or(Malformed("a conflict without position"))?,
+        )?)),
         Outcome::HigherVote => Err(StreamAppendError::HigherVote(vote_from(message.vote)?)),
         Outcome::Unspecified => return Err(Malformed("an unknown append outcome")),
     })
@@ -170,19 +195,27 @@ pub fn append_response_to(response: AppendEntriesResponse<TypeConfig>) -> pb::Ap
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match response {
         AppendEntriesResponse::Success => (Outcome::Success, None, None),
-        AppendEntriesResponse::PartialSuccess(last) => (Outcome::Partial, last.as_ref().map(log_id_to), None),
+        AppendEntriesResponse::PartialSuccess(last) => {
+            (Outcome::Partial, last.as_ref().map(log_id_to), None)
+        }
         AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
-        AppendEntriesResponse::HigherVote(vote) => (Outcome::HigherVote, None, Some(vote_to(&vote))),
+        AppendEntriesResponse::HigherVote(vote) => {
+            (Outcome::HigherVote, None, Some(vote_to(&vote)))
+        }
     };
     pb::AppendResponse { outcome: outcome as i32, position, vote }
 }
 
 /// Decodes the response to a unary append.
-pub fn append_response_from(message: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+pub fn append_response_from(
+    message: pb::AppendResponse,
+) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Success => AppendEntriesResponse::Success,
-        Outcome::Partial => AppendEntriesResponse::PartialSuccess(message.position.map(log_id_from).transpose()?),
+        Outcome::Partial => {
+            AppendEntriesResponse::PartialSuccess(message.position.map(log_id_from).transpose()?)
+        }
         Outcome::Conflict => AppendEntriesResponse::Conflict,
         Outcome::HigherVote => AppendEntriesResponse::HigherVote(vote_from(message.vote)?),
         Outcome::Unspecified => return Err(Malformed("an unknown append outcome")),
@@ -200,19 +233,30 @@ pub fn vote_request_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
 
 /// Decodes a (pre-)vote request.
 pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
-    let mut request = VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?);
+    let mut request =
+        VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?);
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
 
 /// Encodes a (pre-)vote response.
 pub fn vote_response_to(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
-    pb::VoteResponse { vote: Some(vote_to(&response.vote)), granted: response.vote_granted, last: response.last_log_id.as_ref().map(log_id_to) }
+    pb::VoteResponse {
+        vote: Some(vote_to(&response.vote)),
+        granted: response.vote_granted,
+        last: response.last_log_id.as_ref().map(log_id_to),
+    }
 }
 
 /// Decodes a (pre-)vote response.
-pub fn vote_response_from(message: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, Malformed> {
-    Ok(VoteResponse::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?, message.granted))
+pub fn vote_response_from(
+    message: pb::VoteResponse,
+) -> Result<VoteResponse<TypeConfig>, Malformed> {
+    Ok(VoteResponse::new(
+        vote_from(message.vote)?,
+        message.last.map(log_id_from).transpose()?,
+        message.granted,
+    ))
 }
 
 /// Encodes a leader transfer request.
@@ -225,36 +269,48 @@ pub fn transfer_to(request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferR
 }
 
 /// Decodes a leader transfer request.
-pub fn transfer_from(message: pb::TransferRequest) -> Result<TransferLeaderRequest<TypeConfig>, Malformed> {
-    Ok(TransferLeaderRequest::new(leader_from(message.from)?, message.to, message.last.map(log_id_from).transpose()?))
+pub fn transfer_from(
+    message: pb::TransferRequest,
+) -> Result<TransferLeaderRequest<TypeConfig>, Malformed> {
+    Ok(TransferLeaderRequest::new(
+        leader_from(message.from)?,
+        message.to,
+        message.last.map(log_id_from).transpose()?,
+    ))
 }
 
 /// Encodes a leader transfer response.
 pub fn transfer_response_to(response: TransferLeaderResponse<TypeConfig>) -> pb::TransferResponse {
     use pb::transfer_response::Outcome;
-    let mut message = pb::TransferResponse { outcome: Outcome::Accepted as i32, ..Default::default() };
+    let mut message =
+        pb::TransferResponse { outcome: Outcome::Accepted as i32, ..Default::default() };
     match response {
         Ok(()) => {}
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             message.outcome = Outcome::VoteChanged as i32;
-            (message.expected_vote, message.actual_vote) = (Some(vote_to(&expected)), Some(vote_to(&actual)));
+            (message.expected_vote, message.actual_vote) =
+                (Some(vote_to(&expected)), Some(vote_to(&actual)));
         }
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             message.outcome = Outcome::LogNotFlushed as i32;
-            (message.expected_last, message.actual_last) = (expected.as_ref().map(log_id_to), actual.as_ref().map(log_id_to));
+            (message.expected_last, message.actual_last) =
+                (expected.as_ref().map(log_id_to), actual.as_ref().map(log_id_to));
         }
     }
     message
 }
 
 /// Decodes a leader transfer response.
-pub fn transfer_response_from(message: pb::TransferResponse) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
+pub fn transfer_response_from(
+    message: pb::TransferResponse,
+) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
     use pb::transfer_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Accepted => Ok(()),
-        Outcome::VoteChanged => {
-            Err(TransferLeaderError::VoteChanged { expected: vote_from(message.expected_vote)?, actual: vote_from(message.actual_vote)? })
-        }
+        Outcome::VoteChanged => Err(TransferLeaderError::VoteChanged {
+            expected: vote_from(message.expected_vote)?,
+            actual: vote_from(message.actual_vote)?,
+        }),
         Outcome::LogNotFlushed => Err(TransferLeaderError::LogNotFlushed {
             expected: message.expected_last.map(log_id_from).transpose()?,
             actual: message.actual_last.map(log_id_from).transpose()?,
@@ -281,12 +337,22 @@ pub fn head_to(vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
 pub fn progress_to(progress: &Progress) -> pb::SnapshotPosition {
     let LogPosition { term, index } = progress.position;
     let Progress { compact_revision, revision, units, frames, records, .. } = *progress;
-    pb::SnapshotPosition { snapshot: Some(state::LogPosition { term, index }), compact_revision, revision, units, frames, records }
+    pb::SnapshotPosition {
+        snapshot: Some(state::LogPosition { term, index }),
+        compact_revision,
+        revision,
+        units,
+        frames,
+        records,
+    }
 }
 
 /// Decodes a receiver's progress, without validating it.
 pub fn progress_from(message: pb::SnapshotPosition) -> Progress {
-    let position = message.snapshot.map(|at| LogPosition { term: at.term, index: at.index }).unwrap_or_default();
+    let position = message
+        .snapshot
+        .map(|at| LogPosition { term: at.term, index: at.index })
+        .unwrap_or_default();
     let pb::SnapshotPosition { compact_revision, revision, units, frames, records, .. } = message;
     Progress { position, compact_revision, revision, units, frames, records }
 }
@@ -300,8 +366,10 @@ pub fn head_from(message: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), Malf
         return Err(Malformed("snapshot term is greater than the leader's"));
     }
     let stored = message.membership.ok_or(Malformed("a snapshot without membership"))?;
-    let membership = membership_from_state(&stored.membership.unwrap_or_default()).ok_or(Malformed("an inconsistent membership"))?;
-    let last_membership = StoredMembership::new(stored.log_position.map(log_id_from).transpose()?, membership);
+    let membership = membership_from_state(&stored.membership.unwrap_or_default())
+        .ok_or(Malformed("an inconsistent membership"))?;
+    let last_membership =
+        StoredMembership::new(stored.log_position.map(log_id_from).transpose()?, membership);
     Ok((vote, SnapshotMeta { last_log_id, last_membership }))
 }
 
@@ -318,7 +386,10 @@ mod tests {
     }
 
     fn request() -> AppendEntriesRequest<TypeConfig> {
-        let nodes = BTreeMap::from([(1, Node { peer_urls: vec!["http://127.0.0.1:1".into()] }), (2, Node::default())]);
+        let nodes = BTreeMap::from([
+            (1, Node { peer_urls: vec!["http://127.0.0.1:1".into()] }),
+            (2, Node::default()),
+        ]);
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes).expect("consistent");
         let command = Some(Command::logged(Bytes::from_static(b"command")));
         let entry = |index, payload| Entry { log_id: id(2, index), payload };
@@ -337,17 +408,24 @@ mod tests {
     #[test]
     fn append_survives_the_wire() {
         let bytes = append_to(request(), None).encode_to_vec();
-        let back = append_from(pb::AppendRequest::decode(&bytes[..]).expect("decodes")).expect("is well formed");
+        let back = append_from(pb::AppendRequest::decode(&bytes[..]).expect("decodes"))
+            .expect("is well formed");
         let sent = request();
-        assert_eq!((back.vote, back.prev_log_id, back.leader_commit), (sent.vote, sent.prev_log_id, sent.leader_commit));
+        assert_eq!(
+            (back.vote, back.prev_log_id, back.leader_commit),
+            (sent.vote, sent.prev_log_id, sent.leader_commit)
+        );
         assert_eq!(back.entries, sent.entries);
     }
 
     #[test]
     fn responses_survive_the_wire() {
-        for response in
-            [Ok(None), Ok(Some(id(1, 2))), Err(StreamAppendError::Conflict(id(1, 2))), Err(StreamAppendError::HigherVote(Vote::new(2, 1)))]
-        {
+        for response in [
+            Ok(None),
+            Ok(Some(id(1, 2))),
+            Err(StreamAppendError::Conflict(id(1, 2))),
+            Err(StreamAppendError::HigherVote(Vote::new(2, 1))),
+        ] {
             assert_eq!(stream_response_from(stream_response_to(response.clone())), Ok(response));
         }
         for response in [
@@ -365,7 +443,8 @@ mod tests {
         assert_eq!(vote_response_from(vote_response_to(&response)), Ok(response));
         let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None);
         assert_eq!(transfer_from(transfer_to(&transfer)), Ok(transfer));
-        let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(id(1, 2)), actual: None });
+        let refused =
+            Err(TransferLeaderError::LogNotFlushed { expected: Some(id(1, 2)), actual: None });
         assert_eq!(transfer_response_from(transfer_response_to(refused.clone())), Ok(refused));
     }
 
@@ -380,14 +459,49 @@ mod tests {
         assert!(corrupt(|message| message.previous = None).is_err(), "a gap");
         assert!(corrupt(|message| message.entries[1].position = None).is_err());
         assert!(corrupt(|message| message.entries.swap(0, 1)).is_err());
-        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(1, 1)))).is_err(), "newer than its leader");
-        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(), "the sender is not a leader");
-        assert!(corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(u64::MAX, 1)))).is_err(), "no term could follow");
-        assert!(corrupt(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(), "committed in a later term");
-        assert!(corrupt(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(), "term 1 after entry 7 of term 2");
-        assert!(corrupt(|message| message.entries[0].membership.as_mut().expect("is there").nodes.clear()).is_err());
-        assert!(stream_response_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err());
-        assert!(transfer_response_from(pb::TransferResponse { outcome: 2, ..Default::default() }).is_err());
-        assert!(head_from(pb::SnapshotHead { vote: Some(vote_to(&Vote::new(1, 1))), ..Default::default() }).is_err());
+        assert!(
+            corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(1, 1)))).is_err(),
+            "newer than its leader"
+        );
+        assert!(
+            corrupt(|message| message.vote = Some(vote_to(&Vote::new(3, 1)))).is_err(),
+            "the sender is not a leader"
+        );
+        assert!(
+            corrupt(|message| message.vote = Some(vote_to(&Vote::new_committed(u64::MAX, 1))))
+                .is_err(),
+            "no term could follow"
+        );
+        assert!(
+            corrupt(|message| message.committed = Some(log_id_to(&id(4, 5)))).is_err(),
+            "committed in a later term"
+        );
+        assert!(
+            corrupt(|message| message.committed = Some(log_id_to(&id(1, 8)))).is_err(),
+            "term 1 after entry 7 of term 2"
+        );
+        assert!(
+            corrupt(|message| message.entries[0]
+                .membership
+                .as_mut()
+                .expect("is there")
+                .nodes
+                .clear())
+            .is_err()
+        );
+        assert!(
+            stream_response_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err()
+        );
+        assert!(
+            transfer_response_from(pb::TransferResponse { outcome: 2, ..Default::default() })
+                .is_err()
+        );
+        assert!(
+            head_from(pb::SnapshotHead {
+                vote: Some(vote_to(&Vote::new(1, 1))),
+                ..Default::default()
+            })
+            .is_err()
+        );
     }
 }

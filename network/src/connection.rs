@@ -13,8 +13,9 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -65,7 +66,11 @@ impl Connection {
     }
 
     /// Decodes and checks a vote response. A fenced member must not be elected.
-    fn check_vote_response(&self, rpc: &VoteRequest<TypeConfig>, response: pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    fn check_vote_response(
+        &self,
+        rpc: &VoteRequest<TypeConfig>,
+        response: pb::VoteResponse,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let response = codec::vote_response_from(response)?;
         self.links.check_vote(&response.vote)?;
         if self.links.fenced.is_set() {
@@ -79,11 +84,17 @@ impl Connection {
 
     /// Returns how much of the log the peer is known to have. Verifies a guess first, if that may
     /// save entries of `request`.
-    async fn common_log(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<CommonLog, RPCError<TypeConfig>> {
+    async fn common_log(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<CommonLog, RPCError<TypeConfig>> {
         let known = self.links.common_logs.lock().get(&self.target).copied().unwrap_or_default();
         let Some(test) = known.test(request) else { return Ok(known) };
         let (term, last) = (test.vote.leader_id.term, test.prev_log_id);
-        let known = match (self.append_entries(test, RPCOption::new(self.links.timeouts.stall)).await?, last) {
+        let known = match (
+            self.append_entries(test, RPCOption::new(self.links.timeouts.stall)).await?,
+            last,
+        ) {
             (AppendEntriesResponse::Success, Some(last)) => {
                 self.acknowledged.lock().record(term, position(&last));
                 CommonLog::Confirmed(term, last)
@@ -142,10 +153,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let send = |mut client: Client, request| async move { client.heartbeat(request).await };
         let acknowledged = self.acknowledged.lock().in_term(rpc.vote.leader_id.term);
         let is_first = rpc.prev_log_id.is_none();
-        let response = self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), send).await?;
+        let response =
+            self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), send).await?;
         match codec::append_response_from(response)? {
             // openraft assumes that an append from the start of the log never conflicts.
-            AppendEntriesResponse::Conflict if is_first => Err(Malformed("conflict without a previous entry").into()),
+            AppendEntriesResponse::Conflict if is_first => {
+                Err(Malformed("conflict without a previous entry").into())
+            }
             AppendEntriesResponse::HigherVote(vote) => {
                 self.links.check_vote(&vote)?;
                 Ok(AppendEntriesResponse::HigherVote(vote))
@@ -161,7 +175,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -171,16 +191,20 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         Box::pin(async move {
             // After a failure openraft backs off before it yields the next request. So await the
             // first request here; otherwise a failed connection would be retried without backoff.
-            let Some(mut first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
+            let Some(mut first) = input.next().await else {
+                return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
+            };
             if self.common_log(&first).await?.trim(&mut first) {
-                return Ok(Box::pin(stream::once(future::ready(Ok(Ok(first.prev_log_id))))) as BoxStream<'s, _>);
+                return Ok(Box::pin(stream::once(future::ready(Ok(Ok(first.prev_log_id)))))
+                    as BoxStream<'s, _>);
             }
             let term = first.vote.leader_id.term;
             let input = stream::once(future::ready(first)).chain(input);
             // Read the URLs before creating the client. If they were newer than the client's, the
             // stream would stay at the peer's old address.
             let urls = self.links.table.urls(self.target);
-            let open = |mut client: Client, request| async move { client.append_entries(request).await };
+            let open =
+                |mut client: Client, request| async move { client.append_entries(request).await };
             // The stream has no timeout, since even its headers may queue behind entries of an
             // earlier stream. It closes with the connection.
             let sent = Arc::new(AtomicU64::new(0));
@@ -190,14 +214,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 responses = self.call(None, outgoing, open) => responses?,
                 () = self.urls_changed(urls) => return Err(unreachable("the member's peer URLs changed")),
             };
-            let (links, target, metrics, acknowledged) = (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
+            let (links, target, metrics, acknowledged) =
+                (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
             let responses = responses.map(move |response| match response {
                 Ok(message) => {
                     let response = codec::stream_response_from(message)?;
                     match &response {
                         // Every acknowledgement counts towards the quorum.
                         Ok(Some(last)) if last.index > sent.load(Relaxed) => {
-                            return Err(Malformed("acknowledgement of entries that were not sent").into());
+                            return Err(
+                                Malformed("acknowledgement of entries that were not sent").into()
+                            );
                         }
                         Ok(Some(last)) => {
                             acknowledged.lock().record(term, position(last));
@@ -218,12 +245,23 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = |mut client: Client, request| async move { client.request_vote(request).await };
-        let guess =
-            |voters| self.links.common_logs.lock().insert(self.target, CommonLog::guess(rpc.vote.leader_id.term, rpc.last_log_id, voters));
+        let guess = |voters| {
+            self.links.common_logs.lock().insert(
+                self.target,
+                CommonLog::guess(rpc.vote.leader_id.term, rpc.last_log_id, voters),
+            )
+        };
         guess(None);
-        let response = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?)?;
+        let response = self.check_vote_response(
+            &rpc,
+            self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?,
+        )?;
         guess(response.last_log_id);
         Ok(response)
     }
@@ -234,8 +272,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = |mut client: Client, request| async move { client.pre_vote(request).await };
-        let response = self.check_vote_response(&rpc, self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?)?;
-        if response.vote_granted && !response.vote.committed && response.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for {
+        let response = self.check_vote_response(
+            &rpc,
+            self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?,
+        )?;
+        if response.vote_granted
+            && !response.vote.committed
+            && response.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for
+        {
             // The peer has voted for this member, and both responses may have waited for the same
             // sync. Let the vote count first, or an election that is already won would be
             // restarted.
@@ -254,9 +298,19 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let unreachable = |reason: String| StreamingError::Unreachable(Unreachable::from_string(reason));
-        let client = self.links.client(self.target, self.purpose).map_err(|error| unreachable(error.to_string()))?;
-        let sending = self.metrics.sent_snapshots.measured(transfer::send(&self.links, self.target, client, vote, snapshot));
+        let unreachable =
+            |reason: String| StreamingError::Unreachable(Unreachable::from_string(reason));
+        let client = self
+            .links
+            .client(self.target, self.purpose)
+            .map_err(|error| unreachable(error.to_string()))?;
+        let sending = self.metrics.sent_snapshots.measured(transfer::send(
+            &self.links,
+            self.target,
+            client,
+            vote,
+            snapshot,
+        ));
         let result = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             result = sending => result,
@@ -264,13 +318,20 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         match result {
             Ok(vote) => {
                 self.links.check_vote(&vote).map_err(|error| unreachable(error.to_string()))?;
-                tracing::info!(remote_peer_id = format!("{:x}", self.target), "sent database snapshot");
+                tracing::info!(
+                    remote_peer_id = format!("{:x}", self.target),
+                    "sent database snapshot"
+                );
                 Ok(SnapshotResponse::new(vote))
             }
             Err(status) => {
                 self.links.record_failure(self.target, &status);
                 let remote_peer_id = format!("{:x}", self.target);
-                tracing::warn!(remote_peer_id, error = status.message(), "failed to send database snapshot");
+                tracing::warn!(
+                    remote_peer_id,
+                    error = status.message(),
+                    "failed to send database snapshot"
+                );
                 Err(unreachable(status.to_string()))
             }
         }
@@ -281,8 +342,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let send = |mut client: Client, request| async move { client.transfer_leader(request).await };
-        let response = codec::transfer_response_from(self.call(Some(option.hard_ttl()), codec::transfer_to(&req), send).await?)?;
+        let send =
+            |mut client: Client, request| async move { client.transfer_leader(request).await };
+        let response = codec::transfer_response_from(
+            self.call(Some(option.hard_ttl()), codec::transfer_to(&req), send).await?,
+        )?;
         if let Err(TransferLeaderError::VoteChanged { actual, .. }) = &response {
             self.links.check_vote(actual)?;
         }

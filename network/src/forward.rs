@@ -64,9 +64,9 @@ impl Queue {
         }
         // No await from here on, so the future can't be dropped while it holds proposals.
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(Queued { proposal, .. }) =
-            self.next.take_if(|next| batch.is_empty() || bytes + next.proposal.proposal.len() <= MAX_BATCH_BYTES)
-        {
+        while let Some(Queued { proposal, .. }) = self.next.take_if(|next| {
+            batch.is_empty() || bytes + next.proposal.proposal.len() <= MAX_BATCH_BYTES
+        }) {
             bytes += proposal.proposal.len();
             batch.push(proposal);
             if batch.len() == MAX_BATCH_PROPOSALS {
@@ -87,7 +87,12 @@ impl Forwarder {
         refusals: Arc<dyn ForwardFailures>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
-        let pump = ForwardTask { links, leader, refusals, queue: Arc::new(Mutex::new(Queue { queued, next: None })) };
+        let pump = ForwardTask {
+            links,
+            leader,
+            refusals,
+            queue: Arc::new(Mutex::new(Queue { queued, next: None })),
+        };
         (Self { queue, space: Arc::new(Semaphore::new(MAX_QUEUED_BYTES >> 10)) }, pump.run())
     }
 
@@ -95,11 +100,20 @@ impl Forwarder {
     ///
     /// # Errors
     /// The forwarder is closed, because this member is stopping.
-    pub async fn send(&self, sequence: u64, term: u64, proposal: bytes::Bytes) -> Result<(), Closed> {
+    pub async fn send(
+        &self,
+        sequence: u64,
+        term: u64,
+        proposal: bytes::Bytes,
+    ) -> Result<(), Closed> {
         let permits = proposal.len().min(MAX_QUEUED_BYTES) >> 10;
-        let reserved = Arc::clone(&self.space).acquire_many_owned(permits as u32).await.expect("never closed");
+        let reserved =
+            Arc::clone(&self.space).acquire_many_owned(permits as u32).await.expect("never closed");
         self.queue
-            .send(Queued { proposal: pb::ForwardedProposal { sequence, proposal, term }, _reserved: reserved })
+            .send(Queued {
+                proposal: pb::ForwardedProposal { sequence, proposal, term },
+                _reserved: reserved,
+            })
             .await
             .map_err(|_| Closed)
     }
@@ -128,7 +142,8 @@ impl ForwardTask {
             if leader == me {
                 self.reject_queued(me).await;
             } else if !self.serve(leader).await {
-                let _ = tokio::time::timeout(RETRY_DELAY, leader_changed(&mut self.leader, leader)).await;
+                let _ = tokio::time::timeout(RETRY_DELAY, leader_changed(&mut self.leader, leader))
+                    .await;
             }
         }
     }
@@ -210,7 +225,11 @@ async fn leader_changed(watch: &mut watch::Receiver<u64>, leader: u64) {
 }
 
 /// Yields batches from the queue, from when the stream is open until `end`.
-fn batches(queue: Arc<Mutex<Queue>>, gate: oneshot::Receiver<()>, end: CancellationToken) -> impl Stream<Item = pb::ForwardRequest> + Send {
+fn batches(
+    queue: Arc<Mutex<Queue>>,
+    gate: oneshot::Receiver<()>,
+    end: CancellationToken,
+) -> impl Stream<Item = pb::ForwardRequest> + Send {
     enum State {
         Waiting(Arc<Mutex<Queue>>, oneshot::Receiver<()>),
         Open(OwnedMutexGuard<Queue>),
@@ -249,7 +268,8 @@ mod tests {
         let (sender, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
         let (mut queue, space) = (Queue { queued, next: None }, Arc::new(Semaphore::new(0)));
         for (sequence, bytes) in (0..).zip(sizes) {
-            let proposal = pb::ForwardedProposal { sequence, proposal: vec![7; *bytes].into(), term: 1 };
+            let proposal =
+                pb::ForwardedProposal { sequence, proposal: vec![7; *bytes].into(), term: 1 };
             let _reserved = Arc::clone(&space).acquire_many_owned(0).await.expect("never closed");
             assert!(sender.send(Queued { proposal, _reserved }).await.is_ok(), "the queue is open");
         }
@@ -266,7 +286,10 @@ mod tests {
                 next += 1;
             });
             counts.push(proposals.len());
-            assert!(pb::ForwardRequest { proposals }.encoded_len() <= RECEIVE_LIMIT_BYTES, "a message exceeds the receive limit");
+            assert!(
+                pb::ForwardRequest { proposals }.encoded_len() <= RECEIVE_LIMIT_BYTES,
+                "a message exceeds the receive limit"
+            );
         }
     }
 

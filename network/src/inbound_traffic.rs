@@ -2,7 +2,7 @@
 //! responses.
 
 use crate::channel::PeerLinks;
-use crate::traffic::{ResponseFuture, CountedBody};
+use crate::traffic::{CountedBody, ResponseFuture};
 use crate::{PeerMetrics, caller};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,9 +46,12 @@ where
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = self.caller(request.headers());
-        let received = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::received };
+        let received =
+            |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::received };
         let response = self.service.call(request.map(received));
-        Box::pin(async move { Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::sent })) })
+        Box::pin(async move {
+            Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::sent }))
+        })
     }
 }
 

@@ -16,13 +16,13 @@ mod disconnect;
 pub mod factory;
 pub mod forward;
 mod inbound_traffic;
+pub mod liveness;
 pub mod log_targets;
 pub mod membership;
 pub mod metrics;
 pub mod pb;
-pub mod liveness;
-pub mod prober;
 pub mod peer_admission;
+pub mod prober;
 pub mod service;
 pub mod timeouts;
 mod traffic;
@@ -34,9 +34,9 @@ pub use caller::Caller;
 pub use channel::{Client, PeerLinks, PeerTable, TrafficClass};
 pub use contact::{ElectionContact, LastSeen};
 pub use factory::NetworkFactory;
-pub use forward::{Forwarder, ForwardFailures};
+pub use forward::{ForwardFailures, Forwarder};
+pub use liveness::{Liveness, UnreachablePeer};
 pub use metrics::PeerMetrics;
-pub use liveness::{UnreachablePeer, Liveness};
 pub use peer_admission::{Fenced, MembershipView};
 pub use service::{LocalMember, Service};
 pub use timeouts::Timeouts;
@@ -58,7 +58,9 @@ pub fn protocol() -> (u32, u32) {
     static ANNOUNCED: std::sync::OnceLock<(u32, u32)> = std::sync::OnceLock::new();
     *ANNOUNCED.get_or_init(|| {
         let text = std::env::var("RUSD_TEST_PROTOCOL").unwrap_or_default();
-        let announced = text.split_once('-').and_then(|(oldest, newest)| Some((oldest.parse().ok()?, newest.parse().ok()?)));
+        let announced = text
+            .split_once('-')
+            .and_then(|(oldest, newest)| Some((oldest.parse().ok()?, newest.parse().ok()?)));
         announced.unwrap_or((OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION))
     })
 }
@@ -71,8 +73,10 @@ pub const RECEIVE_LIMIT_BYTES: usize = 64 << 20;
 /// any member.
 pub const MAX_REQUEST_BYTES: usize = RECEIVE_LIMIT_BYTES / 2;
 
-const _: () =
-    assert!(rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION);
+const _: () = assert!(
+    rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION
+        && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION
+);
 const _: () = assert!(rusd_storage::command::LIMITS_SINCE <= PROTOCOL_VERSION);
 // An entry may carry a membership besides its proposal, and the message adds positions and votes.
 const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= RECEIVE_LIMIT_BYTES);
@@ -80,4 +84,5 @@ const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= R
 const _: () = assert!(MAX_REQUEST_BYTES + (8 << 20) <= rusd_storage::command::PROPOSAL_BYTES_MAX);
 
 /// openraft with our types.
-pub type Raft = openraft::Raft<rusd_storage::raft::types::TypeConfig, rusd_storage::raft::StateMachine>;
+pub type Raft =
+    openraft::Raft<rusd_storage::raft::types::TypeConfig, rusd_storage::raft::StateMachine>;

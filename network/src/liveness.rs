@@ -117,7 +117,9 @@ impl Liveness {
             };
             for id in new {
                 let ping_now = self.peers.lock().entry(id).or_default().ping_now.clone();
-                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, ping_now)));
+                tokio::spawn(
+                    stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, ping_now)),
+                );
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
@@ -137,7 +139,9 @@ impl Liveness {
             }
             prober.observe(id, &probe);
             // Usually the second timeout in a row. A single one may be a lost packet.
-            if matches!(probe.answer, Err(CallError::Timeout(_))) && self.gone(id).is_some_and(|gone| gone.since <= begin) {
+            if matches!(probe.answer, Err(CallError::Timeout(_)))
+                && self.gone(id).is_some_and(|gone| gone.since <= begin)
+            {
                 self.links.disconnect(id);
             }
             let delay = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY_DELAY };
@@ -149,7 +153,16 @@ impl Liveness {
     async fn ping(&self, id: u64) -> Result<PingResponse, CallError> {
         let (metrics, begin) = (self.links.metrics(id), Instant::now());
         let ping = |mut client: Client, request| async move { client.ping(request).await };
-        let answer = self.links.call(id, TrafficClass::Heartbeat, Some(self.links.timeouts.round_trip), PingRequest {}, ping).await;
+        let answer = self
+            .links
+            .call(
+                id,
+                TrafficClass::Heartbeat,
+                Some(self.links.timeouts.round_trip),
+                PingRequest {},
+                ping,
+            )
+            .await;
         metrics.outcome(answer.is_ok());
         let answer = answer?;
         self.links.set_rejection(id, None);
@@ -159,17 +172,35 @@ impl Liveness {
 
     /// Records the outcome of a ping. Returns false once the member has left the peer table. It may
     /// have been added again by then, with another task.
-    fn record_ping(&self, id: u64, ping_now: &Arc<Notify>, answer: Result<&PingResponse, &CallError>, round_trip: Duration) -> bool {
+    fn record_ping(
+        &self,
+        id: u64,
+        ping_now: &Arc<Notify>,
+        answer: Result<&PingResponse, &CallError>,
+        round_trip: Duration,
+    ) -> bool {
         let mut peers = self.peers.lock();
-        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, ping_now)) else { return false };
+        let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, ping_now))
+        else {
+            return false;
+        };
         let before = peer.seen;
         peer.seen = answer.ok().map(|answer| {
             let since = before.map_or_else(Instant::now, |before| before.since);
             let mut parts = answer.etcd_version.split('.').map(|part| part.parse().unwrap_or(0));
             let etcd_version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
-            let (protocol, disk_is_slow, disk_is_low) = (answer.protocol_version, answer.disk_is_slow, answer.disk_is_low);
+            let (protocol, disk_is_slow, disk_is_low) =
+                (answer.protocol_version, answer.disk_is_slow, answer.disk_is_low);
             let origin = Origin::from_number(answer.origin);
-            LivePeer { since, round_trip, etcd_version, protocol, disk_is_slow, disk_is_low, origin }
+            LivePeer {
+                since,
+                round_trip,
+                etcd_version,
+                protocol,
+                disk_is_slow,
+                disk_is_low,
+                origin,
+            }
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
         peer.gone = answer.err().map(|error| UnreachablePeer { since, cause: cause(error) });
@@ -179,7 +210,11 @@ impl Liveness {
             let peer_id = format!("{id:x}");
             match answer {
                 Ok(_) => tracing::info!(peer_id, "peer became active"),
-                Err(error) => tracing::warn!(peer_id, error = cause(error), "peer became inactive (message send to peer failed)"),
+                Err(error) => tracing::warn!(
+                    peer_id,
+                    error = cause(error),
+                    "peer became inactive (message send to peer failed)"
+                ),
             }
             self.changed.send_modify(|count| *count += 1);
         }

@@ -12,4 +12,5 @@ pub const REPETITIVE: &[&str] = &[
 
 /// Modules that log an error for any call into openraft after it has stopped, which peers cause
 /// during shutdown. If openraft stops by itself, the member logs that.
-pub const NOISY_AT_SHUTDOWN: &[&str] = &["openraft::raft::raft_inner", "openraft::raft::stream_append"];
+pub const NOISY_AT_SHUTDOWN: &[&str] =
+    &["openraft::raft::raft_inner", "openraft::raft::stream_append"];

@@ -57,14 +57,18 @@ pub struct TransferMetrics {
 
 impl Default for TransferMetrics {
     fn default() -> Self {
-        let (in_flight, failures, resumed) = (Inflight::default(), Counter::default(), Counter::default());
+        let (in_flight, failures, resumed) =
+            (Inflight::default(), Counter::default(), Counter::default());
         Self { in_flight, failures, transfers: Histogram::seconds(0.1, 10), resumed }
     }
 }
 
 impl TransferMetrics {
     /// Counts a transfer while it runs, and then by its outcome.
-    pub async fn measured<T, E>(&self, transfer: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    pub async fn measured<T, E>(
+        &self,
+        transfer: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let _in_flight = self.in_flight.begin();
         let watch = Stopwatch::start();
         let result = transfer.await;

@@ -15,8 +15,16 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
     (Verdict::Removed, "removed", "the member has been permanently removed from the cluster"),
     (Verdict::OtherCluster, "cluster", "etcdserver: cluster ID mismatch"),
     (Verdict::Wiped, "wiped", "this member's data dir is not the one it joined with"),
-    (Verdict::WipedHere, "wiped-here", "the called member's data dir is not the one it joined with"),
-    (Verdict::OtherHistory, "history", "the two members' data belong to different incarnations of this cluster"),
+    (
+        Verdict::WipedHere,
+        "wiped-here",
+        "the called member's data dir is not the one it joined with",
+    ),
+    (
+        Verdict::OtherHistory,
+        "history",
+        "the two members' data belong to different incarnations of this cluster",
+    ),
     (Verdict::OtherVersion, "version", "no peer protocol version in common"),
     (Verdict::WrongTarget, "target", "the call was meant for another member"),
     (Verdict::Myself, "myself", "the caller claims to be the called member"),
@@ -25,7 +33,10 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
 
 /// Returns the name and the message of a rejection.
 pub(crate) fn name_and_message(verdict: Verdict) -> (&'static str, &'static str) {
-    let (_, name, message) = REJECTIONS.into_iter().find(|(known, ..)| *known == verdict).expect("`Welcome` is not a rejection");
+    let (_, name, message) = REJECTIONS
+        .into_iter()
+        .find(|(known, ..)| *known == verdict)
+        .expect("`Welcome` is not a rejection");
     (name, message)
 }
 
@@ -49,12 +60,24 @@ const REJECTING_PEER_KEY: &str = "rusd-refuser";
 
 /// The status that a rejected caller gets.
 pub fn rejection_status(rejection: &Rejection) -> Status {
-    let Rejection { verdict, data_dir_id, membership: LogPosition { term, index }, origin, incarnation, serving_voters } = *rejection;
+    let Rejection {
+        verdict,
+        data_dir_id,
+        membership: LogPosition { term, index },
+        origin,
+        incarnation,
+        serving_voters,
+    } = *rejection;
     let (name, message) = name_and_message(verdict);
     let mut status = Status::new(Code::FailedPrecondition, message);
     status.metadata_mut().insert(REJECTION_KEY, name.parse().expect("a name is ASCII"));
-    let rejecting_peer = format!("{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}", origin.number());
-    status.metadata_mut().insert(REJECTING_PEER_KEY, rejecting_peer.parse().expect("hexadecimal digits are ASCII"));
+    let rejecting_peer = format!(
+        "{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}",
+        origin.number()
+    );
+    status
+        .metadata_mut()
+        .insert(REJECTING_PEER_KEY, rejecting_peer.parse().expect("hexadecimal digits are ASCII"));
     status
 }
 
@@ -62,11 +85,23 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
 pub fn parse_rejection(status: &Status) -> Option<Rejection> {
     let name = status.metadata().get(REJECTION_KEY)?.to_str().ok()?;
     let (verdict, ..) = REJECTIONS.into_iter().find(|(_, known, _)| *known == name)?;
-    let rejecting_peer = status.metadata().get(REJECTING_PEER_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let mut fields = rejecting_peer.split('-').map(|field| u64::from_str_radix(field, 16).unwrap_or(0));
+    let rejecting_peer = status
+        .metadata()
+        .get(REJECTING_PEER_KEY)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let mut fields =
+        rejecting_peer.split('-').map(|field| u64::from_str_radix(field, 16).unwrap_or(0));
     let mut next = || fields.next().unwrap_or(0);
     let (data_dir_id, membership) = (next(), LogPosition { term: next(), index: next() });
-    Some(Rejection { verdict, data_dir_id, membership, origin: Origin::from_number(next()), incarnation: next(), serving_voters: next() })
+    Some(Rejection {
+        verdict,
+        data_dir_id,
+        membership,
+        origin: Origin::from_number(next()),
+        incarnation: next(),
+        serving_voters: next(),
+    })
 }
 
 /// Set once this member is fenced: it certainly doesn't belong to the cluster. The first reason
@@ -127,7 +162,13 @@ mod tests {
     #[test]
     fn rejections_survive_the_wire() {
         let membership = Some(LogPosition { term: 1, index: 5 });
-        let me = Caller { membership, origin: Origin::BOOTSTRAPPED, incarnation: 7, serving_voters: 3, ..Caller::new(1, 10, 100) };
+        let me = Caller {
+            membership,
+            origin: Origin::BOOTSTRAPPED,
+            incarnation: 7,
+            serving_voters: 3,
+            ..Caller::new(1, 10, 100)
+        };
         for (verdict, ..) in REJECTIONS {
             let rejection = Rejection::by(&me, verdict);
             assert_eq!(parse_rejection(&rejection_status(&rejection)), Some(rejection));

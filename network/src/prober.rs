@@ -40,7 +40,9 @@ impl Prober {
                 let drift = drift(probe, answer.clock_millis);
                 if drift < MAX_CLOCK_DRIFT / 2 {
                     self.drift = None;
-                } else if drift > MAX_CLOCK_DRIFT && self.drift.get_or_insert_with(|| LogBackoff::after(0)).is_due() {
+                } else if drift > MAX_CLOCK_DRIFT
+                    && self.drift.get_or_insert_with(|| LogBackoff::after(0)).is_due()
+                {
                     tracing::warn!(
                         round_tripper_name = ROUND_TRIPPER,
                         remote_peer_id = format!("{id:x}"),
@@ -51,7 +53,8 @@ impl Prober {
                 }
             }
             Err(error) => {
-                let reminder = self.unhealthy.get_or_insert_with(|| LogBackoff::after(UNHEALTHY_AFTER_SECS));
+                let reminder =
+                    self.unhealthy.get_or_insert_with(|| LogBackoff::after(UNHEALTHY_AFTER_SECS));
                 if reminder.is_due() {
                     tracing::warn!(
                         round_tripper_name = ROUND_TRIPPER,
@@ -91,9 +94,16 @@ mod tests {
     #[test]
     fn drift_excludes_the_round_trip_time() {
         let at = |secs| UNIX_EPOCH + Duration::from_secs(secs);
-        let probe = |rtt| Probe { sent: at(100), rtt: Duration::from_secs(rtt), answer: Err(CallError::Timeout(Duration::ZERO)) };
+        let probe = |rtt| Probe {
+            sent: at(100),
+            rtt: Duration::from_secs(rtt),
+            answer: Err(CallError::Timeout(Duration::ZERO)),
+        };
         let secs = |rtt, remote: u64| drift(&probe(rtt), remote * 1000).as_secs();
-        assert_eq!([secs(0, 100), secs(5, 103), secs(5, 105), secs(5, 107), secs(5, 90), secs(0, 0)], [0, 0, 0, 2, 10, 0]);
+        assert_eq!(
+            [secs(0, 100), secs(5, 103), secs(5, 105), secs(5, 107), secs(5, 90), secs(0, 0)],
+            [0, 0, 0, 2, 10, 0]
+        );
         assert!(drift(&probe(0), u64::MAX) > MAX_CLOCK_DRIFT, "any value from a peer is handled");
     }
 }

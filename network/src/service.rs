@@ -52,7 +52,10 @@ pub trait LocalMember: Send + Sync + 'static {
     /// Returns this member's log indexes and store size.
     fn describe(&self) -> pb::DescribeResponse;
     /// Renews leases and returns their remaining TTLs, if this member is the leader.
-    async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status>;
+    async fn leases(
+        &self,
+        request: pb::LeaseForwardRequest,
+    ) -> Result<pb::LeaseForwardResponse, Status>;
 }
 
 struct ServiceState {
@@ -78,16 +81,32 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 
 impl Service {
     /// Serves a running openraft.
-    pub fn new(links: Arc<PeerLinks>, raft: Raft, local: Arc<dyn LocalMember>, engine: Engine, log: LogStore) -> Self {
+    pub fn new(
+        links: Arc<PeerLinks>,
+        raft: Raft,
+        local: Arc<dyn LocalMember>,
+        engine: Engine,
+        log: LogStore,
+    ) -> Self {
         let (installing, partial) = (Arc::new(Semaphore::new(1)), PartialSnapshot::default());
-        Self(Arc::new(ServiceState { links, raft, local, engine, log, log_limiter: LogRateLimiter::default(), installing, partial }))
+        Self(Arc::new(ServiceState {
+            links,
+            raft,
+            local,
+            engine,
+            log,
+            log_limiter: LogRateLimiter::default(),
+            installing,
+            partial,
+        }))
     }
 
     /// Wraps the service for a tonic router.
     pub fn into_server(self) -> InboundMeter<RaftInternalServer<Self>> {
         let links = self.0.links.clone();
-        let server =
-            RaftInternalServer::new(self).max_decoding_message_size(RECEIVE_LIMIT_BYTES).max_encoding_message_size(RECEIVE_LIMIT_BYTES);
+        let server = RaftInternalServer::new(self)
+            .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
+            .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
         InboundMeter::new(server, links)
     }
 }
@@ -120,7 +139,8 @@ impl ServiceState {
             self.links.set_rejection(caller.member_id, Some(implied));
         }
         if self.log_limiter.allow(caller.member_id, peer_admission::name_and_message(verdict).0) {
-            let (peer, cluster) = (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
+            let (peer, cluster) =
+                (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
         Err(peer_admission::rejection_status(&Rejection::by(&me, verdict)))
@@ -129,17 +149,30 @@ impl ServiceState {
     /// Logs an invalid message from an admitted member.
     fn log_rejected(&self, caller: &Caller, what: &'static str, status: &Status) {
         if self.log_limiter.allow(caller.member_id, what) {
-            tracing::warn!(peer = format!("{:x}", caller.member_id), "rejected {what}: {}", status.message());
+            tracing::warn!(
+                peer = format!("{:x}", caller.member_id),
+                "rejected {what}: {}",
+                status.message()
+            );
         }
     }
 
     /// Fences this member if its log lacks entries that it acknowledged to this leader. The request
     /// must not reach openraft, whose leader asserts that no log shrinks.
-    fn check_not_rolled_back(&self, vote: &Vote, acknowledged: Option<state::LogPosition>) -> Result<(), Status> {
+    fn check_not_rolled_back(
+        &self,
+        vote: &Vote,
+        acknowledged: Option<state::LogPosition>,
+    ) -> Result<(), Status> {
         let Some(state::LogPosition { term, index }) = acknowledged else { return Ok(()) };
         let (bounds, floor) = self.log.bounds();
-        let lost = Acknowledged::fence(LogPosition { term, index }, bounds.map(|(_, last)| last).max(floor));
-        let Some(reason) = lost.filter(|_| is_current(vote, self.local.vote())) else { return Ok(()) };
+        let lost = Acknowledged::fence(
+            LogPosition { term, index },
+            bounds.map(|(_, last)| last).max(floor),
+        );
+        let Some(reason) = lost.filter(|_| is_current(vote, self.local.vote())) else {
+            return Ok(());
+        };
         self.links.fenced.set(reason);
         Err(Status::unavailable("this member has lost entries that it had acknowledged"))
     }
@@ -159,22 +192,36 @@ impl ServiceState {
 
     /// Validates a vote request before it reaches openraft. An empty member that waits for existing
     /// data must not help members that are unaware of it to bootstrap an empty cluster.
-    fn vote_request_from(&self, caller: &Caller, message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+    fn vote_request_from(
+        &self,
+        caller: &Caller,
+        message: pb::VoteRequest,
+    ) -> Result<VoteRequest<TypeConfig>, Status> {
         let vote_request = codec::vote_request_from(message)?;
         check_sender(caller, &vote_request.vote, &*self.local)?;
-        if !membership::votes_for(self.links.roster.follows(), vote_request.last_log_id.map(|last| last.index)) {
+        if !membership::votes_for(
+            self.links.roster.follows(),
+            vote_request.last_log_id.map(|last| last.index),
+        ) {
             return Err(Status::unavailable("this member is waiting for another member's data"));
         }
         Ok(vote_request)
     }
 
     /// Validates an append before it reaches openraft.
-    fn append_from(&self, caller: &Caller, message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    fn append_from(
+        &self,
+        caller: &Caller,
+        message: pb::AppendRequest,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let acknowledged = message.acknowledged;
         let request = codec::append_from(message)?;
         check_sender(caller, &request.vote, &*self.local)?;
         let (previous, committed) = (request.prev_log_id, request.leader_commit);
-        self.check_not_diverged(&request.vote, LeaderLogClaim { previous, committed, entries: &request.entries })?;
+        self.check_not_diverged(
+            &request.vote,
+            LeaderLogClaim { previous, committed, entries: &request.entries },
+        )?;
         self.check_not_rolled_back(&request.vote, acknowledged)?;
         Ok(request)
     }
@@ -188,26 +235,54 @@ impl ServiceState {
 
     /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
     /// at a time.
-    async fn receive_snapshot(&self, caller: &Caller, parts: Streaming<pb::SnapshotPart>) -> Result<Vote, Status> {
+    async fn receive_snapshot(
+        &self,
+        caller: &Caller,
+        parts: Streaming<pb::SnapshotPart>,
+    ) -> Result<Vote, Status> {
         let metrics = self.links.metrics(caller.member_id);
-        let (from, headway, idle) = (caller.member_id, &self.links.receiving, self.links.timeouts.stall.max(BACKLOG_TIMEOUT));
-        let context = ReceiveContext { from, progress: headway, engine: &self.engine, partial: &self.partial, metrics: &metrics, idle_timeout: idle };
+        let (from, headway, idle) = (
+            caller.member_id,
+            &self.links.receiving,
+            self.links.timeouts.stall.max(BACKLOG_TIMEOUT),
+        );
+        let context = ReceiveContext {
+            from,
+            progress: headway,
+            engine: &self.engine,
+            partial: &self.partial,
+            metrics: &metrics,
+            idle_timeout: idle,
+        };
         let offered = Mutex::new(None);
         let accept = |vote: &Vote, last| {
             *offered.lock() = Some(*vote);
-            let agrees = || self.check_not_diverged(vote, LeaderLogClaim { previous: last, ..LeaderLogClaim::default() }).is_ok();
-            check_sender(caller, vote, &*self.local).is_ok() && is_current(vote, self.local.vote()) && agrees()
+            let agrees = || {
+                self.check_not_diverged(
+                    vote,
+                    LeaderLogClaim { previous: last, ..LeaderLogClaim::default() },
+                )
+                .is_ok()
+            };
+            check_sender(caller, vote, &*self.local).is_ok()
+                && is_current(vote, self.local.vote())
+                && agrees()
         };
         let receiving = transfer::receive(parts, context, accept);
-        let received =
-            metrics.received_snapshots.measured(receiving).await.inspect_err(|status| self.log_rejected(caller, "a snapshot", status))?;
+        let received = metrics
+            .received_snapshots
+            .measured(receiving)
+            .await
+            .inspect_err(|status| self.log_rejected(caller, "a snapshot", status))?;
         match (received, self.local.vote()) {
             (Some((vote, snapshot)), own) if is_current(&vote, own) => {
                 self.contact(&vote);
                 Ok(self.raft.install_full_snapshot(vote, snapshot).await.map_err(fatal)?.vote)
             }
             // The sender was deposed, and learns that from our vote.
-            (received, Some(own)) if offered.lock().is_some_and(|vote| !is_current(&vote, Some(own))) => {
+            (received, Some(own))
+                if offered.lock().is_some_and(|vote| !is_current(&vote, Some(own))) =>
+            {
                 transfer::discard(received);
                 Ok(own)
             }
@@ -285,7 +360,10 @@ impl RaftInternal for Service {
     type AppendEntriesStream = ResponseStream<pb::AppendResponse>;
     type ForwardStream = ResponseStream<pb::ForwardResponse>;
 
-    async fn append_entries(&self, request: Request<Streaming<pb::AppendRequest>>) -> Result<Response<Self::AppendEntriesStream>, Status> {
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let caller = self.0.admit(&request)?;
         let (parts, metrics) = (self.0.clone(), self.0.links.metrics(caller.member_id));
         let mut admission = StreamAdmission::new(&self.0, caller);
@@ -301,7 +379,11 @@ impl RaftInternal for Service {
                         Ok(request) => parts.contact(&request.vote),
                         Err(error) => {
                             metrics.received_failures.fetch_add(1, Relaxed);
-                            tracing::warn!(peer = format!("{:x}", caller.member_id), "closed an append stream: {}", error.message());
+                            tracing::warn!(
+                                peer = format!("{:x}", caller.member_id),
+                                "closed an append stream: {}",
+                                error.message()
+                            );
                         }
                     }
                     future::ready(request.ok())
@@ -314,30 +396,52 @@ impl RaftInternal for Service {
         Ok(Response::new(Box::pin(responses)))
     }
 
-    async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
+    async fn heartbeat(
+        &self,
+        request: Request<pb::AppendRequest>,
+    ) -> Result<Response<pb::AppendResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let request = self.0.append_from(&caller, request.into_inner());
-        let request = request.inspect_err(|status| self.0.log_rejected(&caller, "a heartbeat", status))?;
+        let request =
+            request.inspect_err(|status| self.0.log_rejected(&caller, "a heartbeat", status))?;
         self.0.contact(&request.vote);
         let response = self.0.raft.append_entries(request).await.map_err(fatal)?;
         Ok(Response::new(codec::append_response_to(response)))
     }
 
-    async fn request_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn request_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
-        let response = voting::vote(&self.0.raft, vote_request, self.0.local.has_live_leader()).await.map_err(fatal)?;
+        let response = voting::vote(&self.0.raft, vote_request, self.0.local.has_live_leader())
+            .await
+            .map_err(fatal)?;
         Ok(Response::new(codec::vote_response_to(&response)))
     }
 
-    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn pre_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
-        let response = voting::pre_vote(&self.0.raft, &self.0.links, vote_request, self.0.local.has_live_leader()).await.map_err(fatal)?;
+        let response = voting::pre_vote(
+            &self.0.raft,
+            &self.0.links,
+            vote_request,
+            self.0.local.has_live_leader(),
+        )
+        .await
+        .map_err(fatal)?;
         Ok(Response::new(codec::vote_response_to(&response)))
     }
 
-    async fn install_snapshot(&self, request: Request<Streaming<pb::SnapshotPart>>) -> Result<Response<pb::SnapshotResponse>, Status> {
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotPart>>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let permit = self.0.installing.clone().try_acquire_owned().map_err(|_| busy())?;
         let parts = self.0.clone();
@@ -347,7 +451,9 @@ impl RaftInternal for Service {
             let _one = permit;
             parts.receive_snapshot(&caller, request.into_inner()).await
         });
-        let vote = receive_task.await.map_err(|_| Status::internal("failed to receive the snapshot"))??;
+        let vote = receive_task
+            .await
+            .map_err(|_| Status::internal("failed to receive the snapshot"))??;
         Ok(Response::new(pb::SnapshotResponse { vote: Some(codec::vote_to(&vote)) }))
     }
 
@@ -362,14 +468,19 @@ impl RaftInternal for Service {
             return Ok(Response::new(pb::SnapshotProgressResponse::default()));
         }
         self.0.partial.interrupt(&vote);
-        let waiting = tokio::time::timeout(self.0.links.timeouts.stall, self.0.installing.acquire());
+        let waiting =
+            tokio::time::timeout(self.0.links.timeouts.stall, self.0.installing.acquire());
         let _none_under_way = waiting.await.map_err(|_| busy())?.map_err(|_| busy())?;
         let held = self.0.partial.progress().as_ref().map(codec::progress_to);
-        let applied = self.0.raft.metrics().borrow_watched().last_applied.as_ref().map(codec::log_id_to);
+        let applied =
+            self.0.raft.metrics().borrow_watched().last_applied.as_ref().map(codec::log_id_to);
         Ok(Response::new(pb::SnapshotProgressResponse { held, applied }))
     }
 
-    async fn transfer_leader(&self, request: Request<pb::TransferRequest>) -> Result<Response<pb::TransferResponse>, Status> {
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferRequest>,
+    ) -> Result<Response<pb::TransferResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let request = codec::transfer_from(request.into_inner())?;
         check_sender(&caller, request.from_leader(), &*self.0.local)?;
@@ -377,7 +488,10 @@ impl RaftInternal for Service {
         Ok(Response::new(codec::transfer_response_to(response)))
     }
 
-    async fn confirm_leader(&self, request: Request<pb::ConfirmRequest>) -> Result<Response<pb::ConfirmResponse>, Status> {
+    async fn confirm_leader(
+        &self,
+        request: Request<pb::ConfirmRequest>,
+    ) -> Result<Response<pb::ConfirmResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let pb::ConfirmRequest { term, leader, heartbeat } = request.into_inner();
         let granted = self.0.local.confirms(term, leader);
@@ -387,16 +501,27 @@ impl RaftInternal for Service {
         Ok(Response::new(pb::ConfirmResponse { granted }))
     }
 
-    async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    async fn read_index(
+        &self,
+        request: Request<pb::ReadIndexRequest>,
+    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let (refusal, index) = match self.0.local.read_index(caller.member_id, request.into_inner().granted_term).await {
+        let (refusal, index) = match self
+            .0
+            .local
+            .read_index(caller.member_id, request.into_inner().granted_term)
+            .await
+        {
             Ok(index) => (pb::Refusal::None, index),
             Err(refusal) => (refusal, 0),
         };
         Ok(Response::new(pb::ReadIndexResponse { refusal: refusal as i32, index }))
     }
 
-    async fn forward(&self, request: Request<Streaming<pb::ForwardRequest>>) -> Result<Response<Self::ForwardStream>, Status> {
+    async fn forward(
+        &self,
+        request: Request<Streaming<pb::ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
         let caller = self.0.admit(&request)?;
         let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
@@ -409,31 +534,50 @@ impl RaftInternal for Service {
                 async move { local.propose(batch.proposals).await }
             })
             .buffer_unordered(MAX_PENDING_FORWARD_BATCHES)
-            .filter_map(|refusals| future::ready((!refusals.is_empty()).then_some(Ok(pb::ForwardResponse { refusals }))));
+            .filter_map(|refusals| {
+                future::ready(
+                    (!refusals.is_empty()).then_some(Ok(pb::ForwardResponse { refusals })),
+                )
+            });
         Ok(Response::new(Box::pin(responses)))
     }
 
-    async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {
+    async fn ping(
+        &self,
+        request: Request<pb::PingRequest>,
+    ) -> Result<Response<pb::PingResponse>, Status> {
         let caller = self.0.admit(&request)?;
         Ok(Response::new(self.0.local.ping(caller.member_id)))
     }
 
-    async fn hash(&self, request: Request<pb::HashQuestion>) -> Result<Response<pb::HashAnswer>, Status> {
+    async fn hash(
+        &self,
+        request: Request<pb::HashQuestion>,
+    ) -> Result<Response<pb::HashAnswer>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.hash(request.into_inner()).await))
     }
 
-    async fn describe(&self, request: Request<pb::DescribeRequest>) -> Result<Response<pb::DescribeResponse>, Status> {
+    async fn describe(
+        &self,
+        request: Request<pb::DescribeRequest>,
+    ) -> Result<Response<pb::DescribeResponse>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.describe()))
     }
 
-    async fn change_member(&self, request: Request<pb::ChangeMemberRequest>) -> Result<Response<pb::ChangeMemberResponse>, Status> {
+    async fn change_member(
+        &self,
+        request: Request<pb::ChangeMemberRequest>,
+    ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.change_member(request.into_inner()).await))
     }
 
-    async fn lease_forward(&self, request: Request<pb::LeaseForwardRequest>) -> Result<Response<pb::LeaseForwardResponse>, Status> {
+    async fn lease_forward(
+        &self,
+        request: Request<pb::LeaseForwardRequest>,
+    ) -> Result<Response<pb::LeaseForwardResponse>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.leases(request.into_inner()).await?))
     }

@@ -53,7 +53,8 @@ use std::time::Duration;
 const MIN_BYTES_PER_SEC: u64 = 16_000;
 
 /// How long the slowest link needs to drain a full stream window.
-pub const BACKLOG_TIMEOUT: Duration = Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / MIN_BYTES_PER_SEC);
+pub const BACKLOG_TIMEOUT: Duration =
+    Duration::from_secs(PEER_STREAM_WINDOW_BYTES as u64 / MIN_BYTES_PER_SEC);
 
 /// How long an interrupted snapshot transfer can be resumed. Meanwhile it uses disk space and
 /// memory at the receiver. The sender keeps the log, and postpones garbage collection for newer
@@ -68,7 +69,8 @@ pub const PING_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a new single-member cluster waits before it elects itself. If the member has lost its
 /// disk, its former peers ping it meanwhile. Distant ones arrive later, and fence it then.
-pub const SINGLE_MEMBER_DELAY: Duration = PING_RETRY_DELAY.saturating_add(Duration::from_millis(50));
+pub const SINGLE_MEMBER_DELAY: Duration =
+    PING_RETRY_DELAY.saturating_add(Duration::from_millis(50));
 
 /// How long bootstrap waits for an initial member whose port is open but that doesn't respond. It
 /// may be reading a large backup.
@@ -97,7 +99,12 @@ impl Default for Timeouts {
 impl Timeouts {
     /// `read_timeout` is the larger of `--raft-read-timeout` and `--raft-write-timeout`.
     pub fn new(heartbeat: Duration, election: Duration, read_timeout: Duration) -> Self {
-        Self { heartbeat, election, round_trip: (election * 2).max(Duration::from_secs(1)), stall: (election * 5).max(read_timeout) }
+        Self {
+            heartbeat,
+            election,
+            round_trip: (election * 2).max(Duration::from_secs(1)),
+            stall: (election * 5).max(read_timeout),
+        }
     }
 
     /// The range of the randomized election timeout.

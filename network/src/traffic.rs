@@ -11,7 +11,8 @@ use tonic::codegen::http::{Request, Response};
 use tonic::transport::Channel;
 use tower::Service;
 
-pub(crate) type ResponseFuture<E> = Pin<Box<dyn Future<Output = Result<Response<CountedBody>, E>> + Send>>;
+pub(crate) type ResponseFuture<E> =
+    Pin<Box<dyn Future<Output = Result<Response<CountedBody>, E>> + Send>>;
 
 /// A body whose bytes are counted.
 pub struct CountedBody {
@@ -25,7 +26,10 @@ impl Body for CountedBody {
     type Data = Bytes;
     type Error = tonic::Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let (Some(Ok(frame)), Some(peer)) = (&frame, &self.peer)
             && let Some(data) = frame.data_ref()
@@ -69,6 +73,8 @@ impl Service<Request<tonic::body::Body>> for OutboundMeter {
         let peer = Some(self.peer.clone());
         let sent = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::sent };
         let response = self.channel.call(request.map(|body| tonic::body::Body::new(sent(body))));
-        Box::pin(async move { Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received })) })
+        Box::pin(async move {
+            Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received }))
+        })
     }
 }

@@ -24,7 +24,12 @@ pub async fn vote(raft: &Raft, request: VoteRequest<TypeConfig>, has_live_leader
 }
 
 /// Handles a pre-vote request: would this member vote for the candidate?
-pub async fn pre_vote(raft: &Raft, links: &PeerLinks, request: VoteRequest<TypeConfig>, has_live_leader: bool) -> Outcome {
+pub async fn pre_vote(
+    raft: &Raft,
+    links: &PeerLinks,
+    request: VoteRequest<TypeConfig>,
+    has_live_leader: bool,
+) -> Outcome {
     let (vote, last) = (request.vote, request.last_log_id);
     let own = raft.pre_vote(request).await?;
     let vote_granted = !has_live_leader && last >= own.last_log_id && vote >= own.vote;

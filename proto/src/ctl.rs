@@ -12,7 +12,8 @@ const HEADER_FIELDS: i32 = 4;
 pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
     let files = ["etcdserverpb/rpc.proto", "rusd/inspect.proto", "rusd/limits.proto"];
     let set = protox::compile(files, [protos.join("etcd").as_path(), protos])?;
-    let mut builder = tonic_prost_build::configure().out_dir(out).build_client(false).build_server(false);
+    let mut builder =
+        tonic_prost_build::configure().out_dir(out).build_client(false).build_server(false);
     // Only etcd's responses are printed as JSON.
     for file in set.file.iter().filter(|file| !file.package().starts_with("rusd.")) {
         for message in file.message_type.iter().filter(|message| is_response(message.name())) {
@@ -20,11 +21,17 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
             builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
             for field in &message.field {
                 let with = match (field.r#type(), field.label()) {
-                    (Type::Bytes, Label::Repeated) => ", serialize_with = \"crate::print::json::each_base64\"",
+                    (Type::Bytes, Label::Repeated) => {
+                        ", serialize_with = \"crate::print::json::each_base64\""
+                    }
                     (Type::Bytes, _) => ", serialize_with = \"crate::print::json::base64\"",
                     _ => "",
                 };
-                let rule = format!("#[serde(rename = {:?}, skip_serializing_if = \"crate::print::json::is_zero\"{with})]", field.name());
+                let rule = format!(
+                    "#[serde(rename = {:?}, skip_serializing_if = \
+                     \"crate::print::json::is_zero\"{with})]",
+                    field.name()
+                );
                 // etcdctl 3.7 doesn't know what later servers add to their headers,
                 // and leaves it out.
                 let is_later = message.name() == "ResponseHeader" && field.number() > HEADER_FIELDS;
@@ -41,5 +48,15 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
 /// serializer.
 fn is_response(name: &str) -> bool {
     name.ends_with("Response")
-        || ["ResponseHeader", "KeyValue", "Event", "Member", "AlarmMember", "DowngradeInfo", "Permission", "LeaseStatus"].contains(&name)
+        || [
+            "ResponseHeader",
+            "KeyValue",
+            "Event",
+            "Member",
+            "AlarmMember",
+            "DowngradeInfo",
+            "Permission",
+            "LeaseStatus",
+        ]
+        .contains(&name)
 }

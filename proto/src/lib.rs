@@ -17,5 +17,8 @@ use std::path::Path;
 pub type Generator = fn(&Path, &Path) -> Result<(), Box<dyn Error>>;
 
 /// The checked-in directories, relative to the repository root, with their generators.
-pub const CHECKED_IN: [(&str, Generator); 3] =
-    [("ctl/src/generated", ctl::generate), ("network/src/generated", peers::generate), ("storage/src/command/generated", log::generate)];
+pub const CHECKED_IN: [(&str, Generator); 3] = [
+    ("ctl/src/generated", ctl::generate),
+    ("network/src/generated", peers::generate),
+    ("storage/src/command/generated", log::generate),
+];

@@ -24,6 +24,7 @@ fn generated_files_are_up_to_date() {
 }
 
 fn files(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
-    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry"));
+    let entries =
+        fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry"));
     entries.map(|entry| (entry.file_name(), fs::read(entry.path()).expect("a file"))).collect()
 }

@@ -35,12 +35,17 @@ impl Credentials {
 
     /// Extracts the credentials from a raw HTTP request, before it is routed to a service.
     pub fn from_http<B>(request: &http::Request<B>) -> Self {
-        Self::from_parts(&MetadataMap::from_headers(request.headers().clone()), request.extensions().get())
+        Self::from_parts(
+            &MetadataMap::from_headers(request.headers().clone()),
+            request.extensions().get(),
+        )
     }
 
     fn from_parts(metadata: &MetadataMap, name: Option<&CertificateName>) -> Self {
         let token = TOKEN_KEYS.iter().find_map(|key| metadata.get(*key)).cloned();
-        let name = name.filter(|_| token.is_none() && !metadata.contains_key(GATEWAY_KEY)).map(|CertificateName(name)| name.clone());
+        let name = name
+            .filter(|_| token.is_none() && !metadata.contains_key(GATEWAY_KEY))
+            .map(|CertificateName(name)| name.clone());
         Self { token, name }
     }
 }
@@ -59,7 +64,10 @@ pub(super) fn text(token: &Token) -> &str {
 impl fmt::Debug for Credentials {
     /// Tokens are secrets, so only their presence is shown.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("token", &self.token.is_some()).field("name", &self.name).finish()
+        f.debug_struct("Credentials")
+            .field("token", &self.token.is_some())
+            .field("name", &self.name)
+            .finish()
     }
 }
 
@@ -80,7 +88,10 @@ mod tests {
         };
         assert_eq!(parse(&[]), (None, Some("alice".into())));
         assert_eq!(parse(&[("authorization", "Bearer x")]), (Some("x".into()), None));
-        assert_eq!(parse(&[("authorization", "x"), ("token", "y"), ("token", "z")]), (Some("y".into()), None));
+        assert_eq!(
+            parse(&[("authorization", "x"), ("token", "y"), ("token", "z")]),
+            (Some("y".into()), None)
+        );
         assert_eq!(parse(&[("grpcgateway-accept", "*/*")]), (None, None));
     }
 }

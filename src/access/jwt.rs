@@ -9,7 +9,8 @@ use crate::server::requests::principal::Principal;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
-    self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair, UnparsedPublicKey, VerificationAlgorithm,
+    self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
+    UnparsedPublicKey, VerificationAlgorithm,
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -72,15 +73,54 @@ static METHODS: [Method; 13] = [
     Method { name: "HS256", kind: Kind::Hmac(hmac::HMAC_SHA256) },
     Method { name: "HS384", kind: Kind::Hmac(hmac::HMAC_SHA384) },
     Method { name: "HS512", kind: Kind::Hmac(hmac::HMAC_SHA512) },
-    Method { name: "RS256", kind: Kind::Rsa(&signature::RSA_PKCS1_SHA256, Scheme::Rsa(Hash::Sha256)) },
-    Method { name: "RS384", kind: Kind::Rsa(&signature::RSA_PKCS1_SHA384, Scheme::Rsa(Hash::Sha384)) },
-    Method { name: "RS512", kind: Kind::Rsa(&signature::RSA_PKCS1_SHA512, Scheme::Rsa(Hash::Sha512)) },
-    Method { name: "PS256", kind: Kind::Rsa(&signature::RSA_PSS_SHA256, Scheme::RsaPss(Hash::Sha256)) },
-    Method { name: "PS384", kind: Kind::Rsa(&signature::RSA_PSS_SHA384, Scheme::RsaPss(Hash::Sha384)) },
-    Method { name: "PS512", kind: Kind::Rsa(&signature::RSA_PSS_SHA512, Scheme::RsaPss(Hash::Sha512)) },
-    Method { name: "ES256", kind: Kind::Ec(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, &signature::ECDSA_P256_SHA256_FIXED, Curve::P256) },
-    Method { name: "ES384", kind: Kind::Ec(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, &signature::ECDSA_P384_SHA384_FIXED, Curve::P384) },
-    Method { name: "ES512", kind: Kind::Ec(&signature::ECDSA_P521_SHA512_FIXED_SIGNING, &signature::ECDSA_P521_SHA512_FIXED, Curve::P521) },
+    Method {
+        name: "RS256",
+        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA256, Scheme::Rsa(Hash::Sha256)),
+    },
+    Method {
+        name: "RS384",
+        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA384, Scheme::Rsa(Hash::Sha384)),
+    },
+    Method {
+        name: "RS512",
+        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA512, Scheme::Rsa(Hash::Sha512)),
+    },
+    Method {
+        name: "PS256",
+        kind: Kind::Rsa(&signature::RSA_PSS_SHA256, Scheme::RsaPss(Hash::Sha256)),
+    },
+    Method {
+        name: "PS384",
+        kind: Kind::Rsa(&signature::RSA_PSS_SHA384, Scheme::RsaPss(Hash::Sha384)),
+    },
+    Method {
+        name: "PS512",
+        kind: Kind::Rsa(&signature::RSA_PSS_SHA512, Scheme::RsaPss(Hash::Sha512)),
+    },
+    Method {
+        name: "ES256",
+        kind: Kind::Ec(
+            &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
+            &signature::ECDSA_P256_SHA256_FIXED,
+            Curve::P256,
+        ),
+    },
+    Method {
+        name: "ES384",
+        kind: Kind::Ec(
+            &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
+            &signature::ECDSA_P384_SHA384_FIXED,
+            Curve::P384,
+        ),
+    },
+    Method {
+        name: "ES512",
+        kind: Kind::Ec(
+            &signature::ECDSA_P521_SHA512_FIXED_SIGNING,
+            &signature::ECDSA_P521_SHA512_FIXED,
+            Curve::P521,
+        ),
+    },
     Method { name: "EdDSA", kind: Kind::Ed25519 },
 ];
 
@@ -103,9 +143,16 @@ impl Jwt {
     ///
     /// # Errors
     /// The signing method is unknown, or there is no key for it.
-    pub fn new(method: &str, private: Option<&Path>, public: Option<&Path>, ttl: Duration) -> Result<Self, JwtError> {
+    pub fn new(
+        method: &str,
+        private: Option<&Path>,
+        public: Option<&Path>,
+        ttl: Duration,
+    ) -> Result<Self, JwtError> {
         let method = METHODS.iter().find(|known| known.name == method).ok_or(JwtError::Method)?;
-        let read = |path: &Path| std::fs::read(path).map_err(|error| JwtError::Open { path: path.into(), error });
+        let read = |path: &Path| {
+            std::fs::read(path).map_err(|error| JwtError::Open { path: path.into(), error })
+        };
         let bad_key = |path: &Path| JwtError::Key { path: path.into(), method: method.name.into() };
         let (signer, verifier) = match method.kind {
             // The secret is the whole file, including a trailing newline.
@@ -119,8 +166,14 @@ impl Jwt {
                 (Some(Signer::Hmac(key.clone())), Verifier::Hmac(key))
             }
             _ => {
-                let signer = private.map(|path| method.signer(&read(path)?).ok_or_else(|| bad_key(path))).transpose()?;
-                let read_public_key = |path: &Path| pem::public_key(&read(path)?).filter(|key| method.accepts_key(key)).ok_or_else(|| bad_key(path));
+                let signer = private
+                    .map(|path| method.signer(&read(path)?).ok_or_else(|| bad_key(path)))
+                    .transpose()?;
+                let read_public_key = |path: &Path| {
+                    pem::public_key(&read(path)?)
+                        .filter(|key| method.accepts_key(key))
+                        .ok_or_else(|| bad_key(path))
+                };
                 let given = public.map(read_public_key).transpose()?;
                 let own = signer.as_ref().and_then(|signer| signer.public_key(method));
                 if own.is_some() && given.is_some() && own != given {
@@ -165,14 +218,17 @@ impl Jwt {
     fn read(&self, token: &str) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
-        let decode = |part: &str| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        let decode =
+            |part: &str| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
         if decode(header)?["alg"] != self.method.name {
             return None;
         }
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
         match &self.verifier {
             Verifier::Hmac(key) => hmac::verify(key, message.as_bytes(), &signature).ok()?,
-            Verifier::Public(key) => self.method.verify(key, message.as_bytes(), &signature).then_some(())?,
+            Verifier::Public(key) => {
+                self.method.verify(key, message.as_bytes(), &signature).then_some(())?
+            }
         }
         let claims = decode(claims)?;
         // JSON numbers may be fractional. A non-numeric claim invalidates the token.
@@ -207,7 +263,9 @@ impl Method {
             (Kind::Rsa(_, scheme), key) => key.has_signed(message, *scheme, signature),
             // JWT encodes an ECDSA signature as two fixed-length integers, whereas certificates use
             // DER.
-            (Kind::Ec(_, algorithm, _), Key::Ec(_, point)) => UnparsedPublicKey::new(*algorithm, point).verify(message, signature).is_ok(),
+            (Kind::Ec(_, algorithm, _), Key::Ec(_, point)) => {
+                UnparsedPublicKey::new(*algorithm, point).verify(message, signature).is_ok()
+            }
             (Kind::Ed25519, key) => key.has_signed(message, Scheme::Ed25519, signature),
             _ => false,
         }
@@ -219,13 +277,18 @@ impl Method {
             Kind::Hmac(_) => None,
             Kind::Rsa(..) => {
                 let pair = RsaKeyPair::from_pkcs8(&key).or_else(|_| RsaKeyPair::from_der(&key));
-                pair.ok().map(|pair| Signer::Rsa(Box::new(pair))).or_else(|| ShortRsaKey::new(&key).map(Signer::ShortRsa))
+                pair.ok()
+                    .map(|pair| Signer::Rsa(Box::new(pair)))
+                    .or_else(|| ShortRsaKey::new(&key).map(Signer::ShortRsa))
             }
             Kind::Ec(algorithm, ..) => {
-                let pair = EcdsaKeyPair::from_private_key_der(algorithm, &key).or_else(|_| EcdsaKeyPair::from_pkcs8(algorithm, &key));
+                let pair = EcdsaKeyPair::from_private_key_der(algorithm, &key)
+                    .or_else(|_| EcdsaKeyPair::from_pkcs8(algorithm, &key));
                 pair.ok().map(|pair| Signer::Ec(Box::new(pair)))
             }
-            Kind::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(&key).ok().map(Signer::Ed25519),
+            Kind::Ed25519 => {
+                Ed25519KeyPair::from_pkcs8_maybe_unchecked(&key).ok().map(Signer::Ed25519)
+            }
         }
     }
 }
@@ -235,7 +298,9 @@ impl Signer {
         match (self, &method.kind) {
             (Self::Rsa(pair), _) => Key::rsa(pair.public_key().as_ref()),
             (Self::ShortRsa(key), _) => Some(key.public.clone()),
-            (Self::Ec(pair), Kind::Ec(_, _, curve)) => Some(Key::Ec(*curve, pair.public_key().as_ref().to_vec())),
+            (Self::Ec(pair), Kind::Ec(_, _, curve)) => {
+                Some(Key::Ec(*curve, pair.public_key().as_ref().to_vec()))
+            }
             (Self::Ed25519(pair), _) => Some(Key::Ed25519(pair.public_key().as_ref().to_vec())),
             _ => None,
         }
@@ -250,7 +315,9 @@ impl Signer {
                 Some(signature)
             }
             (Self::ShortRsa(key), Kind::Rsa(_, scheme)) => key.sign(message, *scheme),
-            (Self::Ec(pair), _) => Some(pair.sign(&SystemRandom::new(), message).ok()?.as_ref().to_vec()),
+            (Self::Ec(pair), _) => {
+                Some(pair.sign(&SystemRandom::new(), message).ok()?.as_ref().to_vec())
+            }
             (Self::Ed25519(pair), _) => Some(pair.sign(message).as_ref().to_vec()),
             _ => None,
         }
@@ -260,7 +327,10 @@ impl Signer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519, PKCS_RSA_SHA256};
+    use rcgen::{
+        KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512,
+        PKCS_ED25519, PKCS_RSA_SHA256,
+    };
 
     struct Keys {
         _directory: tempfile::TempDir,
@@ -306,13 +376,21 @@ mod tests {
             let (header, _) = message.split_once('.').expect("three parts");
             let forged = URL_SAFE_NO_PAD.encode(r#"{"username":"root","revision":7}"#);
             assert_eq!(signs.verify(&format!("{header}.{forged}.{signature}")), None);
-            assert_eq!(signs.verify(&format!("{}.{forged}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#))), None);
+            assert_eq!(
+                signs.verify(&format!("{}.{forged}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#))),
+                None
+            );
             if is_secret {
                 continue;
             }
             let verifies = Jwt::new(method, None, public, ttl).expect(method);
-            assert_eq!((verifies.verify(&token), verifies.sign("alice", 7)), (Some(Principal::new("alice", 7)), None));
-            let error = Jwt::new(method, Some(&keys.private), Some(&others.public), ttl).err().expect("key mismatch");
+            assert_eq!(
+                (verifies.verify(&token), verifies.sign("alice", 7)),
+                (Some(Principal::new("alice", 7)), None)
+            );
+            let error = Jwt::new(method, Some(&keys.private), Some(&others.public), ttl)
+                .err()
+                .expect("key mismatch");
             assert_eq!(error.to_string(), "auth: public and private keys don't match");
             assert!(matches!(Jwt::new(method, None, None, ttl), Err(JwtError::NoKey)));
         }
@@ -322,7 +400,13 @@ mod tests {
     fn a_token_expires() {
         let keys = keys("HS256");
         std::fs::write(&keys.public, "").expect("write succeeds");
-        assert!(matches!(Jwt::new("HS256", Some(&keys.public), None, Duration::ZERO), Err(JwtError::NoKey)), "an empty secret is rejected");
+        assert!(
+            matches!(
+                Jwt::new("HS256", Some(&keys.public), None, Duration::ZERO),
+                Err(JwtError::NoKey)
+            ),
+            "an empty secret is rejected"
+        );
         let jwt = Jwt::new("HS256", Some(&keys.private), None, Duration::ZERO).expect("a secret");
         assert_eq!(jwt.verify(&jwt.sign("alice", 1).expect("a secret")), None);
     }
@@ -330,8 +414,11 @@ mod tests {
     /// golang-jwt signed.
     #[test]
     fn etcd_keys_and_tokens_are_accepted() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rules/certificates-tokens.json");
-        let samples: Vec<Value> = serde_json::from_slice(&std::fs::read(path).expect("the fixture exists")).expect("valid JSON");
+        let path =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rules/certificates-tokens.json");
+        let samples: Vec<Value> =
+            serde_json::from_slice(&std::fs::read(path).expect("the fixture exists"))
+                .expect("valid JSON");
         let directory = tempfile::tempdir().expect("a directory");
         for sample in samples {
             let text = |name: &str| sample["value"][name].as_str().expect("a string");
@@ -341,14 +428,24 @@ mod tests {
                 path
             };
             let (private, public) = (file("private"), file("public"));
-            for (private, public) in [(Some(&*private), Some(&*public)), (None, Some(&*public)), (Some(&*private), None)] {
-                let jwt =
-                    Jwt::new(text("method"), private, public, Duration::from_secs(60)).unwrap_or_else(|error| panic!("{error}: {sample}"));
+            for (private, public) in
+                [(Some(&*private), Some(&*public)), (None, Some(&*public)), (Some(&*private), None)]
+            {
+                let jwt = Jwt::new(text("method"), private, public, Duration::from_secs(60))
+                    .unwrap_or_else(|error| panic!("{error}: {sample}"));
                 // A salted SHA-512 doesn't fit into 1024 bits, so Go can't sign either.
                 let can_sign = sample["error"].is_null();
-                assert_eq!(jwt.verify(text("token")), can_sign.then(|| Principal::new("alice", 7)), "{sample}");
+                assert_eq!(
+                    jwt.verify(text("token")),
+                    can_sign.then(|| Principal::new("alice", 7)),
+                    "{sample}"
+                );
                 let own = jwt.sign("bob", 8).map(|token| jwt.verify(&token));
-                assert_eq!(own, (can_sign && private.is_some()).then(|| Some(Principal::new("bob", 8))), "{sample}");
+                assert_eq!(
+                    own,
+                    (can_sign && private.is_some()).then(|| Some(Principal::new("bob", 8))),
+                    "{sample}"
+                );
             }
         }
     }

@@ -49,8 +49,20 @@ pub struct Permit {
 
 impl Access {
     /// `tokens` must be the instance that is updated when entries are applied.
-    pub fn new(config: &Config, state: Arc<State>, waiters: Arc<Waiters>, read: ReadIndex, tokens: Arc<Tokens>) -> Arc<Self> {
-        Arc::new(Self { state, waiters, tokens, passwords: Passwords::new(config.bcrypt_cost), read })
+    pub fn new(
+        config: &Config,
+        state: Arc<State>,
+        waiters: Arc<Waiters>,
+        read: ReadIndex,
+        tokens: Arc<Tokens>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state,
+            waiters,
+            tokens,
+            passwords: Passwords::new(config.bcrypt_cost),
+            read,
+        })
     }
 
     /// Authenticates the credentials. The principal is anonymous if auth is disabled or there are
@@ -64,7 +76,9 @@ impl Access {
         }
         let Some(token) = &credentials.token else {
             let name = credentials.name.as_ref();
-            return Ok(name.map_or_else(Principal::anonymous, |name| Principal::new(name, self.state.auth_revision())));
+            return Ok(name.map_or_else(Principal::anonymous, |name| {
+                Principal::new(name, self.state.auth_revision())
+            }));
         };
         if self.tokens.issued_at(token).is_some_and(|index| index >= self.waiters.applied_index()) {
             // Another member may have issued the token in an entry not yet applied here. That entry
@@ -86,12 +100,20 @@ impl Access {
     ///
     /// # Errors
     /// The caller is unauthenticated or lacks the permission.
-    pub async fn read(&self, credentials: &Credentials, allowed: impl FnOnce(&Permissions) -> bool) -> Result<Permit, Error> {
+    pub async fn read(
+        &self,
+        credentials: &Credentials,
+        allowed: impl FnOnce(&Permissions) -> bool,
+    ) -> Result<Permit, Error> {
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
         }
         let principal = self.principal(credentials).await?;
-        let permissions = self.state.auth().authorize(principal.name(), principal.auth_revision()).map_err(Rejection::from)?;
+        let permissions = self
+            .state
+            .auth()
+            .authorize(principal.name(), principal.auth_revision())
+            .map_err(Rejection::from)?;
         match allowed(&permissions) {
             true => Ok(Permit { revision: Some(principal.auth_revision()) }),
             false => Err(Rejection::from(AuthRejection::PermissionDenied).into()),
@@ -107,7 +129,11 @@ impl Access {
     ///
     /// # Errors
     /// The caller is unauthenticated or lacks the permission.
-    pub async fn leases(&self, credentials: &Credentials, allowed: impl Fn(&Permissions) -> bool) -> Result<Permit, Error> {
+    pub async fn leases(
+        &self,
+        credentials: &Credentials,
+        allowed: impl Fn(&Permissions) -> bool,
+    ) -> Result<Permit, Error> {
         let principal = self.require_authenticated(credentials).await?;
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
@@ -131,9 +157,13 @@ impl Access {
     /// The auth revision has changed; the client must retry.
     pub fn confirm(&self, permit: Permit) -> Result<(), Error> {
         match permit.revision {
-            Some(revision) if revision != self.state.auth_revision() => Err(Rejection::from(AuthRejection::AuthOldRevision).into()),
+            Some(revision) if revision != self.state.auth_revision() => {
+                Err(Rejection::from(AuthRejection::AuthOldRevision).into())
+            }
             // Auth was enabled during the read, which may have seen later writes.
-            None if self.state.is_auth_enabled() => Err(Rejection::from(AuthRejection::AuthOldRevision).into()),
+            None if self.state.is_auth_enabled() => {
+                Err(Rejection::from(AuthRejection::AuthOldRevision).into())
+            }
             _ => Ok(()),
         }
     }
@@ -155,7 +185,10 @@ impl Access {
     ///
     /// # Errors
     /// The caller has no credentials, or the token is invalid.
-    pub async fn require_authenticated(&self, credentials: &Credentials) -> Result<Principal, Error> {
+    pub async fn require_authenticated(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<Principal, Error> {
         let principal = self.principal(credentials).await?;
         match self.state.is_auth_enabled() && principal.is_anonymous() {
             true => Err(Rejection::from(AuthRejection::UserEmpty).into()),

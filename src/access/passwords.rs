@@ -54,14 +54,25 @@ impl Passwords {
     pub fn new(cost: u64) -> Self {
         let is_valid = COSTS.contains(&cost);
         if !is_valid {
-            tracing::warn!(given_cost = cost, default_cost = COST_DEFAULT, "use default bcrypt cost instead of the invalid given cost");
+            tracing::warn!(
+                given_cost = cost,
+                default_cost = COST_DEFAULT,
+                "use default bcrypt cost instead of the invalid given cost"
+            );
         }
         let cost = if is_valid { cost as u32 } else { COST_DEFAULT };
-        let permits = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4).clamp(1, 4);
+        let permits =
+            std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4).clamp(1, 4);
         // aws-lc's RNG takes 100 ms to initialize, which must not delay startup.
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::rng().random::<[u8; 32]>());
         let queues = std::array::from_fn(|_| Queue::default());
-        Self { cost, permits: Arc::new(Semaphore::new(permits)), queues, key, cache: Mutex::default() }
+        Self {
+            cost,
+            permits: Arc::new(Semaphore::new(permits)),
+            queues,
+            key,
+            cache: Mutex::default(),
+        }
     }
 
     /// Hashes a password for storage, in etcd's format.
@@ -71,23 +82,36 @@ impl Passwords {
         }
         let cost = self.cost;
         let hash = self.run_blocking(move || bcrypt::hash_with_result(password, cost)).await?;
-        Ok(hash.map_err(|_| Error::Login(LoginError::Hash))?.format_for_version(Version::TwoA).into_bytes())
+        Ok(hash
+            .map_err(|_| Error::Login(LoginError::Hash))?
+            .format_for_version(Version::TwoA)
+            .into_bytes())
     }
 
     /// Whether the password matches the hash.
     pub async fn verify(&self, user: &str, hash: &[u8], password: String) -> Result<bool, Error> {
         let tag = self.tag(hash, &password);
-        let is_cached = || self.cache.lock().get(user).is_some_and(|entry| *entry.hash == *hash && constant_time_eq(&entry.password, &tag));
+        let is_cached = || {
+            self.cache.lock().get(user).is_some_and(|entry| {
+                *entry.hash == *hash && constant_time_eq(&entry.password, &tag)
+            })
+        };
         if is_cached() {
             return Ok(true);
         }
-        let queue = &self.queues[user.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % QUEUES];
-        let _first = tokio::time::timeout(QUEUE_TIMEOUT, queue.lock()).await.map_err(|_| Error::TooManyRequests)?;
+        let queue = &self.queues[user
+            .bytes()
+            .fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()))
+            % QUEUES];
+        let _first = tokio::time::timeout(QUEUE_TIMEOUT, queue.lock())
+            .await
+            .map_err(|_| Error::TooManyRequests)?;
         if is_cached() {
             return Ok(true);
         }
         let text = String::from_utf8_lossy(hash).into_owned();
-        let verify = self.run_blocking(move || bcrypt::verify(password, &text).unwrap_or(false)).await?;
+        let verify =
+            self.run_blocking(move || bcrypt::verify(password, &text).unwrap_or(false)).await?;
         if verify {
             let mut cache = self.cache.lock();
             if cache.len() >= MAX_CACHED_PASSWORDS {
@@ -106,8 +130,13 @@ impl Passwords {
         context.sign()
     }
 
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = tokio::time::timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned()).await.map_err(|_| Error::TooManyRequests)?;
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, self.permits.clone().acquire_owned())
+            .await
+            .map_err(|_| Error::TooManyRequests)?;
         let work = move || {
             // Hold the permit until the work is done, even if the request is cancelled.
             let _turn = permit.expect("never closed");
@@ -136,8 +165,14 @@ mod tests {
             assert!(!passwords.verify("a", &hash, "Secret".into()).await.expect("not overloaded"));
         }
         let other = passwords.hash("other".into()).await.expect("within the length limit");
-        assert!(!passwords.verify("a", &other, "secret".into()).await.expect("not overloaded"), "the password was changed");
-        assert!(!passwords.verify("a", b"", "".into()).await.expect("not overloaded"), "an empty hash matches no password");
+        assert!(
+            !passwords.verify("a", &other, "secret".into()).await.expect("not overloaded"),
+            "the password was changed"
+        );
+        assert!(
+            !passwords.verify("a", b"", "".into()).await.expect("not overloaded"),
+            "an empty hash matches no password"
+        );
         let empty = passwords.hash(String::new()).await.expect("within the length limit");
         assert!(passwords.verify("b", &empty, String::new()).await.expect("not overloaded"));
         let error = passwords.hash("x".repeat(73)).await.expect_err("too long").to_string();

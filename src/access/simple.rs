@@ -41,7 +41,12 @@ struct Session {
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { shards: std::array::from_fn(|_| RwLock::default()), hasher: RandomState::new(), ttl, created: Instant::now() }
+        Self {
+            shards: std::array::from_fn(|_| RwLock::default()),
+            hasher: RandomState::new(),
+            ttl,
+            created: Instant::now(),
+        }
     }
 
     fn now(&self) -> u64 {
@@ -66,7 +71,10 @@ impl SimpleTokens {
         if shard.tokens.len() >= shard.gc_threshold.max(MIN_TOKENS_FOR_GC) {
             shard.evict(now.saturating_sub(self.ttl()));
         }
-        shard.tokens.insert(prefix.into(), Session { user: user.into(), index, last_use: AtomicU64::new(now) });
+        shard.tokens.insert(
+            prefix.into(),
+            Session { user: user.into(), index, last_use: AtomicU64::new(now) },
+        );
     }
 
     /// Returns the token's user and resets the token's TTL.
@@ -77,7 +85,8 @@ impl SimpleTokens {
     fn user_at(&self, now: u64, token: &str) -> Option<Arc<str>> {
         let (prefix, index) = token.split_once('.')?;
         let shard = self.shard(prefix).read();
-        let session = shard.tokens.get(prefix).filter(|session| index.parse() == Ok(session.index))?;
+        let session =
+            shard.tokens.get(prefix).filter(|session| index.parse() == Ok(session.index))?;
         if session.last_use.load(Ordering::Relaxed).saturating_add(self.ttl()) < now {
             return None;
         }
@@ -88,7 +97,10 @@ impl SimpleTokens {
     /// Revokes one user's tokens, or all tokens.
     pub(super) fn revoke(&self, user: Option<&str>) {
         for shard in &self.shards {
-            shard.write().tokens.retain(|_, session| user.is_some_and(|user| *session.user != *user));
+            shard
+                .write()
+                .tokens
+                .retain(|_, session| user.is_some_and(|user| *session.user != *user));
         }
     }
 }
@@ -128,6 +140,10 @@ mod tests {
         (0..2_000_000).for_each(|number| tokens.add("a", &number.to_string(), number));
         let count = tokens.shards.iter().map(|shard| shard.read().tokens.len()).sum::<usize>();
         assert!(count <= MAX_TOKENS_PER_SHARD * SHARDS, "{count}");
-        assert_eq!(tokens.user("1999999.1999999").as_deref(), Some("a"), "the newest token is valid");
+        assert_eq!(
+            tokens.user("1999999.1999999").as_deref(),
+            Some("a"),
+            "the newest token is valid"
+        );
     }
 }

@@ -46,10 +46,14 @@ impl Tokens {
     /// # Errors
     /// The flag is malformed or names unusable keys.
     pub fn new(flag: &str, ttl: Duration) -> Result<Self, TokensError> {
-        let (kind, options) = flag.split_once(',').map_or((flag, None), |(kind, options)| (kind, Some(options)));
+        let (kind, options) =
+            flag.split_once(',').map_or((flag, None), |(kind, options)| (kind, Some(options)));
         let mut known = BTreeMap::new();
         for pair in options.into_iter().flat_map(|options| options.split(',')) {
-            let (name, value) = pair.split_once('=').filter(|(_, value)| !value.contains('=')).ok_or(TokensError::Options)?;
+            let (name, value) = pair
+                .split_once('=')
+                .filter(|(_, value)| !value.contains('='))
+                .ok_or(TokensError::Options)?;
             if known.insert(name, value).is_some() {
                 return Err(TokensError::Options);
             }
@@ -63,21 +67,33 @@ impl Tokens {
     }
 
     fn jwt(options: &BTreeMap<&str, &str>) -> Result<Self, TokensError> {
-        let unknown: Vec<&str> = options.keys().filter(|name| !JWT_OPTIONS.contains(name)).copied().collect();
+        let unknown: Vec<&str> =
+            options.keys().filter(|name| !JWT_OPTIONS.contains(name)).copied().collect();
         if !unknown.is_empty() {
             tracing::warn!(keys = unknown.join(","), "unknown JWT options");
         }
         let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
-        let ttl = option("ttl").map(value::duration).transpose().map_err(|_| TokensError::Options)?.unwrap_or(JWT_TTL);
+        let ttl = option("ttl")
+            .map(value::duration)
+            .transpose()
+            .map_err(|_| TokensError::Options)?
+            .unwrap_or(JWT_TTL);
         let method = option("sign-method").ok_or(TokensError::Options)?;
-        Ok(Self::Jwt(Jwt::new(method, option("priv-key").map(str::as_ref), option("pub-key").map(str::as_ref), ttl)?))
+        Ok(Self::Jwt(Jwt::new(
+            method,
+            option("priv-key").map(str::as_ref),
+            option("pub-key").map(str::as_ref),
+            ttl,
+        )?))
     }
 
     /// Returns the random part of a new token, for the entry that assigns it to a user. Empty
     /// unless simple tokens are used.
     pub fn prefix(&self) -> String {
         match self {
-            Self::Simple(_) => rand::rng().sample_iter(Alphabetic).take(PREFIX_LEN).map(char::from).collect(),
+            Self::Simple(_) => {
+                rand::rng().sample_iter(Alphabetic).take(PREFIX_LEN).map(char::from).collect()
+            }
             Self::Jwt(_) | Self::None => String::new(),
         }
     }
@@ -86,10 +102,18 @@ impl Tokens {
     ///
     /// # Errors
     /// This member cannot issue tokens.
-    pub fn issue(&self, prefix: &str, user: &str, index: u64, auth_revision: u64) -> Result<String, Error> {
+    pub fn issue(
+        &self,
+        prefix: &str,
+        user: &str,
+        index: u64,
+        auth_revision: u64,
+    ) -> Result<String, Error> {
         match self {
             Self::Simple(_) => Ok(format!("{prefix}.{index}")),
-            Self::Jwt(jwt) => jwt.sign(user, auth_revision).ok_or(Error::Login(LoginError::VerifyOnly)),
+            Self::Jwt(jwt) => {
+                jwt.sign(user, auth_revision).ok_or(Error::Login(LoginError::VerifyOnly))
+            }
             Self::None => Err(Rejection::from(AuthRejection::AuthFailed).into()),
         }
     }
@@ -137,11 +161,17 @@ mod tests {
 
     #[test]
     fn options_are_read_as_etcds() {
-        let of = |flag: &str| Tokens::new(flag, JWT_TTL).map(drop).map_err(|error| error.to_string());
+        let of =
+            |flag: &str| Tokens::new(flag, JWT_TTL).map(drop).map_err(|error| error.to_string());
         assert_eq!((of("simple"), of("")), (Ok(()), Ok(())));
-        for flag in
-            ["other", "simple,x", "jwt", "jwt,sign-method=RS256,sign-method=RS256", "jwt,sign-method=a=b", "jwt,sign-method=HS256,ttl=x"]
-        {
+        for flag in [
+            "other",
+            "simple,x",
+            "jwt",
+            "jwt,sign-method=RS256,sign-method=RS256",
+            "jwt,sign-method=a=b",
+            "jwt,sign-method=HS256,ttl=x",
+        ] {
             assert_eq!(of(flag), Err("auth: invalid auth options".into()), "{flag}");
         }
     }
@@ -155,10 +185,19 @@ mod tests {
         assert!(prefixes[0] != prefixes[1] && prefixes[0].len() == PREFIX_LEN);
         tokens.apply_change(at(7), TokenChange::Issued { user: "a", token: &prefixes[0] });
         tokens.apply_change(at(8), TokenChange::Issued { user: "b", token: &prefixes[1] });
-        let [a, b] = [0, 1].map(|of: usize| token_of(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens")));
-        let user = |token: &Token| tokens.principal(token, 3).map(|principal| principal.name().to_owned());
-        assert_eq!((tokens.issued_at(&a), user(&a), user(&b)), (Some(7), Some("a".into()), Some("b".into())));
-        assert_eq!((user(&token_of(format!("{}.8", prefixes[0]))), user(&token_of("x".into()))), (None, None));
+        let [a, b] = [0, 1].map(|of: usize| {
+            token_of(tokens.issue(&prefixes[of], "", 7 + of as u64, 1).expect("simple tokens"))
+        });
+        let user =
+            |token: &Token| tokens.principal(token, 3).map(|principal| principal.name().to_owned());
+        assert_eq!(
+            (tokens.issued_at(&a), user(&a), user(&b)),
+            (Some(7), Some("a".into()), Some("b".into()))
+        );
+        assert_eq!(
+            (user(&token_of(format!("{}.8", prefixes[0]))), user(&token_of("x".into()))),
+            (None, None)
+        );
         tokens.apply_change(at(9), TokenChange::UserRevoked("a"));
         assert_eq!((user(&a), user(&b)), (None, Some("b".into())));
         tokens.apply_change(at(10), TokenChange::AllRevoked);

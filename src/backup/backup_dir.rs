@@ -94,12 +94,14 @@ impl BackupDir {
 
     /// Parses the start time and revision from a file name; `None` if it is not one of ours.
     fn parse_name(&self, name: &str) -> Option<(DateTime<Utc>, i64)> {
-        let rest = name.strip_prefix(&format!("rusd-{:x}-", self.cluster_id))?.strip_suffix(".db")?;
+        let rest =
+            name.strip_prefix(&format!("rusd-{:x}-", self.cluster_id))?.strip_suffix(".db")?;
         let (member, rest) = rest.split_once('-')?;
         let (time, revision) = rest.split_once("-r")?;
         let member = u64::from_str_radix(member, 16).ok()?;
         let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?;
-        (self.common || member == self.member_id).then_some((time.and_utc(), revision.parse().ok()?))
+        (self.common || member == self.member_id)
+            .then_some((time.and_utc(), revision.parse().ok()?))
     }
 
     /// Returns the existing snapshots, oldest first. Those with a future timestamp (from a wrong
@@ -108,11 +110,15 @@ impl BackupDir {
     /// # Errors
     /// The directory can't be read.
     pub fn all(&self) -> Result<Vec<BackupFile>, BackupDirError> {
-        let failed = |error| BackupDirError::Io { action: "list", path: self.directory.clone(), error };
+        let failed =
+            |error| BackupDirError::Io { action: "list", path: self.directory.clone(), error };
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            let Some((time, revision)) = self.parse_name(&entry.file_name().to_string_lossy()) else { continue };
+            let Some((time, revision)) = self.parse_name(&entry.file_name().to_string_lossy())
+            else {
+                continue;
+            };
             // A file deleted meanwhile counts as empty.
             let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
             all.push(BackupFile { path: entry.path(), time, revision, bytes });
@@ -128,16 +134,25 @@ impl BackupDir {
     ///
     /// # Errors
     /// No snapshot was added; the older ones are untouched.
-    pub fn add(&self, moment: PinnedState, time: DateTime<Utc>, runtime: &Handle) -> Result<BackupFile, BackupDirError> {
-        let make = |error| BackupDirError::Io { action: "make", path: self.directory.clone(), error };
+    pub fn add(
+        &self,
+        moment: PinnedState,
+        time: DateTime<Utc>,
+        runtime: &Handle,
+    ) -> Result<BackupFile, BackupDirError> {
+        let make =
+            |error| BackupDirError::Io { action: "make", path: self.directory.clone(), error };
         fs::create_dir_all(&self.directory).map_err(make)?;
         let revision = moment.revision();
         let name = format!("{}{}-r{revision}.db", self.prefix(), time.format(TIME_FORMAT));
-        let (path, partial) = (self.directory.join(&name), self.directory.join(format!("{}partial", self.prefix())));
+        let (path, partial) =
+            (self.directory.join(&name), self.directory.join(format!("{}partial", self.prefix())));
         // Remove any leftover of an earlier attempt.
         let _ = fs::remove_file(&partial);
         let written = self.write(&partial, moment, runtime).and_then(|bytes| {
-            fs::rename(&partial, &path).and_then(|()| sync_directory(&self.directory)).map_err(failed("rename", &partial))?;
+            fs::rename(&partial, &path)
+                .and_then(|()| sync_directory(&self.directory))
+                .map_err(failed("rename", &partial))?;
             Ok(BackupFile { path, time, revision, bytes })
         });
         if written.is_err() {
@@ -149,15 +164,32 @@ impl BackupDir {
         written
     }
 
-    fn write(&self, partial: &Path, moment: PinnedState, runtime: &Handle) -> Result<u64, BackupDirError> {
+    fn write(
+        &self,
+        partial: &Path,
+        moment: PinnedState,
+        runtime: &Handle,
+    ) -> Result<u64, BackupDirError> {
         let revision = moment.revision();
         let export = Export::measure(moment, &|| true)?;
         self.check_free_space(export.bytes())?;
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial).map_err(failed("create", partial))?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(partial)
+            .map_err(failed("create", partial))?;
         let (sender, blocks) = mpsc::channel(QUEUED_BLOCKS);
-        let writer = std::thread::Builder::new().name("backup".into()).spawn(move || write_all(file, blocks));
+        let writer = std::thread::Builder::new()
+            .name("backup".into())
+            .spawn(move || write_all(file, blocks));
         let writer = writer.map_err(failed("start a thread for", partial))?;
-        let sent = export.write(DigestWriter::new(BlockSender { sender, runtime, block: Vec::with_capacity(BLOCK_BYTES) }));
+        let sent = export.write(DigestWriter::new(BlockSender {
+            sender,
+            runtime,
+            block: Vec::with_capacity(BLOCK_BYTES),
+        }));
         // Release the pin, so that compaction resumes even if the disk hangs.
         drop(export);
         let sealed = sent.map(|sealing| sealing.seal().map(drop));
@@ -174,7 +206,9 @@ impl BackupDir {
         let shared = device(&self.directory) == device(&self.data_dir);
         let needed = if shared { 2 * bytes } else { bytes };
         match free_bytes(&self.directory) {
-            Some(free) if free < needed => Err(BackupDirError::DiskFull { path: self.directory.clone(), free, needed, shared }),
+            Some(free) if free < needed => {
+                Err(BackupDirError::DiskFull { path: self.directory.clone(), free, needed, shared })
+            }
             _ => Ok(()),
         }
     }
@@ -185,7 +219,9 @@ impl BackupDir {
         let mut all = self.all()?;
         all.retain(|backup| backup.revision <= revision);
         let too_many = all.len().saturating_sub(self.keep.max(1));
-        all[..too_many].iter().try_for_each(|backup| fs::remove_file(&backup.path).map_err(failed("remove", &backup.path)))
+        all[..too_many].iter().try_for_each(|backup| {
+            fs::remove_file(&backup.path).map_err(failed("remove", &backup.path))
+        })
     }
 }
 
@@ -209,7 +245,9 @@ fn verify(path: &Path, revision: i64) -> Result<(), BackupDirError> {
     // Without records it has no revision.
     match found.max(compacted) == revision || found == 0 {
         true => Ok(()),
-        false => Err(BackupDirError::Verification(format!("it has revision {found} instead of {revision}"))),
+        false => Err(BackupDirError::Verification(format!(
+            "it has revision {found} instead of {revision}"
+        ))),
     }
 }
 
@@ -246,7 +284,10 @@ impl Write for BlockSender<'_> {
             return Ok(());
         }
         let block = std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK_BYTES));
-        match self.runtime.block_on(tokio::time::timeout(WRITE_STALL_TIMEOUT, self.sender.send(block))) {
+        match self
+            .runtime
+            .block_on(tokio::time::timeout(WRITE_STALL_TIMEOUT, self.sender.send(block)))
+        {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "disk write stalled for 60 s")),

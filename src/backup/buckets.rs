@@ -36,17 +36,31 @@ pub fn fill<E>(bucket: &[u8], moment: &PinnedState, put: Put<'_, E>) -> Result<(
             put(schema::AUTH_ENABLED, &[u8::from(auth.enabled)])?;
             put(schema::AUTH_REVISION, &auth.revision.to_be_bytes())
         }),
-        schema::AUTH_ROLES => roles(image).iter().try_for_each(|role| put(role.name.as_bytes(), &stored_role(role).encode_to_vec())),
-        schema::AUTH_USERS => users(image).iter().try_for_each(|user| put(user.name.as_bytes(), &stored_user(user).encode_to_vec())),
+        schema::AUTH_ROLES => roles(image)
+            .iter()
+            .try_for_each(|role| put(role.name.as_bytes(), &stored_role(role).encode_to_vec())),
+        schema::AUTH_USERS => users(image)
+            .iter()
+            .try_for_each(|user| put(user.name.as_bytes(), &stored_user(user).encode_to_vec())),
         schema::CLUSTER => {
             if !image.cluster_version.is_empty() {
                 put(schema::CLUSTER_VERSION, image.cluster_version.as_bytes())?;
             }
-            image.downgrade.iter().try_for_each(|target| put(schema::DOWNGRADE, downgrade_json(target).as_bytes()))
+            image
+                .downgrade
+                .iter()
+                .try_for_each(|target| put(schema::DOWNGRADE, downgrade_json(target).as_bytes()))
         }
-        schema::LEASE => image.leases.iter().try_for_each(|lease| put(&lease.id.to_be_bytes(), &stored_lease(lease).encode_to_vec())),
-        schema::MEMBERS => image.members.iter().try_for_each(|member| put(&member_key(member.id), member_json(member).as_bytes())),
-        schema::MEMBERS_REMOVED => image.removed_members.iter().try_for_each(|id| put(&member_key(*id), b"removed")),
+        schema::LEASE => image.leases.iter().try_for_each(|lease| {
+            put(&lease.id.to_be_bytes(), &stored_lease(lease).encode_to_vec())
+        }),
+        schema::MEMBERS => image
+            .members
+            .iter()
+            .try_for_each(|member| put(&member_key(member.id), member_json(member).as_bytes())),
+        schema::MEMBERS_REMOVED => {
+            image.removed_members.iter().try_for_each(|id| put(&member_key(*id), b"removed"))
+        }
         schema::META => meta(moment, put),
         _ => Ok(()),
     }
@@ -78,7 +92,8 @@ fn meta<E>(moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
     put(schema::CONF_STATE, conf_state(image).as_bytes())?;
     // etcd counts entries from 1.
     put(schema::CONSISTENT_INDEX, &(applied.index + 1).to_be_bytes())?;
-    let compacted = Revision { main: moment.compact_revision(), sub: 0, is_tombstone: false }.encode();
+    let compacted =
+        Revision { main: moment.compact_revision(), sub: 0, is_tombstone: false }.encode();
     if moment.compact_revision() >= 0 {
         put(schema::FINISHED_COMPACT_REVISION, &compacted)?;
         put(schema::SCHEDULED_COMPACT_REVISION, &compacted)?;
@@ -90,9 +105,17 @@ fn meta<E>(moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
 /// Encodes `raftpb.ConfState`. A pending voter is a learner to Raft.
 fn conf_state(image: &Image) -> String {
     let membership = image.membership.as_ref().and_then(|stored| stored.membership.as_ref());
-    let voters: Vec<u64> =
-        membership.into_iter().flat_map(|membership| &membership.configs).flat_map(|voters| &voters.ids).copied().collect();
-    let others = membership.into_iter().flat_map(|membership| &membership.nodes).map(|node| node.id).filter(|id| !voters.contains(id));
+    let voters: Vec<u64> = membership
+        .into_iter()
+        .flat_map(|membership| &membership.configs)
+        .flat_map(|voters| &voters.ids)
+        .copied()
+        .collect();
+    let others = membership
+        .into_iter()
+        .flat_map(|membership| &membership.nodes)
+        .map(|node| node.id)
+        .filter(|id| !voters.contains(id));
     let learners: Vec<u64> = others.collect();
     let mut state = json!({"voters": voters, "auto_leave": false});
     if !learners.is_empty() {
@@ -114,12 +137,19 @@ fn users(image: &Image) -> &[User] {
 }
 
 fn stored_role(role: &Role) -> authpb::Role {
-    authpb::Role { name: role.name.clone().into(), key_permission: role.permissions.iter().map(stored_permission).collect() }
+    authpb::Role {
+        name: role.name.clone().into(),
+        key_permission: role.permissions.iter().map(stored_permission).collect(),
+    }
 }
 
 /// Converts a permission to etcd's. The type numbers are the same.
 pub(super) fn stored_permission(given: &Permission) -> authpb::Permission {
-    authpb::Permission { perm_type: given.kind, key: given.key.clone(), range_end: given.range_end.clone() }
+    authpb::Permission {
+        perm_type: given.kind,
+        key: given.key.clone(),
+        range_end: given.range_end.clone(),
+    }
 }
 
 /// Converts a user to etcd's. The options are always set, because etcd dereferences them unchecked.

@@ -37,14 +37,21 @@ impl Export {
     ///
     /// # Errors
     /// History can't be read, or the export was cancelled.
-    pub fn measure(mut state: PinnedState, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
+    pub fn measure(
+        mut state: PinnedState,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Self, ExportError> {
         buckets::order(&mut state.image);
         let mut plan = Plan::new();
         each_element(&state, &mut |element| match element {
             Element::Bucket(name) => plan.bucket(name),
             Element::Small(key, value) => plan.element(key, value.len() as u64),
-            Element::Record(..) if !is_wanted() => Err(WriteError::Io(std::io::ErrorKind::BrokenPipe.into())),
-            Element::Record(key, record) => plan.element(key, etcd_encoding::value_len(record) as u64),
+            Element::Record(..) if !is_wanted() => {
+                Err(WriteError::Io(std::io::ErrorKind::BrokenPipe.into()))
+            }
+            Element::Record(key, record) => {
+                plan.element(key, etcd_encoding::value_len(record) as u64)
+            }
         })?;
         Ok(Self { layout: plan.finish()?, state })
     }
@@ -63,7 +70,10 @@ impl Export {
     ///
     /// # Errors
     /// History can't be read, or `visit` fails.
-    pub fn each_element(&self, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+    pub fn each_element(
+        &self,
+        visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>,
+    ) -> Result<(), ExportError> {
         each_element(&self.state, visit)
     }
 
@@ -98,7 +108,10 @@ pub enum Element<'a> {
 }
 
 /// Visits every element. Both passes see the same data, since the pin holds back compaction.
-fn each_element(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_element(
+    state: &PinnedState,
+    visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>,
+) -> Result<(), ExportError> {
     for bucket in schema::BUCKETS {
         visit(Element::Bucket(bucket))?;
         if bucket == schema::KEY {
@@ -110,7 +123,10 @@ fn each_element(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Resul
     Ok(())
 }
 
-fn each_record(state: &PinnedState, visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>) -> Result<(), ExportError> {
+fn each_record(
+    state: &PinnedState,
+    visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>,
+) -> Result<(), ExportError> {
     let (mut from, mut key) = (1, Vec::new());
     while from <= state.revision() {
         let (records, next) = state.records(from, CHUNK_BYTES)?;

@@ -19,7 +19,8 @@ pub enum InvalidBackup {
     #[error("{} {what}", path.display())]
     Other { path: PathBuf, what: &'static str },
     #[error(
-        "{} is truncated: {found} of {expected} bytes. Copy it once more from where it was saved; if it is gone from there, take an earlier backup", path.display()
+        "{} is truncated: {found} of {expected} bytes. Copy it once more from where it was \
+         saved; if it is gone from there, take an earlier backup", path.display()
     )]
     Short { path: PathBuf, expected: u64, found: u64 },
 }
@@ -57,7 +58,8 @@ pub fn check_file_type(path: &Path) -> Result<(), InvalidBackup> {
     }
     let mut head = Vec::new();
     file.take(HEAD_BYTES).read_to_end(&mut head).map_err(failed)?;
-    if let Some((_, command)) = ARCHIVE_SIGNATURES.iter().find(|(magic, _)| head.starts_with(magic)) {
+    if let Some((_, command)) = ARCHIVE_SIGNATURES.iter().find(|(magic, _)| head.starts_with(magic))
+    {
         return Err(InvalidBackup::Packed { path: path.into(), command });
     }
     if head.get(TAR_MAGIC) == Some(&b"ustar"[..]) {
@@ -66,7 +68,12 @@ pub fn check_file_type(path: &Path) -> Result<(), InvalidBackup> {
     let text = head.trim_ascii_start().to_ascii_lowercase();
     match text.first() {
         None => return other("is empty: nothing was saved there. Take an earlier backup"),
-        Some(b'<') => return other("is a web page, not a backup: the download server asked for a login, or had no such file"),
+        Some(b'<') => {
+            return other(
+                "is a web page, not a backup: the download server asked for a login, or had no \
+                 such file",
+            );
+        }
         Some(b'{') => return other("is JSON, not a backup: `etcdctl snapshot save` writes one"),
         _ => {}
     }
@@ -81,7 +88,9 @@ fn check_truncation(path: &Path, found: u64) -> Result<(), InvalidBackup> {
         Ok(database) => match found.saturating_sub(database.bytes()) {
             0 => Ok(()),
             // A database copied from a running etcd may have extra whole pages.
-            rest if rest % 512 < DIGEST_BYTES as u64 && rest % 512 > 0 => short(found - rest % 512 + DIGEST_BYTES as u64),
+            rest if rest % 512 < DIGEST_BYTES as u64 && rest % 512 > 0 => {
+                short(found - rest % 512 + DIGEST_BYTES as u64)
+            }
             _ => Ok(()),
         },
         Err(_) => Ok(()),
@@ -110,10 +119,20 @@ mod tests {
         ] {
             std::fs::write(&path, content).expect("it writes");
             let message = check_file_type(&path).expect_err(part).to_string();
-            assert!(message.contains(part) && message.contains(&path.display().to_string()), "{message}");
+            assert!(
+                message.contains(part) && message.contains(&path.display().to_string()),
+                "{message}"
+            );
         }
-        assert!(check_file_type(directory.path()).expect_err("a directory").to_string().ends_with("a backup is a file"));
-        assert!(check_file_type(&path.join("x")).expect_err("nothing").to_string().starts_with("open "));
+        assert!(
+            check_file_type(directory.path())
+                .expect_err("a directory")
+                .to_string()
+                .ends_with("a backup is a file")
+        );
+        assert!(
+            check_file_type(&path.join("x")).expect_err("nothing").to_string().starts_with("open ")
+        );
         std::fs::write(&path, [0; 4096]).expect("it writes");
         assert!(check_file_type(&path).is_ok(), "left to the database reader");
     }

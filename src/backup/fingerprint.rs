@@ -30,10 +30,15 @@ pub fn origin(database: &Database, revision: i64, image: &Image) -> Result<Origi
 /// Returns the origin of members restored with a bump to `revision`, which holds only a
 /// placeholder.
 pub fn origin_after_jump(revision: i64, image: &Image) -> Origin {
-    of(revision, [Ok(import::placeholder_record(revision))].into_iter(), image).expect("the placeholder record is valid")
+    of(revision, [Ok(import::placeholder_record(revision))].into_iter(), image)
+        .expect("the placeholder record is valid")
 }
 
-fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>, image: &Image) -> Result<Origin, ContentsError> {
+fn of(
+    revision: i64,
+    newest: impl Iterator<Item = Result<Record, ContentsError>>,
+    image: &Image,
+) -> Result<Origin, ContentsError> {
     let mut hash = Sha1::new();
     hash.update(revision.to_be_bytes());
     for record in newest {
@@ -53,8 +58,10 @@ fn of(revision: i64, newest: impl Iterator<Item = Result<Record, ContentsError>>
 /// Encodes the state that decides whether an entry is rejected; empty if there is none.
 fn validation_state(image: &Image) -> Vec<u8> {
     // The remaining TTL matters only to the leader's timers.
-    let leases = image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
-    let (alarms, auth, compact_revision) = (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
+    let leases =
+        image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
+    let (alarms, auth, compact_revision) =
+        (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
     Image { leases, alarms, auth, compact_revision, ..Image::default() }.encode_to_vec()
 }
 
@@ -65,21 +72,30 @@ mod tests {
 
     #[test]
     fn different_validation_state_gives_different_origins() {
-        let lease = |id, remaining_ttl_secs| Lease { id, ttl_secs: 60, remaining_ttl_secs, granted: 0 };
+        let lease =
+            |id, remaining_ttl_secs| Lease { id, ttl_secs: 60, remaining_ttl_secs, granted: 0 };
         let with = |image: Image| origin_after_jump(1000, &image);
         let all = [
             with(Image { compact_revision: -1, ..Image::default() }),
             with(Image { leases: vec![lease(7, 0)], ..Image::default() }),
             with(Image { leases: vec![lease(8, 0)], ..Image::default() }),
-            with(Image { alarms: vec![AlarmMember { member_id: 1, r#type: 1 }], ..Image::default() }),
+            with(Image {
+                alarms: vec![AlarmMember { member_id: 1, r#type: 1 }],
+                ..Image::default()
+            }),
             with(Image { auth: Some(Auth { revision: 2, ..Auth::default() }), ..Image::default() }),
             with(Image { compact_revision: 5, ..Image::default() }),
         ];
         for (position, one) in all.iter().enumerate() {
             assert!(all[..position].iter().all(|other| other != one), "{position}");
         }
-        assert_eq!(with(Image { leases: vec![lease(7, 30)], ..Image::default() }), all[1], "the remaining TTL is ignored");
-        let members = Image { removed_members: vec![9], cluster_version: "3.7.0".into(), ..Image::default() };
+        assert_eq!(
+            with(Image { leases: vec![lease(7, 30)], ..Image::default() }),
+            all[1],
+            "the remaining TTL is ignored"
+        );
+        let members =
+            Image { removed_members: vec![9], cluster_version: "3.7.0".into(), ..Image::default() };
         assert_eq!(with(members), all[0], "membership and version are ignored");
     }
 }

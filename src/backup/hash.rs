@@ -39,16 +39,26 @@ const FUTURE: &str = "mvcc: required revision is a future revision";
 ///
 /// # Errors
 /// The file can't be read, or doesn't have that revision.
-pub fn of(path: &Path, revision: i64, lock_timeout: LockTimeout) -> Result<(u32, i64, i64), HashError> {
+pub fn of(
+    path: &Path,
+    revision: i64,
+    lock_timeout: LockTimeout,
+) -> Result<(u32, i64, i64), HashError> {
     let member = path.join("member");
     match path.is_dir() {
         true if identity::exists(&member) => of_rusd(&member, revision, lock_timeout),
-        true => of_database(&locked(&member.join("snap/db"), Lock::Shared, lock_timeout)?, revision),
+        true => {
+            of_database(&locked(&member.join("snap/db"), Lock::Shared, lock_timeout)?, revision)
+        }
         false => of_database(&locked(path, Lock::Shared, lock_timeout)?, revision),
     }
 }
 
-fn of_rusd(member: &Path, revision: i64, lock_timeout: LockTimeout) -> Result<(u32, i64, i64), HashError> {
+fn of_rusd(
+    member: &Path,
+    revision: i64,
+    lock_timeout: LockTimeout,
+) -> Result<(u32, i64, i64), HashError> {
     let opened = when_unlocked(member, lock_timeout, || open_rusd(member))?;
     let hashed = opened.state.store().hash_kv(revision);
     opened.engine.close()?;
@@ -75,7 +85,10 @@ fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), Ha
         let record = record?;
         current = current.max(record.revision.main);
         if revision == 0 || record.revision.main <= revision {
-            newest.insert(Bytes::copy_from_slice(&record.kv.key), (record.revision, record.tombstone));
+            newest.insert(
+                Bytes::copy_from_slice(&record.kv.key),
+                (record.revision, record.tombstone),
+            );
         }
     }
     match revision {
@@ -84,14 +97,21 @@ fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), Ha
         _ => {}
     }
     let until = if revision == 0 { current } else { revision };
-    let kept: HashSet<(i64, i64)> =
-        newest.into_values().filter(|(_, tombstone)| !tombstone).map(|(revision, _)| (revision.main, revision.sub)).collect();
+    let kept: HashSet<(i64, i64)> = newest
+        .into_values()
+        .filter(|(_, tombstone)| !tombstone)
+        .map(|(revision, _)| (revision.main, revision.sub))
+        .collect();
     let mut hash = begin;
     for element in database.bucket(schema::KEY)?.into_iter().flat_map(|bucket| bucket.records()) {
         let (key, value) = element?;
-        let at = Revision::decode(&key).ok_or(ContentsError::Damaged { bucket: "key".into(), what: "key is not a valid revision" })?;
+        let at = Revision::decode(&key).ok_or(ContentsError::Damaged {
+            bucket: "key".into(),
+            what: "key is not a valid revision",
+        })?;
         // If no key is live, etcd skips nothing.
-        let is_hidden = at.main <= compacted && !kept.is_empty() && !kept.contains(&(at.main, at.sub));
+        let is_hidden =
+            at.main <= compacted && !kept.is_empty() && !kept.contains(&(at.main, at.sub));
         if at.main <= until && !is_hidden && !(at.main == compacted && at.is_tombstone) {
             hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key), &value);
         }

@@ -46,7 +46,9 @@ impl RestoreRecord {
 impl HighWater {
     /// Reads the high-water mark of the stopped member in `data_dir`, best effort.
     pub fn of(data_dir: &Path) -> Self {
-        let Ok(DataSource::Rusd(member)) = inspect::locate(data_dir) else { return Self::default() };
+        let Ok(DataSource::Rusd(member)) = inspect::locate(data_dir) else {
+            return Self::default();
+        };
         let record = RestoreRecord::load(&member).unwrap_or_default();
         record.replaced.max(Self::of_store(&member).unwrap_or(record.start))
     }
@@ -56,7 +58,8 @@ impl HighWater {
         let unapplied = inspect::to_apply(&opened);
         // A member publishes its client URLs before it serves. Until the first one has, a restore
         // can be repeated freely.
-        let has_served = unapplied > 0 || opened.state.members().iter().any(|member| !member.client_urls.is_empty());
+        let has_served = unapplied > 0
+            || opened.state.members().iter().any(|member| !member.client_urls.is_empty());
         // An entry creates at most one revision.
         let revision = opened.state.revision().borrow().saturating_add_unsigned(unapplied);
         let term = opened.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);

@@ -8,7 +8,9 @@
 use super::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_storage::cluster::{IMPORTS_BEGIN, Origin};
-use rusd_storage::command::state::{Image, LogPosition as StoredPosition, Membership, Node, StoredMembership, Voters};
+use rusd_storage::command::state::{
+    Image, LogPosition as StoredPosition, Membership, Node, StoredMembership, Voters,
+};
 use rusd_storage::command::{EncodedProposal, MemberRecord};
 use rusd_storage::raft::{self, Import};
 use rusd_storage::{KeyValue, LogPosition, Record, Revision, StorageError};
@@ -43,9 +45,13 @@ impl raft::ResultSink for NullSink {
 
 /// Adds openraft's membership, derived from the member records, and marks the state as imported.
 pub fn with_membership(image: Image, at: LogPosition) -> Image {
-    let voters = image.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+    let voters =
+        image.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
     let node = |member: &MemberRecord| Node { id: member.id, peer_urls: member.peer_urls.clone() };
-    let membership = Membership { configs: vec![Voters { ids: voters }], nodes: image.members.iter().map(node).collect() };
+    let membership = Membership {
+        configs: vec![Voters { ids: voters }],
+        nodes: image.members.iter().map(node).collect(),
+    };
     let log_position = Some(StoredPosition { term: at.term, index: at.index });
     let membership = Some(StoredMembership { log_position, membership: Some(membership) });
     Image { membership, origin: Origin::IMPORTED.number(), ..image }

@@ -37,8 +37,17 @@ impl Restore {
     /// # Errors
     /// The member is running, the flags are another member's or list other members, or the backup
     /// is unusable. Nothing has changed.
-    pub fn in_place(&self, takeover: &TakeOver, other_members: bool) -> Result<(Restored, Option<PathBuf>), RestoreError> {
-        InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
+    pub fn in_place(
+        &self,
+        takeover: &TakeOver,
+        other_members: bool,
+    ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+        InitialClusterFlags {
+            name: &self.name,
+            advertised: &self.peer_urls,
+            cluster: &self.cluster,
+        }
+        .verify()?;
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
@@ -46,13 +55,22 @@ impl Restore {
         let owner = owner(&member).map_err(failed("stat", &member))?;
         let existed = self.data_dir.exists();
         // While this directory exists, `begin` locks out other processes.
-        DirBuilder::new().recursive(true).mode(0o700).create(&new).map_err(failed("create", &new))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&new)
+            .map_err(failed("create", &new))?;
         let restored = match takeover.begin() {
             // Another process holds the lock and uses the same directory.
             Err(error) => Err(error.into()),
             Ok(()) => {
                 let had_data = member.exists();
-                let restored = self.build(&member, &new, (if existed { &new } else { &self.data_dir }, owner), other_members);
+                let restored = self.build(
+                    &member,
+                    &new,
+                    (if existed { &new } else { &self.data_dir }, owner),
+                    other_members,
+                );
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
                 if restored.is_err() && (member.exists() || !had_data) {
@@ -82,7 +100,10 @@ impl Restore {
         let locked = lock_existing()?;
         self.check_member_name(member)?;
         let (stored, database) = self.read()?;
-        if !other_members && let Some(difference) = difference(&contents::read(&database)?.image.members, &self.cluster) {
+        if !other_members
+            && let Some(difference) =
+                difference(&contents::read(&database)?.image.members, &self.cluster)
+        {
             return Err(BootstrapError::InitialCluster(Diagnostic::from(difference)).into());
         }
         // Discard the leftovers of an interrupted restore.
@@ -104,7 +125,8 @@ impl Restore {
         // The backup is in place, so this is only a warning.
         if let Err(error) = sync_directory(&self.data_dir) {
             let path = self.data_dir.display();
-            tracing::warn!(%error, %path, "directory fsync failed: the backup is in place, but a machine crash may bring the old data back; run sync");
+            tracing::warn!(%error, %path, "directory fsync failed: the backup is in place, but a machine crash may bring \
+                 the old data back; run sync");
         }
         Ok((restored, aside))
     }
@@ -115,7 +137,11 @@ impl Restore {
         let Ok(Some(stored)) = identity::load(member) else { return Ok(()) };
         let own = stored.founders.into_iter().find(|founder| founder.id == stored.member_id);
         match own.filter(|own| !own.name.is_empty() && own.name != self.name) {
-            Some(own) => Err(RestoreError::AnotherMembers { path: member.into(), theirs: own.name, ours: self.name.clone() }),
+            Some(own) => Err(RestoreError::AnotherMembers {
+                path: member.into(),
+                theirs: own.name,
+                ours: self.name.clone(),
+            }),
             None => Ok(()),
         }
     }
@@ -128,7 +154,8 @@ fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Opt
         member.name == name
     }
     fn has_urls(member: &MemberRecord, _: &str, urls: &[String]) -> bool {
-        member.peer_urls.len() == urls.len() && urls.iter().all(|url| member.peer_urls.contains(url))
+        member.peer_urls.len() == urls.len()
+            && urls.iter().all(|url| member.peer_urls.contains(url))
     }
     let mut missing: Vec<&MemberRecord> = backup.iter().collect();
     let mut new: Vec<&(String, Vec<String>)> = cluster.iter().collect();
@@ -138,17 +165,25 @@ fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Opt
             at.map(|at| new.remove(at)).is_none()
         });
     }
-    let label = |member: &&MemberRecord| if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() };
+    let label = |member: &&MemberRecord| {
+        if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
+    };
     let missing: Vec<String> = missing.iter().map(label).collect();
     let new: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
     let what = match (missing.is_empty(), new.is_empty()) {
         (true, true) => return None,
         (false, true) => format!("it omits {}", missing.join(", ")),
         (true, false) => format!("the backup has no member {}", new.join(", ")),
-        (false, false) => format!("it omits {}, and the backup has no member {}", missing.join(", "), new.join(", ")),
+        (false, false) => format!(
+            "it omits {}, and the backup has no member {}",
+            missing.join(", "),
+            new.join(", ")
+        ),
     };
     Some(format!(
-        "--initial-cluster does not match the backup's members: {what}. List the same members on all hosts, or they may bootstrap two clusters; if the change is intended, pass --other-members before the file"
+        "--initial-cluster does not match the backup's members: {what}. List the same members \
+         on all hosts, or they may bootstrap two clusters; if the change is intended, pass \
+         --other-members before the file"
     ))
 }
 
@@ -162,7 +197,9 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Restor
 fn owner(path: &Path) -> io::Result<(u32, u32)> {
     let path = std::path::absolute(path)?;
     let metadata = path.ancestors().find_map(|above| fs::metadata(above).ok());
-    metadata.map(|metadata| (metadata.uid(), metadata.gid())).ok_or_else(|| io::ErrorKind::NotFound.into())
+    metadata
+        .map(|metadata| (metadata.uid(), metadata.gid()))
+        .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// Changes the owner of a path recursively.
@@ -180,8 +217,12 @@ fn chown_recursive(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
 }
 
 fn free_name(data_dir: &Path) -> PathBuf {
-    let names = std::iter::once(OLD_DATA_NAME.to_owned()).chain((2..).map(|number| format!("{OLD_DATA_NAME}.{number}")));
-    names.map(|name| data_dir.join(name)).find(|path| !path.exists()).expect("some suffix is unused")
+    let names = std::iter::once(OLD_DATA_NAME.to_owned())
+        .chain((2..).map(|number| format!("{OLD_DATA_NAME}.{number}")));
+    names
+        .map(|name| data_dir.join(name))
+        .find(|path| !path.exists())
+        .expect("some suffix is unused")
 }
 
 fn discard(path: &Path) -> Result<(), RestoreError> {
@@ -198,8 +239,12 @@ mod tests {
     #[test]
     fn old_data_is_never_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
-        let name = |path: PathBuf| path.file_name().and_then(|name| name.to_str().map(str::to_owned)).expect("a name");
-        for expected in ["member.before-restore", "member.before-restore.2", "member.before-restore.3"] {
+        let name = |path: PathBuf| {
+            path.file_name().and_then(|name| name.to_str().map(str::to_owned)).expect("a name")
+        };
+        for expected in
+            ["member.before-restore", "member.before-restore.2", "member.before-restore.3"]
+        {
             let free = free_name(directory.path());
             fs::create_dir(&free).expect("it is free");
             assert_eq!(name(free), expected);
@@ -208,10 +253,18 @@ mod tests {
 
     #[test]
     fn members_are_the_same_by_name_or_by_urls() {
-        let member = |name: &str, url: &str| MemberRecord { name: name.into(), peer_urls: vec![url.into()], ..MemberRecord::default() };
-        let backup = [member("a", "http://a:1"), member("b", "http://b:1"), member("", "http://c:1")];
+        let member = |name: &str, url: &str| MemberRecord {
+            name: name.into(),
+            peer_urls: vec![url.into()],
+            ..MemberRecord::default()
+        };
+        let backup =
+            [member("a", "http://a:1"), member("b", "http://b:1"), member("", "http://c:1")];
         let message = |cluster: &[(&str, &str)]| {
-            let cluster: Vec<_> = cluster.iter().map(|(name, url)| ((*name).to_owned(), vec![(*url).to_owned()])).collect();
+            let cluster: Vec<_> = cluster
+                .iter()
+                .map(|(name, url)| ((*name).to_owned(), vec![(*url).to_owned()]))
+                .collect();
             difference(&backup, &cluster).unwrap_or_default()
         };
         assert_eq!(message(&[("c", "http://c:1"), ("b", "https://b:1"), ("a", "http://a:1")]), "");
@@ -219,8 +272,19 @@ mod tests {
         for (cluster, part) in [
             (&[("a", "http://a:1"), ("c", "http://c:1")][..], ": it omits b. "),
             (&[("a", "http://a:1"), ("b", "http://b:1")], ": it omits http://c:1. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1"), ("c", "http://c:1"), ("d", "http://d:1")], ": the backup has no member d. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1"), ("d", "http://d:1")], ": it omits http://c:1, and the backup has no member d. "),
+            (
+                &[
+                    ("a", "http://a:1"),
+                    ("b", "http://b:1"),
+                    ("c", "http://c:1"),
+                    ("d", "http://d:1"),
+                ],
+                ": the backup has no member d. ",
+            ),
+            (
+                &[("a", "http://a:1"), ("b", "http://b:1"), ("d", "http://d:1")],
+                ": it omits http://c:1, and the backup has no member d. ",
+            ),
             // One entry can't match two members.
             (&[("a", "http://b:1"), ("c", "http://c:1")], ": it omits b. "),
         ] {

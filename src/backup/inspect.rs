@@ -49,7 +49,11 @@ pub struct Inspected {
 ///
 /// # Errors
 /// The data is unreadable or corrupt.
-pub fn inspect(path: &Path, depth: Option<usize>, verify_checksums: bool) -> Result<Inspected, InspectError> {
+pub fn inspect(
+    path: &Path,
+    depth: Option<usize>,
+    verify_checksums: bool,
+) -> Result<Inspected, InspectError> {
     let database = match locate(path)? {
         DataSource::File => {
             check_file_type(path)?;

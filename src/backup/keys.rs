@@ -3,8 +3,8 @@
 //! keys, not the values, are held in memory.
 
 use super::contents::{self, ContentsError};
-use super::inspect::{InspectError, DataSource, locate, open_rusd, to_apply};
 use super::file_type::check_file_type;
+use super::inspect::{DataSource, InspectError, locate, open_rusd, to_apply};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::Range;
@@ -71,12 +71,19 @@ pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundK
             check_digest(path)?;
             in_database(database, key, end, revision)
         }
-        DataSource::Etcd(member) => in_database(Database::open(&member.join("snap/db"), Lock::Shared)?, key, end, revision),
+        DataSource::Etcd(member) => {
+            in_database(Database::open(&member.join("snap/db"), Lock::Shared)?, key, end, revision)
+        }
         DataSource::Rusd(member) => in_store(open_rusd(&member)?, key, end, revision),
     }
 }
 
-fn in_database(database: Database, key: &[u8], end: &[u8], requested: i64) -> Result<FoundKeys, KeysError> {
+fn in_database(
+    database: Database,
+    key: &[u8],
+    end: &[u8],
+    requested: i64,
+) -> Result<FoundKeys, KeysError> {
     let oldest = contents::read(&database)?.image.compact_revision;
     if requested > 0 && requested < oldest {
         return Err(KeysError::Compacted { requested, oldest });
@@ -102,14 +109,31 @@ fn in_database(database: Database, key: &[u8], end: &[u8], requested: i64) -> Re
         return Err(KeysError::Future { requested, newest });
     }
     let read = contents::put_reader(&database)?;
-    let keys = revisions.into_values().map(move |revision_of_key| read(revision_of_key).map(|record| record.kv).map_err(KeysError::from));
-    Ok(FoundKeys { revision: if requested > 0 { requested } else { newest }, to_apply: 0, keys: Box::new(keys) })
+    let keys = revisions.into_values().map(move |revision_of_key| {
+        read(revision_of_key).map(|record| record.kv).map_err(KeysError::from)
+    });
+    Ok(FoundKeys {
+        revision: if requested > 0 { requested } else { newest },
+        to_apply: 0,
+        keys: Box::new(keys),
+    })
 }
 
-fn in_store(opened: OpenedStore, key: &[u8], end: &[u8], requested: i64) -> Result<FoundKeys, KeysError> {
+fn in_store(
+    opened: OpenedStore,
+    key: &[u8],
+    end: &[u8],
+    requested: i64,
+) -> Result<FoundKeys, KeysError> {
     let (newest, to_apply) = (opened.state.store().revision(), to_apply(&opened));
     let revision = if requested > 0 { requested } else { newest };
-    let range = Range { key: key.to_vec().into(), range_end: end.to_vec().into(), revision, limit: PAGE_KEYS, ..Range::default() };
+    let range = Range {
+        key: key.to_vec().into(),
+        range_end: end.to_vec().into(),
+        revision,
+        limit: PAGE_KEYS,
+        ..Range::default()
+    };
     let mut pages = Pages { opened, next: Some(range), page: VecDeque::new() };
     // Reading the first page validates the revision.
     pages.next_page()?;
@@ -129,8 +153,12 @@ impl Pages {
         let Some(range) = self.next.take() else { return Ok(()) };
         let (store, requested) = (self.opened.state.store(), range.revision);
         let found = store.range(&range).map_err(|error| match error {
-            mvcc::ReadError::Rejected(Rejection::FutureRevision) => KeysError::Future { requested, newest: store.revision() },
-            mvcc::ReadError::Rejected(_) => KeysError::Compacted { requested, oldest: store.compact_revision() },
+            mvcc::ReadError::Rejected(Rejection::FutureRevision) => {
+                KeysError::Future { requested, newest: store.revision() }
+            }
+            mvcc::ReadError::Rejected(_) => {
+                KeysError::Compacted { requested, oldest: store.compact_revision() }
+            }
             mvcc::ReadError::Storage(error) => error.into(),
         })?;
         if let Some(last) = found.kvs.last().filter(|_| found.more) {

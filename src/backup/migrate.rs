@@ -27,7 +27,9 @@ const LAST: Version = (3, 7);
 #[allow(missing_docs)]
 pub enum MigrateError {
     #[error(
-        "this is a rusd data dir, which etcd cannot read. To move to etcd, save a snapshot with `rusd ctl snapshot save FILE` (for an etcd older than 3.7, after `rusd ctl downgrade enable 3.6`) and restore that with etcd's own etcdutl"
+        "this is a rusd data dir, which etcd cannot read. To move to etcd, save a snapshot with \
+         `rusd ctl snapshot save FILE` (for an etcd older than 3.7, after `rusd ctl downgrade \
+         enable 3.6`) and restore that with etcd's own etcdutl"
     )]
     OfRusd,
     #[error("missing term information")]
@@ -52,7 +54,12 @@ impl From<ReadError> for MigrateError {
 ///
 /// # Errors
 /// There is no migration path, the data is in use, or the disk fails.
-pub fn run(data_dir: &Path, target: Version, forced: bool, lock_timeout: LockTimeout) -> Result<(), MigrateError> {
+pub fn run(
+    data_dir: &Path,
+    target: Version,
+    forced: bool,
+    lock_timeout: LockTimeout,
+) -> Result<(), MigrateError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
     if identity::exists(&member) && !path.exists() {
@@ -61,7 +68,10 @@ pub fn run(data_dir: &Path, target: Version, forced: bool, lock_timeout: LockTim
     let database = lock(&path, lock_timeout)?;
     let current = current(&database)?;
     if current == target {
-        tracing::info!(storage_version = format!("{}.{}", target.0, target.1), "storage version up-to-date");
+        tracing::info!(
+            storage_version = format!("{}.{}", target.0, target.1),
+            "storage version up-to-date"
+        );
         return Ok(());
     }
     Log::open(&member.join("wal"))?;
@@ -77,11 +87,14 @@ pub fn run(data_dir: &Path, target: Version, forced: bool, lock_timeout: LockTim
 }
 
 fn current(database: &Database) -> Result<Version, MigrateError> {
-    let meta = database.bucket(schema::META)?.ok_or_else(|| ContentsError::Missing("meta".into()))?;
+    let meta =
+        database.bucket(schema::META)?.ok_or_else(|| ContentsError::Missing("meta".into()))?;
     if let Some(text) = meta.get(schema::STORAGE_VERSION)? {
         let text = String::from_utf8_lossy(&text).into_owned();
         let mut numbers = text.split('.').map(str::parse);
-        let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else { return Err(MigrateError::Unknown) };
+        let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
+            return Err(MigrateError::Unknown);
+        };
         return Ok((major, minor));
     }
     let term = meta.get(schema::TERM)?.and_then(|term| schema::number(&term)).unwrap_or_default();
@@ -98,7 +111,8 @@ fn check(current: Version, target: Version) -> Result<(), String> {
         true => (current.1 + 1..=target.1).find(|minor| (target.0, *minor) > LAST),
         false => Some(current.1).filter(|_| current > LAST),
     };
-    unknown.map_or(Ok(()), |minor| Err(format!("version \"{}.{minor}.0\" is not supported", target.0)))
+    unknown
+        .map_or(Ok(()), |minor| Err(format!("version \"{}.{minor}.0\" is not supported", target.0)))
 }
 
 #[test]

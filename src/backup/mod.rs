@@ -9,9 +9,11 @@
 //!       an etcd data dir -> the same with etcdfiles::wal (takeover) -> the same member
 //! ```
 
+pub mod backup_dir;
 mod buckets;
 mod contents;
 pub mod export;
+mod file_type;
 mod fingerprint;
 pub mod hash;
 pub mod high_water;
@@ -20,9 +22,7 @@ pub mod in_place;
 pub mod inspect;
 pub mod keys;
 pub mod migrate;
-mod file_type;
 pub mod restore;
 pub mod rewrite;
-pub mod backup_dir;
 pub mod status;
 pub mod takeover;

@@ -11,18 +11,18 @@
 //! host raises its own.
 
 use super::contents::{self, ContentsError};
+use super::file_type::{InvalidBackup, check_file_type};
 use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
-use super::file_type::{InvalidBackup, check_file_type};
 use super::takeover::TakeOverError;
 use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
-use crate::identity::{self, InitialMember, IdentityError, StoredIdentity};
+use crate::identity::{self, IdentityError, InitialMember, StoredIdentity};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;
-use rusd_storage::raft::{ImportEnd, Import};
+use rusd_storage::raft::{Import, ImportEnd};
 use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,20 +72,24 @@ pub enum RestoreError {
     #[error(transparent)]
     Unfit(#[from] InvalidBackup),
     #[error(
-        "snapshot missing hash but --skip-hash-check=false: {} is a copy of a database, not the output of `snapshot save`. If it was copied while etcd was stopped, it can be restored with that flag", .0.display()
+        "snapshot missing hash but --skip-hash-check=false: {} is a copy of a database, not the \
+         output of `snapshot save`. If it was copied while etcd was stopped, it can be restored \
+         with that flag", .0.display()
     )]
     NoDigest(PathBuf),
     /// The digests are printed as Go prints lists.
     #[error("expected sha256 {}, got {}", go_list(.expected), go_list(.found))]
     Digest { expected: [u8; 32], found: [u8; 32] },
     #[error(
-        "--bump-revision {0} is too large: revisions end at {REVISION_MAX} and never decrease, and half of them must remain for the new cluster"
+        "--bump-revision {0} is too large: revisions end at {REVISION_MAX} and never decrease, \
+         and half of them must remain for the new cluster"
     )]
     Bump(i64),
     #[error(
-        "the restored cluster would start at revision {start}, but this member has already reached revision {seen}, so watches and caches \
-         would miss changes. Restore all members, including those that are done, with --bump-revision={advised} before the file \
-         (the largest value, if hosts advise different ones)"
+        "the restored cluster would start at revision {start}, but this member has already \
+         reached revision {seen}, so watches and caches would miss changes. Restore all members, \
+         including those that are done, with --bump-revision={advised} before the file (the \
+         largest value, if hosts advise different ones)"
     )]
     ReusedRevisions { start: i64, seen: i64, advised: i64 },
     #[error(transparent)]
@@ -138,8 +142,14 @@ fn go_list(bytes: &[u8]) -> String {
 impl Restore {
     /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
-        InitialClusterFlags { name: &self.name, advertised: &self.peer_urls, cluster: &self.cluster }.verify()?;
-        let has_entries = std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
+        InitialClusterFlags {
+            name: &self.name,
+            advertised: &self.peer_urls,
+            cluster: &self.cluster,
+        }
+        .verify()?;
+        let has_entries =
+            std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
         match has_entries {
             Ok(false) => {}
             Err(ref error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -156,8 +166,8 @@ impl Restore {
 
     /// Derives the member's identity and validates the backup. Writes nothing.
     pub(super) fn read(&self) -> Result<(StoredIdentity, Database), RestoreError> {
-        let stored =
-            StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token).ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
+        let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
+            .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
         let database = self.open()?;
         if let Some(by) = self.bump
             && !contents::has_revisions_left(&database, by.saturating_add(REVISION_MAX / 2))?
@@ -179,7 +189,12 @@ impl Restore {
     }
 
     /// Builds the member directory `member`.
-    pub(super) fn fill(&self, member: &Path, database: &Database, stored: &StoredIdentity) -> Result<Restored, RestoreError> {
+    pub(super) fn fill(
+        &self,
+        member: &Path,
+        database: &Database,
+        stored: &StoredIdentity,
+    ) -> Result<Restored, RestoreError> {
         let contents = contents::read(database)?;
         // The new cluster starts as if its log had one entry per member.
         let applied = LogPosition { term: 1, index: stored.founders.len() as u64 };
@@ -189,13 +204,18 @@ impl Restore {
         let vote = (self.term(contents.term), stored.member_id);
         let mut import = Import::begin(member, import::options())?;
         import::add_records(&mut import, database)?;
-        image.origin = fingerprint::origin(database, import.revision().max(image.compact_revision), &image)?.number();
+        image.origin =
+            fingerprint::origin(database, import.revision().max(image.compact_revision), &image)?
+                .number();
         if let Some(by) = self.bump {
             // The bump counts from the newest record, as in etcdutl, regardless of later
             // compactions.
             let bumped = import.revision() + by;
             if bumped <= self.replaced.revision {
-                let (seen, advised) = (self.replaced.revision, advised_bump(import.revision(), self.replaced.revision));
+                let (seen, advised) = (
+                    self.replaced.revision,
+                    advised_bump(import.revision(), self.replaced.revision),
+                );
                 return Err(RestoreError::ReusedRevisions { start: bumped, seen, advised });
             }
             import.record(&import::placeholder_record(bumped))?;
@@ -206,10 +226,21 @@ impl Restore {
         }
         let restored = Restored { revision: import.revision().max(1), origin: image.origin };
         let end = ImportEnd { image, applied: at, floor: at, vote, committed: at };
-        let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(NullSink))?;
+        let opened = import.finish(
+            end,
+            std::iter::empty::<Result<_, StorageError>>(),
+            Arc::new(NullSink),
+        )?;
         opened.engine.close()?;
-        let record = RestoreRecord { replaced: self.replaced, start: HighWater { revision: restored.revision, term: vote.0 } };
-        record.save(member).map_err(|error| RestoreError::Io { action: "write to", path: member.into(), error })?;
+        let record = RestoreRecord {
+            replaced: self.replaced,
+            start: HighWater { revision: restored.revision, term: vote.0 },
+        };
+        record.save(member).map_err(|error| RestoreError::Io {
+            action: "write to",
+            path: member.into(),
+            error,
+        })?;
         // The identity is written last: without it rusd does not start on a partial state.
         identity::save(member, stored)?;
         Ok(restored)
@@ -218,7 +249,8 @@ impl Restore {
     /// Returns the starting term for a backup of term `saved`. The cluster id usually stays the
     /// same, so it must exceed all terms that clients have seen.
     fn term(&self, saved: u64) -> u64 {
-        let jump = TERM_JUMP_MIN + (self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM).min(TERM_JUMP_MAX);
+        let jump = TERM_JUMP_MIN
+            + (self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM).min(TERM_JUMP_MAX);
         (saved + jump).max(self.replaced.term)
     }
 }
@@ -237,7 +269,14 @@ fn with_members(image: Image, founders: &[InitialMember], at: LogPosition) -> Im
         peer_urls: founder.peer_urls.clone(),
         ..MemberRecord::default()
     };
-    import::with_membership(Image { members: founders.iter().map(record).collect(), removed_members: Vec::new(), ..image }, at)
+    import::with_membership(
+        Image {
+            members: founders.iter().map(record).collect(),
+            removed_members: Vec::new(),
+            ..image
+        },
+        at,
+    )
 }
 
 /// Removes a partial restore, and the data dir itself only if the restore created it.

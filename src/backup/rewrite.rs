@@ -53,7 +53,9 @@ pub fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), Rewr
     let path = member.join("snap/db");
     if identity::exists(&member) && !path.exists() {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };
-        let opened = when_unlocked(&member, lock_timeout, || raft::open(&member, options.clone(), Arc::new(NullSink)))?;
+        let opened = when_unlocked(&member, lock_timeout, || {
+            raft::open(&member, options.clone(), Arc::new(NullSink))
+        })?;
         return Ok(opened.engine.close()?);
     }
     let database = lock(&path, lock_timeout)?;
@@ -64,11 +66,17 @@ pub fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), Rewr
 }
 
 /// Opens a rusd store as soon as its lock is free.
-pub fn when_unlocked<T>(member: &Path, lock_timeout: LockTimeout, open: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
+pub fn when_unlocked<T>(
+    member: &Path,
+    lock_timeout: LockTimeout,
+    open: impl Fn() -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
     let begin = Instant::now();
     loop {
         match open() {
-            Err(StorageError::Locked(_)) if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) => {
+            Err(StorageError::Locked(_))
+                if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) =>
+            {
                 tracing::debug!(path = %member.display(), "waiting for the data dir lock");
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
@@ -88,7 +96,9 @@ pub fn locked(path: &Path, lock: Lock, lock_timeout: LockTimeout) -> Result<Data
     let begin = Instant::now();
     loop {
         match Database::open(path, lock) {
-            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) => {
+            Err(ReadError::LockedByEtcd | ReadError::LockedByReader)
+                if lock_timeout.is_none_or(|lock_timeout| begin.elapsed() < lock_timeout) =>
+            {
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             opened => return opened,
@@ -98,7 +108,11 @@ pub fn locked(path: &Path, lock: Lock, lock_timeout: LockTimeout) -> Result<Data
 
 /// Rewrites a database. If `version` is given, it sets or removes the storage version. Returns the
 /// new file's size.
-pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) -> Result<u64, RewriteError> {
+pub fn rewrite(
+    path: &Path,
+    database: &Database,
+    version: Option<Option<&str>>,
+) -> Result<u64, RewriteError> {
     let mut plan = Plan::new();
     each_element(database, version, &mut |name, element| match element {
         None => plan.bucket(name),
@@ -122,14 +136,23 @@ pub fn rewrite(path: &Path, database: &Database, version: Option<Option<&str>>) 
     written.map(|()| layout.bytes())
 }
 
-fn write(path: &Path, temp_path: &Path, fill: &mut dyn FnMut(&File) -> Result<(), RewriteError>) -> Result<(), RewriteError> {
+fn write(
+    path: &Path,
+    temp_path: &Path,
+    fill: &mut dyn FnMut(&File) -> Result<(), RewriteError>,
+) -> Result<(), RewriteError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |error| RewriteError::Io { path, error }
     };
     let old = OpenOptions::new().read(true).write(true).open(path).map_err(failed(path))?;
     let mode = old.metadata().map_err(failed(path))?.mode() & 0o777;
-    let new = OpenOptions::new().write(true).create_new(true).mode(mode).open(temp_path).map_err(failed(temp_path))?;
+    let new = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(temp_path)
+        .map_err(failed(temp_path))?;
     fill(&new)?;
     new.sync_all().map_err(failed(temp_path))?;
     std::fs::rename(temp_path, path).map_err(failed(path))?;
@@ -145,14 +168,19 @@ fn invalidate(old: &File) {
     if old.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
         && let Err(error) = old.write_all_at(&[0; HEAD_BYTES], 0)
     {
-        tracing::warn!(%error, "failed to invalidate the old database file; an etcd that was started meanwhile must be restarted");
+        tracing::warn!(%error, "failed to invalidate the old database file; an etcd that was started meanwhile \
+             must be restarted");
     }
 }
 
 /// Called for each bucket, and then for its elements.
 type Visit<'a> = dyn FnMut(&[u8], Option<(&[u8], &[u8])>) -> Result<(), WriteError> + 'a;
 
-fn each_element(database: &Database, version: Option<Option<&str>>, visit: &mut Visit<'_>) -> Result<(), RewriteError> {
+fn each_element(
+    database: &Database,
+    version: Option<Option<&str>>,
+    visit: &mut Visit<'_>,
+) -> Result<(), RewriteError> {
     for name in database.buckets() {
         let name = name?;
         visit(&name, None)?;

@@ -104,16 +104,23 @@ struct StatusBuilder {
 
 impl StatusBuilder {
     fn new(total_size: u64, version: String, depth: Option<usize>) -> Self {
-        Self { status: Status { total_size, version, ..Status::default() }, live_keys: HashMap::new(), depth, history: HashMap::new() }
+        Self {
+            status: Status { total_size, version, ..Status::default() },
+            live_keys: HashMap::new(),
+            depth,
+            history: HashMap::new(),
+        }
     }
 
     fn hash(&mut self, parts: &[&[u8]]) {
-        self.status.hash = parts.iter().fold(self.status.hash, |hash, part| crc32c::crc32c_append(hash, part));
+        self.status.hash =
+            parts.iter().fold(self.status.hash, |hash, part| crc32c::crc32c_append(hash, part));
     }
 
     fn record(&mut self, record: &Record) {
         self.status.revision = record.revision.main;
-        let (key, bytes) = (&record.kv.key[..], (record.kv.key.len() + record.kv.value.len()) as u64);
+        let (key, bytes) =
+            (&record.kv.key[..], (record.kv.key.len() + record.kv.value.len()) as u64);
         match record.tombstone {
             true => drop(self.live_keys.remove(key)),
             false => drop(self.live_keys.insert(key.into(), bytes)),
@@ -133,7 +140,11 @@ impl StatusBuilder {
 }
 
 /// Aggregates by prefix, largest history first.
-fn by_prefix(live_keys: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u64, u64)>, depth: usize) -> Vec<Prefix> {
+fn by_prefix(
+    live_keys: &HashMap<Box<[u8]>, u64>,
+    history: HashMap<Box<[u8]>, (u64, u64)>,
+    depth: usize,
+) -> Vec<Prefix> {
     let mut live: HashMap<&[u8], (u64, u64)> = HashMap::new();
     for (key, bytes) in live_keys {
         let (keys, sum) = live.entry(prefix_of(key, depth)).or_default();
@@ -146,7 +157,9 @@ fn by_prefix(live_keys: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u
             Prefix { prefix: prefix.escape_ascii().to_string(), keys, bytes, revisions, history }
         })
         .collect();
-    sorted.sort_by(|one, other| other.history.cmp(&one.history).then_with(|| one.prefix.cmp(&other.prefix)));
+    sorted.sort_by(|one, other| {
+        other.history.cmp(&one.history).then_with(|| one.prefix.cmp(&other.prefix))
+    });
     sorted
 }
 
@@ -155,13 +168,18 @@ fn by_prefix(live_keys: &HashMap<Box<[u8]>, u64>, history: HashMap<Box<[u8]>, (u
 fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
     let mut slashes = slashes(key).peekable();
     let which = depth.saturating_sub(1);
-    let end = if slashes.peek().is_some() { slashes.nth(which) } else { separator_ends(key).nth(which) };
+    let end =
+        if slashes.peek().is_some() { slashes.nth(which) } else { separator_ends(key).nth(which) };
     end.map_or(key, |end| &key[..end])
 }
 
 /// Returns the end of the key segment that starts at `begin`. The last segment ends with the key.
 pub fn part_end(key: &[u8], begin: usize) -> usize {
-    let end = if slashes(key).next().is_some() { slashes(key).find(|end| *end > begin) } else { separator_end(key, begin) };
+    let end = if slashes(key).next().is_some() {
+        slashes(key).find(|end| *end > begin)
+    } else {
+        separator_end(key, begin)
+    };
     end.unwrap_or(key.len())
 }
 
@@ -208,7 +226,11 @@ mod tests {
             ("lock-7", 2, "lock-7"),
             ("leader", 1, "leader"),
         ] {
-            assert_eq!(prefix_of(key.as_bytes(), depth), prefix.as_bytes(), "{key} of depth {depth}");
+            assert_eq!(
+                prefix_of(key.as_bytes(), depth),
+                prefix.as_bytes(),
+                "{key} of depth {depth}"
+            );
             let end = (0..depth).fold(0, |begin, _| part_end(key.as_bytes(), begin));
             assert_eq!(end, prefix.len(), "{key} of depth {depth}, segment by segment");
         }
@@ -218,15 +240,29 @@ mod tests {
     fn history_counts_and_the_largest_comes_first() {
         let mut builder = StatusBuilder::new(0, String::new(), Some(1));
         let mut write = |main, key: &'static str, value: &'static [u8], tombstone| {
-            let kv = rusd_storage::KeyValue { key: key.into(), value: value.into(), ..Default::default() };
-            builder.record(&Record { revision: rusd_storage::Revision::new(main, 0), tombstone, kv });
+            let kv = rusd_storage::KeyValue {
+                key: key.into(),
+                value: value.into(),
+                ..Default::default()
+            };
+            builder.record(&Record {
+                revision: rusd_storage::Revision::new(main, 0),
+                tombstone,
+                kv,
+            });
         };
         write(2, "/config/a", &[0; 100], false);
         (3..13).for_each(|main| write(main, "/locks/a", &[0; 32], false));
         write(13, "/gone/a", &[0; 10], false);
         write(14, "/gone/a", b"", true);
         let prefixes = builder.finish().prefixes.expect("prefixes were requested");
-        let stats: Vec<_> = prefixes.iter().map(|one| (&one.prefix[..], one.keys, one.bytes, one.revisions, one.history)).collect();
-        assert_eq!(stats, [("/locks/", 1, 40, 10, 400), ("/config/", 1, 109, 1, 109), ("/gone/", 0, 0, 2, 24)]);
+        let stats: Vec<_> = prefixes
+            .iter()
+            .map(|one| (&one.prefix[..], one.keys, one.bytes, one.revisions, one.history))
+            .collect();
+        assert_eq!(
+            stats,
+            [("/locks/", 1, 40, 10, 400), ("/config/", 1, 109, 1, 109), ("/gone/", 0, 0, 2, 24)]
+        );
     }
 }

@@ -18,12 +18,11 @@
 //! 5. **Peers are served until the process exits.** A leader transfer still needs them.
 
 use super::listeners::serve_peers;
-use super::startup_progress::StartupProgress;
 use super::results::ResultDispatcher;
+use super::startup_progress::StartupProgress;
 use super::tls_setup::TlsSetup;
 use super::{BootError, force_new_cluster, tasks};
 use crate::access::{Access, Tokens};
-use crate::memory_limit;
 use crate::backup::takeover::PreparedTakeover;
 use crate::config::Config;
 use crate::grpc::Api;
@@ -31,12 +30,13 @@ use crate::grpc::response_budget::ResponseBudget;
 use crate::identity::bootstrap::{self, BootstrapError};
 use crate::identity::{self, StoredIdentity};
 use crate::logging;
+use crate::memory_limit;
 use crate::metrics::Metrics;
 use crate::server::Server;
-use crate::server::consensus::waiters::Waiters;
-use crate::server::consensus::{Consensus, StartError};
 use crate::server::background::backups::BackupMetrics;
 use crate::server::background::corruption::LocalCorruption;
+use crate::server::consensus::waiters::Waiters;
+use crate::server::consensus::{Consensus, StartError};
 use crate::server::leases::Leases;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::leases::routing::LeaseRouter;
@@ -51,7 +51,7 @@ use crate::server::requests::version_gate::VersionGate;
 use crate::watch::Hub;
 use crate::watch::history::StateHistory;
 use rand::Rng;
-use rusd_network::{PeerLinks, PeerTable, Liveness, Service};
+use rusd_network::{Liveness, PeerLinks, PeerTable, Service};
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::engine;
@@ -81,7 +81,12 @@ pub enum StoreSource {
 
 impl StoreSource {
     /// `forced` is this member's id if `--force-new-cluster` is set.
-    fn open(self, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<OpenedStore, BootError> {
+    fn open(
+        self,
+        options: raft::Options,
+        results: Arc<dyn ResultSink>,
+        forced: Option<u64>,
+    ) -> Result<OpenedStore, BootError> {
         let chosen = options.engine.journal_dir.clone();
         let (opened, is_taken_over) = match self {
             Self::Directory(directory) => (open_in(&directory, options, results, forced)?, false),
@@ -96,7 +101,9 @@ impl StoreSource {
         let directory = chosen.unwrap_or_else(|| opened.engine.directory());
         match opened.engine.enable_journal(&directory, rand::rng().next_u64()) {
             // The takeover may have moved the directory aside.
-            Err(error) if is_taken_over && is_chosen => tracing::warn!(%error, "--wal-dir is used from the next start on"),
+            Err(error) if is_taken_over && is_chosen => {
+                tracing::warn!(%error, "--wal-dir is used from the next start on")
+            }
             // A full disk, for example. The Db works without a journal.
             Err(error) if !is_chosen && opened.engine.failure().borrow().is_none() => {
                 tracing::warn!(%error, "failed to create the journal; single writes are slower until the next start");
@@ -111,7 +118,12 @@ impl StoreSource {
 /// `--force-new-cluster` may proceed without it, and only once: later its disk may just be mounted
 /// late. The member is first marked as rolled back, since forcing may still be rejected, and then
 /// it must not vote.
-fn open_in(directory: &Path, options: raft::Options, results: Arc<dyn ResultSink>, forced: Option<u64>) -> Result<OpenedStore, StorageError> {
+fn open_in(
+    directory: &Path,
+    options: raft::Options,
+    results: Arc<dyn ResultSink>,
+    forced: Option<u64>,
+) -> Result<OpenedStore, StorageError> {
     let lost = match raft::open(directory, options.clone(), results.clone()) {
         Err(lost @ StorageError::JournalLost { .. }) => lost,
         opened => return opened,
@@ -133,7 +145,8 @@ pub fn store_options(config: &Config) -> raft::Options {
     raft::Options {
         memory_bytes: config.memory_budget_bytes,
         slow_apply: Some(config.warning_apply_duration),
-        defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20)).filter(|bytes| *bytes > 0),
+        defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20))
+            .filter(|bytes| *bytes > 0),
         engine: engine::Options {
             without_sync: config.unsafe_no_fsync,
             journal_dir: config.wal_dir.clone(),
@@ -156,17 +169,26 @@ pub async fn assemble(
     progress: &Arc<StartupProgress>,
 ) -> Result<(Api, Option<LogPosition>), BootError> {
     // Use the names from the flags until the members have published theirs.
-    let initial_members = initial_state.stored.founders.iter().map(|member| (member.id, member.name.clone()));
-    logging::register_members(initial_members.chain([(initial_state.stored.member_id, config.name.clone())]));
-    let secured = TlsSetup { dialer: secured.dialer.with_server_name(initial_state.stored.peers_server_name.as_deref()), ..secured };
+    let initial_members =
+        initial_state.stored.founders.iter().map(|member| (member.id, member.name.clone()));
+    logging::register_members(
+        initial_members.chain([(initial_state.stored.member_id, config.name.clone())]),
+    );
+    let secured = TlsSetup {
+        dialer: secured.dialer.with_server_name(initial_state.stored.peers_server_name.as_deref()),
+        ..secured
+    };
     let tokens = Arc::new(Tokens::new(&config.auth_token, config.auth_token_ttl)?);
     let results = ResultDispatcher::new(Waiters::new(rand::rng().next_u64().max(1)), tokens);
 
-    let (stored, opened) = open(&config, initial_state, &secured.dialer, &results, stop, progress).await?;
-    let (committed, forced_index) = (opened.committed, opened.pending_single_member_index(stored.member_id)?);
+    let (stored, opened) =
+        open(&config, initial_state, &secured.dialer, &results, stop, progress).await?;
+    let (committed, forced_index) =
+        (opened.committed, opened.pending_single_member_index(stored.member_id)?);
     let is_new = is_untouched(&opened) && !stored.joins;
 
-    let (api, service) = start_consensus(config, &stored, opened, &results, &secured, client_runtime).await?;
+    let (api, service) =
+        start_consensus(config, &stored, opened, &results, &secured, client_runtime).await?;
     let server = &api.server;
     progress.set_server(server.clone());
 
@@ -213,7 +235,8 @@ async fn open(
     if is_untouched(&opened)
         && !stored.joins
         && !stored.peers_were_asked
-        && let Some(joining) = bootstrap::look_for_cluster(dialer, &stored, &config.initial_cluster_token).await?
+        && let Some(joining) =
+            bootstrap::look_for_cluster(dialer, &stored, &config.initial_cluster_token).await?
     {
         // Nothing was voted or acknowledged under the old id.
         identity::replace(&opened.engine.directory(), &joining).map_err(BootstrapError::from)?;
@@ -244,21 +267,62 @@ pub async fn start_consensus(
     let OpenedStore { engine, state, log_store, state_machine, .. } = opened;
     let (identity, waiters) = (stored.identity(), &results.waiters);
     let leadership = Arc::new(RaftLeadership::default());
-    let leases = Leases::new(state.clone(), leadership.clone(), config.election_timeout, config.request_timeout());
+    let leases = Leases::new(
+        state.clone(),
+        leadership.clone(),
+        config.election_timeout,
+        config.request_timeout(),
+    );
     // (1) Nothing is applied before consensus starts.
     results.set_recovered(engine.log_bounds().0.map(|(_, last)| last), leases.clone());
     waiters.recovered(state.applied());
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);
-    let links = PeerLinks::new(table, secured.dialer.clone(), roster.clone(), config.timeouts(), log_store.vote_cell(), client_runtime.clone());
+    let links = PeerLinks::new(
+        table,
+        secured.dialer.clone(),
+        roster.clone(),
+        config.timeouts(),
+        log_store.vote_cell(),
+        client_runtime.clone(),
+    );
     let presence = Liveness::new(links.clone());
     let log = log_store.clone();
-    let consensus = Consensus::start(&config, &identity, log_store, state_machine, waiters.clone(), links.clone()).await?;
+    let consensus = Consensus::start(
+        &config,
+        &identity,
+        log_store,
+        state_machine,
+        waiters.clone(),
+        links.clone(),
+    )
+    .await?;
     let requests = Arc::new(RequestMetrics::new(engine.measures(), config.warning_apply_duration));
     let readers = VersionGate { state: state.clone(), presence: presence.clone() };
-    let (propose, forwarding) = Proposer::new(&config, consensus.clone(), waiters.clone(), requests.clone(), engine.clone(), readers);
-    let read = ReadIndex::new(consensus.clone(), waiters.clone(), state.clone(), engine.clone(), config.request_timeout());
-    let members = Members::new(&config, state.clone(), consensus.clone(), propose.clone(), waiters.clone(), presence, leases.clone());
+    let (propose, forwarding) = Proposer::new(
+        &config,
+        consensus.clone(),
+        waiters.clone(),
+        requests.clone(),
+        engine.clone(),
+        readers,
+    );
+    let read = ReadIndex::new(
+        consensus.clone(),
+        waiters.clone(),
+        state.clone(),
+        engine.clone(),
+        config.request_timeout(),
+    );
+    let members = Members::new(
+        &config,
+        state.clone(),
+        consensus.clone(),
+        propose.clone(),
+        waiters.clone(),
+        presence,
+        leases.clone(),
+    );
     let server = Arc::new(Server {
         config,
         identity,
@@ -293,20 +357,44 @@ fn peer_table(stored: &StoredIdentity, state: &State) -> Arc<PeerTable> {
     let table = Arc::new(PeerTable::default());
     let members = state.members();
     match members.is_empty() {
-        true => table.update(stored.founders.iter().map(|founder| (founder.id, founder.peer_urls.clone())), |_| false),
-        false => table.update(members.into_iter().map(|member| (member.id, member.peer_urls)), |_| false),
+        true => table.update(
+            stored.founders.iter().map(|founder| (founder.id, founder.peer_urls.clone())),
+            |_| false,
+        ),
+        false => {
+            table.update(members.into_iter().map(|member| (member.id, member.peer_urls)), |_| false)
+        }
     }
     table
 }
 
 /// Adds the components that only clients use.
-fn api(server: Arc<Server>, leases: Arc<Leases>, results: &ResultDispatcher, client_runtime: &Handle) -> Api {
+fn api(
+    server: Arc<Server>,
+    leases: Arc<Leases>,
+    results: &ResultDispatcher,
+    client_runtime: &Handle,
+) -> Api {
     let remote_leases = RemoteLeases::new(server.consensus.clone());
-    let routing = LeaseRouter::new(leases.clone(), remote_leases, server.consensus.leader_change().clone(), server.config.request_timeout());
+    let routing = LeaseRouter::new(
+        leases.clone(),
+        remote_leases,
+        server.consensus.leader_change().clone(),
+        server.config.request_timeout(),
+    );
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
     Api {
-        access: Access::new(&server.config, server.state.clone(), waiters, server.read.clone(), tokens),
-        metrics: Arc::new(Metrics::new(server.config.extensive_metrics, vec![client_runtime.clone(), Handle::current()])),
+        access: Access::new(
+            &server.config,
+            server.state.clone(),
+            waiters,
+            server.read.clone(),
+            tokens,
+        ),
+        metrics: Arc::new(Metrics::new(
+            server.config.extensive_metrics,
+            vec![client_runtime.clone(), Handle::current()],
+        )),
         response_budget: ResponseBudget::new(memory_limit::memory_bytes()),
         hub: Hub::new(Arc::new(StateHistory(server.state.clone()))),
         leases,

@@ -18,20 +18,33 @@ use rusd_transport::Dialer;
 use std::time::Duration;
 
 /// The message for a flag that was left in place after it was applied.
-pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is missing now is permanently lost too, start this member once without the flag, and then with it";
+pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is \
+     missing now is permanently lost too, start this member once without the flag, and then with \
+     it";
 
 /// Makes this member the only one, unless it already is.
 ///
 /// # Errors
 /// Forcing would be a mistake, or the store fails.
-pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, opened: &mut OpenedStore) -> Result<(), super::BootError> {
-    let (me, membership, directory) = (stored.member_id, opened.newest_membership()?, opened.engine.directory());
+pub async fn force(
+    config: &Config,
+    dialer: &Dialer,
+    stored: &StoredIdentity,
+    opened: &mut OpenedStore,
+) -> Result<(), super::BootError> {
+    let (me, membership, directory) =
+        (stored.member_id, opened.newest_membership()?, opened.engine.directory());
     if membership.voter_ids().next().is_none() {
         return Err(BootstrapError::NothingToForce(member_dir(config)).into());
     }
     if !membership.voter_ids().any(|id| id == me) {
         let is_learner = membership.get_node(&me).is_some();
-        return Err(if is_learner { BootstrapError::ForcedLearner(me) } else { BootstrapError::Removed(config.data_dir.clone()) }.into());
+        return Err(if is_learner {
+            BootstrapError::ForcedLearner(me)
+        } else {
+            BootstrapError::Removed(config.data_dir.clone())
+        }
+        .into());
     }
     if membership.nodes().count() == 1 {
         // The process that forced it may have been killed before it updated the marker files.
@@ -48,7 +61,8 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, op
         tracing::warn!("{ALREADY_FORCED}");
         return Ok(());
     }
-    let removed: Vec<String> = membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
+    let removed: Vec<String> =
+        membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
     let at = opened.force_new_cluster(me).await?;
     bootstrap::mark_forced(&directory);
     bootstrap::clear_rolled_back(&directory);
@@ -64,16 +78,28 @@ pub async fn force(config: &Config, dialer: &Dialer, stored: &StoredIdentity, op
 
 /// Fails if the live voters form a quorum with this member. A voter counts as alive if one of its
 /// peer URLs responds with our cluster id.
-async fn reject_if_quorum_alive(dialer: &Dialer, stored: &StoredIdentity, membership: &Membership, timeout: Duration) -> Result<(), BootstrapError> {
+async fn reject_if_quorum_alive(
+    dialer: &Dialer,
+    stored: &StoredIdentity,
+    membership: &Membership,
+    timeout: Duration,
+) -> Result<(), BootstrapError> {
     let voters: Vec<u64> = membership.voter_ids().collect();
-    let others = membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
+    let others =
+        membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
     let probes = others.map(|(id, node)| async move {
         let response = remote::first(dialer, &node.peer_urls, timeout).await;
         let remote = response.filter(|remote| remote.cluster_id == stored.cluster_id)?;
-        let name = remote.members.into_iter().find(|member| member.id == *id).map(|member| member.name).unwrap_or_default();
+        let name = remote
+            .members
+            .into_iter()
+            .find(|member| member.id == *id)
+            .map(|member| member.name)
+            .unwrap_or_default();
         Some(format!("{name} ({id:x})"))
     });
-    let alive: Vec<String> = futures::future::join_all(probes).await.into_iter().flatten().collect();
+    let alive: Vec<String> =
+        futures::future::join_all(probes).await.into_iter().flatten().collect();
     if alive.len() + 1 > voters.len() / 2 && !alive.is_empty() {
         return Err(BootstrapError::QuorumAlive { alive: alive.join(", "), voters: voters.len() });
     }

@@ -11,7 +11,7 @@ use crate::config::KeepAlive;
 use crate::grpc::Api;
 use crate::grpc::middleware::Middleware;
 use crate::http;
-use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
+use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use crate::server::Server;
 use rusd_transport::{Listener as Open, Port};
 use std::sync::Arc;
@@ -40,18 +40,30 @@ impl Listeners {
     }
 
     /// Serves clients until `shutdown`.
-    pub fn serve_clients(&self, client: Vec<Port>, client_http: Vec<Port>) -> Result<(), BootError> {
+    pub fn serve_clients(
+        &self,
+        client: Vec<Port>,
+        client_http: Vec<Port>,
+    ) -> Result<(), BootError> {
         let _entered = self.front.enter();
         let front = Middleware::new(self.api.clone());
         let pages = http::client_router(self.api.clone(), &front);
         let min_ping_interval = self.api.server.config.keep_alive.min_ping_interval;
         let (front, traffic, pings) = match client_http.is_empty() {
-            true => (front.with_http_routes(pages.clone()), "grpc+http", PingPolicy::WithoutTls(min_ping_interval)),
+            true => (
+                front.with_http_routes(pages.clone()),
+                "grpc+http",
+                PingPolicy::WithoutTls(min_ping_interval),
+            ),
             false => (front, "grpc", PingPolicy::Always(min_ping_interval)),
         };
         for port in client {
             log_serving(&port, traffic);
-            self.spawn(serve::serve(open(port)?, front.clone(), ServeOptions { pings, ..self.terms(ConnKind::Client) }));
+            self.spawn(serve::serve(
+                open(port)?,
+                front.clone(),
+                ServeOptions { pings, ..self.terms(ConnKind::Client) },
+            ));
         }
         for port in client_http {
             log_serving(&port, "http");
@@ -64,15 +76,30 @@ impl Listeners {
     pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
         let _entered = self.front.enter();
         for port in ports {
-            let terms = ServeOptions { shutdown: self.end.clone(), grace: Duration::ZERO, ..self.terms(ConnKind::Other) };
-            self.front.spawn(serve::serve_router(open(port)?, http::metrics_router(self.api.clone()), terms));
+            let terms = ServeOptions {
+                shutdown: self.end.clone(),
+                grace: Duration::ZERO,
+                ..self.terms(ConnKind::Other)
+            };
+            self.front.spawn(serve::serve_router(
+                open(port)?,
+                http::metrics_router(self.api.clone()),
+                terms,
+            ));
         }
         Ok(())
     }
 
     fn terms(&self, guest: ConnKind) -> ServeOptions {
         let (shutdown, keep_alive) = (self.shutdown.clone(), self.api.server.config.keep_alive);
-        ServeOptions { endpoint: "client", conn_kind: guest, shutdown, grace: DRAIN_TIMEOUT, keep_alive, pings: PingPolicy::Never }
+        ServeOptions {
+            endpoint: "client",
+            conn_kind: guest,
+            shutdown,
+            grace: DRAIN_TIMEOUT,
+            keep_alive,
+            pings: PingPolicy::Never,
+        }
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -81,14 +108,21 @@ impl Listeners {
 }
 
 /// Serves the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
-pub fn serve_peers(server: &Arc<Server>, service: rusd_network::Service, ports: Vec<Port>) -> Result<(), BootError> {
+pub fn serve_peers(
+    server: &Arc<Server>,
+    service: rusd_network::Service,
+    ports: Vec<Port>,
+) -> Result<(), BootError> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
         .build_v1()
         .expect("made from our protocols");
-    let services = Routes::new(service.into_server()).add_service(reflection).prepare().into_axum_router();
+    let services =
+        Routes::new(service.into_server()).add_service(reflection).prepare().into_axum_router();
     let clients_at = server.config.advertise_client_urls.join(" and ");
-    let router = services.merge(http::peer_router(server.clone())).fallback(move |request| http::wrong_port(request, clients_at.clone()));
+    let router = services
+        .merge(http::peer_router(server.clone()))
+        .fallback(move |request| http::wrong_port(request, clients_at.clone()));
     for port in ports {
         let terms = ServeOptions {
             endpoint: "peer",

@@ -15,7 +15,7 @@
 
 use super::BootError;
 use super::assemble::store_options;
-use crate::backup::takeover::{StagedKeys, PreparedTakeover, TakeOver, TakeOverError};
+use crate::backup::takeover::{PreparedTakeover, StagedKeys, TakeOver, TakeOverError};
 use crate::config::{Config, Login, SideTls};
 use crate::identity::remote;
 use crate::pb::etcdserverpb as pb;
@@ -83,12 +83,14 @@ pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
             Ok(revision) => {
                 tracing::info!(
                     revision,
-                    "ready to take over from the etcd on this data dir: stop it now, and don't start it again"
+                    "ready to take over from the etcd on this data dir: stop it now, and don't \
+                     start it again"
                 );
                 due = Instant::now() + REFRESH_INTERVAL;
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read after it exits, which takes longer");
+                tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read \
+                     after it exits, which takes longer");
                 due = Instant::now() + RETRY_DELAY;
             }
         }
@@ -124,7 +126,10 @@ struct SnapshotSource {
 impl SnapshotSource {
     fn new(config: &Config) -> Self {
         let SideTls { settings, .. } = &config.security.clients;
-        let listened = config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/').to_owned());
+        let listened = config
+            .listen_client_urls
+            .iter()
+            .map(|url| url.as_str().trim_end_matches('/').to_owned());
         Self {
             // Advertised URLs may lead to other members, so they come last.
             urls: listened.chain(config.advertise_client_urls.iter().cloned()).collect(),
@@ -156,11 +161,17 @@ impl SnapshotSource {
         let mut request = tonic::Request::new(pb::SnapshotRequest {});
         if let Some(Login { name, password }) = self.user.clone() {
             let login = pb::AuthenticateRequest { name, password };
-            let token = pb::auth_client::AuthClient::new(channel.clone()).authenticate(login).await?.into_inner().token;
-            let token = MetadataValue::try_from(token).map_err(|_| tonic::Status::internal("the auth token is not ASCII"))?;
+            let token = pb::auth_client::AuthClient::new(channel.clone())
+                .authenticate(login)
+                .await?
+                .into_inner()
+                .token;
+            let token = MetadataValue::try_from(token)
+                .map_err(|_| tonic::Status::internal("the auth token is not ASCII"))?;
             request.metadata_mut().insert("token", token);
         }
-        let mut client = pb::maintenance_client::MaintenanceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
+        let mut client = pb::maintenance_client::MaintenanceClient::new(channel)
+            .max_decoding_message_size(MAX_RESPONSE_BYTES);
         let mut parts = client.snapshot(request).await?.into_inner();
         let mut file = BufWriter::new(std::fs::File::create(path)?);
         while let Some(part) = parts.message().await? {
@@ -170,8 +181,15 @@ impl SnapshotSource {
     }
 
     fn channel(&self) -> Channel {
-        let connector = Connector::new(&self.clients).ok().filter(|_| self.clients != Settings::default());
-        let dialer = connector.map_or_else(Dialer::default, |connector| Dialer::new(Arc::new(connector)));
-        remote::channel(&Endpoint::from_static("http://localhost"), dialer, self.urls.clone(), CONNECT_TIMEOUT)
+        let connector =
+            Connector::new(&self.clients).ok().filter(|_| self.clients != Settings::default());
+        let dialer =
+            connector.map_or_else(Dialer::default, |connector| Dialer::new(Arc::new(connector)));
+        remote::channel(
+            &Endpoint::from_static("http://localhost"),
+            dialer,
+            self.urls.clone(),
+            CONNECT_TIMEOUT,
+        )
     }
 }

@@ -21,7 +21,10 @@ const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 pub fn wait(config: &Config) {
     // Without the file there is no other process. Other errors are reported when the store is
     // opened.
-    let Ok(lock) = File::options().read(true).write(true).open(member_dir(config).join("LOCK")) else { return };
+    let Ok(lock) = File::options().read(true).write(true).open(member_dir(config).join("LOCK"))
+    else {
+        return;
+    };
     let (mut notified, mut reminder): (Option<Instant>, _) = (None, LogBackoff::after(0));
     while let Err(TryLockError::WouldBlock) = lock.try_lock() {
         if notified.is_none_or(|notified| notified.elapsed() >= NOTIFY_INTERVAL) {
@@ -43,7 +46,8 @@ mod tests {
     #[test]
     fn the_second_process_waits_for_the_lock() {
         let directory = tempfile::tempdir().expect("a directory");
-        let flags = Flags::read(&[format!("--data-dir={}", directory.path().display())], &[]).expect("they parse");
+        let flags = Flags::read(&[format!("--data-dir={}", directory.path().display())], &[])
+            .expect("they parse");
         let config = Config::new(&flags).expect("a config");
         wait(&config);
         let member = member_dir(&config);

@@ -11,11 +11,15 @@ const IPC_LOCK: u32 = 14;
 /// RLIMIT_MEMLOCK is finite. The member would crash at that limit, so nothing is locked.
 pub fn lock() -> io::Result<()> {
     if !raise_limit() && !has_capability() {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the memory that may be locked is limited (ulimit -l)"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the memory that may be locked is limited (ulimit -l)",
+        ));
     }
     // SAFETY: the call takes plain numbers.
     #[allow(unsafe_code)]
-    let locked = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
+    let locked =
+        unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
     if locked == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -30,5 +34,7 @@ fn raise_limit() -> bool {
 fn has_capability() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    effective.and_then(|text| u64::from_str_radix(text.trim(), 16).ok()).is_some_and(|all| all >> IPC_LOCK & 1 == 1)
+    effective
+        .and_then(|text| u64::from_str_radix(text.trim(), 16).ok())
+        .is_some_and(|all| all >> IPC_LOCK & 1 == 1)
 }

@@ -15,23 +15,23 @@
 //! There are two runtimes, so that a client's big LIST never delays a heartbeat. "consensus" runs
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
 
-mod force_new_cluster;
-mod rejoin;
 mod arenas;
 mod assemble;
-mod new_cluster;
-mod lock_wait;
-mod shutdown;
+mod force_new_cluster;
 mod listeners;
-mod memory;
-pub mod notify;
-mod startup_progress;
-mod ports;
 mod live_takeover;
+mod lock_wait;
+mod memory;
+mod new_cluster;
+pub mod notify;
+mod ports;
+mod rejoin;
 mod results;
-mod tls_setup;
+mod shutdown;
 mod signals;
+mod startup_progress;
 mod tasks;
+mod tls_setup;
 
 use crate::access::TokensError;
 use crate::backup::takeover::{PreparedTakeover, TakeOverError};
@@ -42,25 +42,25 @@ use crate::identity::fenced;
 use crate::names::ETCD_VERSION;
 use crate::names::HUMAN_LOG_TARGET;
 use crate::server::Server;
-use crate::server::consensus::{StartError, peer_diagnosis};
 use crate::server::background::corruption;
 use crate::server::background::publish::{self, PublishError};
+use crate::server::consensus::{StartError, peer_diagnosis};
 use crate::spans::Spans;
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
-use shutdown::shut_down;
 use listeners::Listeners;
-use startup_progress::{StartupPhase, StartupProgress};
 pub use ports::{PortError, Ports};
 pub use results::ResultDispatcher;
 use rusd_network::membership::FencingReason;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::Port;
-pub use tls_setup::{TlsSetupError, TlsSetup};
+use shutdown::shut_down;
 use signals::Signals;
+use startup_progress::{StartupPhase, StartupProgress};
 use std::sync::Arc;
 use std::time::Duration;
+pub use tls_setup::{TlsSetup, TlsSetupError};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
@@ -113,7 +113,10 @@ pub enum BootError {
     ConsensusStopped(String),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    #[error("this member has adopted a new member id, but failed to restart itself; start it again ({0})")]
+    #[error(
+        "this member has adopted a new member id, but failed to restart itself; start it again \
+         ({0})"
+    )]
     Rejoin(String),
     #[error("{}", crate::identity::bootstrap::corrupt(*.0))]
     Inconsistent(u64),
@@ -123,7 +126,10 @@ pub enum BootError {
     OtherIncarnation { member: u64, others: String },
     #[error("{}. Reported by member {peer:x}", crate::identity::bootstrap::split_brain(*.member))]
     SplitBrain { member: u64, peer: u64 },
-    #[error("{0} already belongs to a cluster, so this member does not bootstrap one; start it again to add it there")]
+    #[error(
+        "{0} already belongs to a cluster, so this member does not bootstrap one; start it \
+         again to add it there"
+    )]
     ClusterExists(String),
     #[error("{}. Evidence: {evidence}", crate::identity::bootstrap::rolled_back(*.member))]
     RolledBack { member: u64, evidence: String },
@@ -228,20 +234,32 @@ async fn run_member(
     let progress = StartupProgress::new(config.clone(), secured.dialer.clone());
     let begin = async {
         if let Some(ready) = ready {
-            return Ok(InitialState { stored: ready.stored.clone(), store: StoreSource::TakenOver(Box::new(ready)) });
+            return Ok(InitialState {
+                stored: ready.stored.clone(),
+                store: StoreSource::TakenOver(Box::new(ready)),
+            });
         }
         progress.during(StartupPhase::TakingOver, take_over(&config)).await?;
         let store = StoreSource::Directory(bootstrap::member_dir(&config));
-        let stored = progress.during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer)).await?;
+        let stored = progress
+            .during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer))
+            .await?;
         Ok::<_, BootError>(InitialState { stored, store })
     };
-    let Some(initial_state) = stop.run_until_cancelled(begin).await.transpose()? else { return Ok(()) };
+    let Some(initial_state) = stop.run_until_cancelled(begin).await.transpose()? else {
+        return Ok(());
+    };
     let end = CancellationToken::new();
-    let (api, committed) =
-        match progress.during(StartupPhase::Opening, assemble(config, initial_state, peer, secured, &front, (stop, &end), &progress)).await {
-            Err(BootError::Stopped) => return Ok(()),
-            assembled => assembled?,
-        };
+    let (api, committed) = match progress
+        .during(
+            StartupPhase::Opening,
+            assemble(config, initial_state, peer, secured, &front, (stop, &end), &progress),
+        )
+        .await
+    {
+        Err(BootError::Stopped) => return Ok(()),
+        assembled => assembled?,
+    };
     let server = api.server.clone();
     let listeners = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
     listeners.serve_metrics(metrics)?;
@@ -256,7 +274,10 @@ async fn run_member(
             if !rejoins {
                 // The messages are etcd's. Removal is not a failure, so the exit code is 0.
                 tracing::warn!(error = %BootError::Removed, "server error");
-                tracing::warn!(advice = bootstrap::REJOIN_ADVICE, "data-dir used by this member must be removed");
+                tracing::warn!(
+                    advice = bootstrap::REJOIN_ADVICE,
+                    "data-dir used by this member must be removed"
+                );
             }
             if !is_untouched {
                 bootstrap::mark_removed(&server.engine.directory());
@@ -291,11 +312,18 @@ async fn run_member(
 }
 
 /// Sets up distributed tracing, if it is enabled. Spans are exported on the client runtime.
-fn init_tracing(config: &Config, front: &tokio::runtime::Handle) -> Result<Option<Arc<Spans>>, BootError> {
+fn init_tracing(
+    config: &Config,
+    front: &tokio::runtime::Handle,
+) -> Result<Option<Arc<Spans>>, BootError> {
     let Some(wanted) = &config.tracing else { return Ok(None) };
     let _entered = front.enter();
     let spans = Spans::new(wanted)?;
-    tracing::info!(address = wanted.address, sampled = wanted.sampling_ratio, "distributed tracing setup enabled");
+    tracing::info!(
+        address = wanted.address,
+        sampled = wanted.sampling_ratio,
+        "distributed tracing setup enabled"
+    );
     Ok(Some(Arc::new(spans)))
 }
 
@@ -319,13 +347,23 @@ async fn serve_clients(
 ) -> Result<(), BootError> {
     let server = &listeners.api.server;
     let mut ports = Some((client, client_http));
-    let mut open_ports = || ports.take().map_or(Ok(()), |(client, client_http)| listeners.serve_clients(client, client_http));
+    let mut open_ports = || {
+        ports
+            .take()
+            .map_or(Ok(()), |(client, client_http)| listeners.serve_clients(client, client_http))
+    };
     // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
     // serializable reads and `snapshot save` can get without a quorum.
     let without_quorum = async {
-        if server.config.is_orchestrated && committed.is_some() && !server.config.initial_corrupt_check {
+        if server.config.is_orchestrated
+            && committed.is_some()
+            && !server.config.initial_corrupt_check
+        {
             tokio::time::sleep(server.consensus.timeouts().stall).await;
-            wait_for(|| server.state.applied() >= committed && server.consensus.status().leader == 0).await;
+            wait_for(|| {
+                server.state.applied() >= committed && server.consensus.status().leader == 0
+            })
+            .await;
             open_ports()?;
         }
         std::future::pending().await
@@ -356,7 +394,11 @@ async fn get_ready(
         wait_for(|| server.state.applied() >= committed).await;
         wait_for(|| server.consensus.status().leader != 0).await;
     };
-    if stop.run_until_cancelled(progress.during(StartupPhase::CatchingUp, caught_up)).await.is_none() {
+    if stop
+        .run_until_cancelled(progress.during(StartupPhase::CatchingUp, caught_up))
+        .await
+        .is_none()
+    {
         return Ok(false);
     }
     // Only a restart has anything to compare.
@@ -375,7 +417,11 @@ async fn get_ready(
     tracing::info!(local_member_id = %format_args!("{:x}", server.identity.member_id), cluster_id = %format_args!("{:x}", server.identity.cluster_id),
         "published local member to cluster through raft");
     // The leader of a new cluster decides the cluster version at once, and some clients check it.
-    let _ = tokio::time::timeout(CLUSTER_VERSION_TIMEOUT, wait_for(|| !server.state.cluster_version().is_empty())).await;
+    let _ = tokio::time::timeout(
+        CLUSTER_VERSION_TIMEOUT,
+        wait_for(|| !server.state.cluster_version().is_empty()),
+    )
+    .await;
     Ok(true)
 }
 
@@ -387,8 +433,11 @@ async fn wait_for(condition: impl Fn() -> bool) {
 
 /// Resolves when this member must stop serving: its store or openraft has failed, or it is fenced.
 async fn failure(server: &Server) -> BootError {
-    let (mut store, mut raft, mut fencing) =
-        (server.engine.failure(), server.consensus.failure(), server.consensus.links().fenced.watch());
+    let (mut store, mut raft, mut fencing) = (
+        server.engine.failure(),
+        server.consensus.failure(),
+        server.consensus.links().fenced.watch(),
+    );
     tokio::select! {
         Ok(error) = store.wait_for(Option::is_some) => error.clone().map_or(BootError::ConsensusStopped(String::new()), BootError::Storage),
         Ok(error) = raft.wait_for(Option::is_some) => BootError::ConsensusStopped(error.clone().unwrap_or_default()),
@@ -404,22 +453,36 @@ fn fencing_error(server: &Server, reason: Option<&FencingReason>) -> BootError {
         Some(FencingReason::Wiped) => BootError::Wiped(member),
         Some(FencingReason::OtherIncarnation(others)) => {
             let members = server.state.members();
-            let name = |id: &u64| members.iter().find(|record| record.id == *id).map_or("", |record| &record.name);
-            let others = others.iter().map(|id| format!("{} ({id:x})", name(id))).collect::<Vec<_>>().join(", ");
+            let name = |id: &u64| {
+                members.iter().find(|record| record.id == *id).map_or("", |record| &record.name)
+            };
+            let others = others
+                .iter()
+                .map(|id| format!("{} ({id:x})", name(id)))
+                .collect::<Vec<_>>()
+                .join(", ");
             BootError::OtherIncarnation { member, others }
         }
         Some(FencingReason::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
-        Some(FencingReason::ClusterExists(peer)) => BootError::ClusterExists(peer_diagnosis::name(server, *peer)),
-        Some(FencingReason::RolledBack(evidence)) => BootError::RolledBack { member, evidence: evidence.clone() },
+        Some(FencingReason::ClusterExists(peer)) => {
+            BootError::ClusterExists(peer_diagnosis::name(server, *peer))
+        }
+        Some(FencingReason::RolledBack(evidence)) => {
+            BootError::RolledBack { member, evidence: evidence.clone() }
+        }
         // Counted as in etcd.
-        Some(FencingReason::Diverged(committed)) => BootError::Diverged { member, index: committed.index + 1 },
+        Some(FencingReason::Diverged(committed)) => {
+            BootError::Diverged { member, index: committed.index + 1 }
+        }
         Some(FencingReason::Removed) | None => BootError::Removed,
     }
 }
 
 /// Logs the client URLs and the data dir for the operator, as the last line of startup.
 fn log_summary(config: &Config) {
-    let urls: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/')).collect();
-    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let urls: Vec<&str> =
+        config.listen_client_urls.iter().map(|url| url.as_str().trim_end_matches('/')).collect();
+    let data_dir =
+        std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     tracing::info!(target: HUMAN_LOG_TARGET, "clients are served at {}; the data is in {}", urls.join(" and "), data_dir.display());
 }

@@ -10,7 +10,9 @@ use crate::identity::{self, remote};
 use crate::server::Server;
 use crate::server::consensus::peer_diagnosis;
 use rusd_network::PeerLinks;
-use rusd_network::membership::{BootstrapAction, FencingReason, InitialPeer, GracePeriod, decide_bootstrap};
+use rusd_network::membership::{
+    BootstrapAction, FencingReason, GracePeriod, InitialPeer, decide_bootstrap,
+};
 use rusd_network::timeouts::{PEER_STARTUP_TIMEOUT, SINGLE_MEMBER_DELAY};
 use rusd_transport::port_is_open;
 use std::collections::BTreeMap;
@@ -22,9 +24,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Bootstraps the cluster, unless another initial member has data. `progress` logs what this member
 /// waits for.
-pub async fn bootstrap_cluster(server: Arc<Server>, initial_members: Vec<identity::InitialMember>, progress: Arc<StartupProgress>) {
-    let initial_members: BTreeMap<u64, Vec<String>> = initial_members.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
-    let others: Vec<u64> = initial_members.keys().copied().filter(|id| *id != server.identity.member_id).collect();
+pub async fn bootstrap_cluster(
+    server: Arc<Server>,
+    initial_members: Vec<identity::InitialMember>,
+    progress: Arc<StartupProgress>,
+) {
+    let initial_members: BTreeMap<u64, Vec<String>> =
+        initial_members.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
+    let others: Vec<u64> =
+        initial_members.keys().copied().filter(|id| *id != server.identity.member_id).collect();
     if others.is_empty() {
         tokio::time::sleep(SINGLE_MEMBER_DELAY).await;
     }
@@ -40,7 +48,8 @@ pub async fn bootstrap_cluster(server: Arc<Server>, initial_members: Vec<identit
 /// Waits for a decision. Returns `None` if this member doesn't bootstrap, else whether it campaigns
 /// first.
 async fn decide(server: &Server, others: &[u64], progress: &StartupProgress) -> Option<bool> {
-    let (links, liveness, started) = (server.consensus.links(), server.members.presence(), Instant::now());
+    let (links, liveness, started) =
+        (server.consensus.links(), server.members.presence(), Instant::now());
     let me = server.identity.member_id;
     loop {
         let peer = |id: u64| match liveness.seen(id) {
@@ -49,21 +58,35 @@ async fn decide(server: &Server, others: &[u64], progress: &StartupProgress) -> 
             None => InitialPeer::Absent,
         };
         let initial_members = || others.iter().map(|id| (*id, peer(*id))).collect::<Vec<_>>();
-        let mut decision = decide_bootstrap(me, &initial_members(), if server.config.is_orchestrated { GracePeriod::Unlimited } else { GracePeriod::Running });
+        let mut decision = decide_bootstrap(
+            me,
+            &initial_members(),
+            if server.config.is_orchestrated {
+                GracePeriod::Unlimited
+            } else {
+                GracePeriod::Running
+            },
+        );
         if let BootstrapAction::Wait(missing) = &decision
             && !missing.is_empty()
             && !server.config.is_orchestrated
             && started.elapsed() >= links.timeouts.round_trip.max(Duration::from_secs(2))
             && (started.elapsed() >= PEER_STARTUP_TIMEOUT || !any_is_starting(links, missing).await)
         {
-            tracing::info!(missing = list(server, missing), "bootstrapping the cluster without the unreachable members");
+            tracing::info!(
+                missing = list(server, missing),
+                "bootstrapping the cluster without the unreachable members"
+            );
             decision = decide_bootstrap(me, &initial_members(), GracePeriod::Elapsed);
         }
         progress.bootstrap_wait(match decision {
             BootstrapAction::Bootstrap { first } => return Some(first),
             BootstrapAction::Follow(from, origin) => {
                 server.roster.belong_to(origin);
-                tracing::info!(from = format!("{from:x}"), "another initial member has data; this empty member will replicate them");
+                tracing::info!(
+                    from = format!("{from:x}"),
+                    "another initial member has data; this empty member will replicate them"
+                );
                 return None;
             }
             BootstrapAction::Exit(other) => {
@@ -71,16 +94,20 @@ async fn decide(server: &Server, others: &[u64], progress: &StartupProgress) -> 
                 return None;
             }
             BootstrapAction::Conflict(ids) => Some(format!(
-                "cannot form a cluster: these initial members have different data: {}. Stop those whose data should not be used",
+                "cannot form a cluster: these initial members have different data: {}. Stop \
+                 those whose data should not be used",
                 list(server, &ids)
             )),
             // A missing quorum is logged elsewhere.
             BootstrapAction::Wait(ids) if ids.is_empty() => None,
-            BootstrapAction::Wait(ids) if server.config.is_orchestrated => {
-                Some(format!("waiting for all initial members, since an absent one may have the cluster's data: {}", list(server, &ids)))
-            }
+            BootstrapAction::Wait(ids) if server.config.is_orchestrated => Some(format!(
+                "waiting for all initial members, since an absent one may have the \
+                     cluster's data: {}",
+                list(server, &ids)
+            )),
             BootstrapAction::Wait(ids) => Some(format!(
-                "waiting for initial members whose peer port is open but that do not respond yet: {}. One may be reading a backup",
+                "waiting for initial members whose peer port is open but that do not respond \
+                 yet: {}. One may be reading a backup",
                 list(server, &ids)
             )),
         });
@@ -89,7 +116,11 @@ async fn decide(server: &Server, others: &[u64], progress: &StartupProgress) -> 
 }
 
 fn list(server: &Server, members: &[u64]) -> String {
-    members.iter().map(|id| format!("{} ({id:x})", peer_diagnosis::name(server, *id))).collect::<Vec<_>>().join(", ")
+    members
+        .iter()
+        .map(|id| format!("{} ({id:x})", peer_diagnosis::name(server, *id)))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Whether one of these members has an open port, but neither responds nor rejects, like a process
@@ -97,7 +128,8 @@ fn list(server: &Server, members: &[u64]) -> String {
 async fn any_is_starting(links: &PeerLinks, missing: &[u64]) -> bool {
     let each = missing.iter().map(|id| async {
         let (urls, timeouts) = (links.table.to_dial(*id), links.timeouts);
-        port_is_open(&urls, timeouts.election).await && remote::is_unresponsive(&links.dialer, &urls, timeouts.round_trip).await
+        port_is_open(&urls, timeouts.election).await
+            && remote::is_unresponsive(&links.dialer, &urls, timeouts.round_trip).await
     });
     futures::future::join_all(each).await.contains(&true)
 }

@@ -16,7 +16,11 @@ pub fn ready() {
 /// Reports why clients aren't served yet, and extends the start timeout. Must be repeated well
 /// within `TIMEOUT_EXTENSION`.
 pub fn waiting(status: &str) {
-    send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n", TIMEOUT_EXTENSION.as_micros(), status.replace('\n', " ")));
+    send(&format!(
+        "EXTEND_TIMEOUT_USEC={}\nSTATUS={}\n",
+        TIMEOUT_EXTENSION.as_micros(),
+        status.replace('\n', " ")
+    ));
 }
 
 /// Reports that the member is stopping, and what it waits for.

@@ -1,7 +1,7 @@
 //! Port binding. All ports are bound first, so a process that can't get one exits at once and
 //! touches no data. Clients can connect to a bound port that isn't served yet, and wait.
 
-use super::tls_setup::{TlsSetup, CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES};
+use super::tls_setup::{CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES, TlsSetup};
 use crate::config::text::os_error_text;
 use crate::config::{Config, urls};
 use rusd_transport::Port;
@@ -37,9 +37,13 @@ impl PortError {
     /// Returns the remedy, if one is known.
     pub fn advice(&self) -> Option<String> {
         let taken = self.error.kind() == io::ErrorKind::AddrInUse;
-        let port = self.url.port_or_known_default().filter(|_| taken && !urls::is_unix(self.url.scheme()))?;
+        let port = self
+            .url
+            .port_or_known_default()
+            .filter(|_| taken && !urls::is_unix(self.url.scheme()))?;
         Some(format!(
-            "another process has port {port}, possibly a running member: `ss -ltnp sport = :{port}` shows it, --{} selects another port",
+            "another process has port {port}, possibly a running member: `ss -ltnp sport = \
+             :{port}` shows it, --{} selects another port",
             self.flag
         ))
     }
@@ -48,7 +52,11 @@ impl PortError {
 fn target(url: &Url) -> String {
     match urls::is_unix(url.scheme()) {
         true => format!("unix {}", urls::unix_path(url).display()),
-        false => format!("tcp {}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0)),
+        false => format!(
+            "tcp {}:{}",
+            url.host_str().unwrap_or_default(),
+            url.port_or_known_default().unwrap_or(0)
+        ),
     }
 }
 
@@ -56,21 +64,42 @@ impl Ports {
     /// Binds all ports. If one of them fails, none stays bound.
     pub fn bind(config: &Config, secured: &TlsSetup) -> Result<Self, PortError> {
         let each = |flag: &'static str, urls: &[Url], acceptor: Option<&Arc<Acceptor>>| {
-            let schemes = if flag.starts_with("listen-client") { CLIENT_TLS_SCHEMES } else { PEER_TLS_SCHEMES };
+            let schemes = if flag.starts_with("listen-client") {
+                CLIENT_TLS_SCHEMES
+            } else {
+                PEER_TLS_SCHEMES
+            };
             bind(flag, urls, acceptor.map(|acceptor| (schemes, acceptor)), config.socket_reuse_port)
         };
         Ok(Self {
             peer: each("listen-peer-urls", &config.listen_peer_urls, secured.peers.as_ref())?,
-            client: each("listen-client-urls", &config.listen_client_urls, secured.clients.as_ref())?,
-            client_http: each("listen-client-http-urls", &config.listen_client_http_urls, secured.clients.as_ref())?,
-            metrics: each("listen-metrics-urls", &config.listen_metrics_urls, secured.metrics.as_ref())?,
+            client: each(
+                "listen-client-urls",
+                &config.listen_client_urls,
+                secured.clients.as_ref(),
+            )?,
+            client_http: each(
+                "listen-client-http-urls",
+                &config.listen_client_http_urls,
+                secured.clients.as_ref(),
+            )?,
+            metrics: each(
+                "listen-metrics-urls",
+                &config.listen_metrics_urls,
+                secured.metrics.as_ref(),
+            )?,
         })
     }
 }
 
 /// Binds the ports of one flag. URLs with and without TLS may share a port. `tls` has the schemes
 /// that mean TLS, and the acceptor for the handshakes.
-fn bind(flag: &'static str, urls: &[Url], tls: Option<(&[&str], &Arc<Acceptor>)>, reuse_port: bool) -> Result<Vec<Port>, PortError> {
+fn bind(
+    flag: &'static str,
+    urls: &[Url],
+    tls: Option<(&[&str], &Arc<Acceptor>)>,
+    reuse_port: bool,
+) -> Result<Vec<Port>, PortError> {
     let mut addresses: Vec<(String, &Url)> = Vec::new();
     for url in urls {
         let address = target(url);
@@ -79,11 +108,21 @@ fn bind(flag: &'static str, urls: &[Url], tls: Option<(&[&str], &Arc<Acceptor>)>
         }
     }
     let port = |(address, url): (String, &Url)| {
-        let port = Port::bind(url, reuse_port).map_err(|error| PortError { flag, url: url.clone(), error })?;
+        let port = Port::bind(url, reuse_port).map_err(|error| PortError {
+            flag,
+            url: url.clone(),
+            error,
+        })?;
         let Some((schemes, acceptor)) = tls else { return Ok(port) };
-        let (secure, plain): (Vec<&Url>, Vec<&Url>) =
-            urls.iter().filter(|other| target(other) == address).partition(|url| schemes.contains(&url.scheme()));
-        Ok(if secure.is_empty() { port } else { port.with_tls(acceptor.clone(), !plain.is_empty()) })
+        let (secure, plain): (Vec<&Url>, Vec<&Url>) = urls
+            .iter()
+            .filter(|other| target(other) == address)
+            .partition(|url| schemes.contains(&url.scheme()));
+        Ok(if secure.is_empty() {
+            port
+        } else {
+            port.with_tls(acceptor.clone(), !plain.is_empty())
+        })
     };
     addresses.into_iter().map(port).collect()
 }
@@ -108,7 +147,11 @@ mod tests {
             &[],
         )
         .expect("they parse");
-        let error = Ports::bind(&Config::new(&flags).expect("a config"), &TlsSetup::default()).expect_err("it is taken");
-        assert_eq!((error.flag, error.to_string()), ("listen-metrics-urls", format!("listen tcp {taken}: bind: address already in use")));
+        let error = Ports::bind(&Config::new(&flags).expect("a config"), &TlsSetup::default())
+            .expect_err("it is taken");
+        assert_eq!(
+            (error.flag, error.to_string()),
+            ("listen-metrics-urls", format!("listen tcp {taken}: bind: address already in use"))
+        );
     }
 }

@@ -77,6 +77,9 @@ mod tests {
         let end = at(2, 10);
         assert!(!is_after(at(1, 3), end) && !is_after(end, end));
         assert!(is_after(at(2, 11), end) && is_after(at(3, 9), end));
-        assert!(is_after(at(1, 11), end), "a later leader may commit what an earlier one had appended elsewhere");
+        assert!(
+            is_after(at(1, 11), end),
+            "a later leader may commit what an earlier one had appended elsewhere"
+        );
     }
 }

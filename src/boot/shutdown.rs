@@ -53,7 +53,10 @@ impl ShutdownStep {
                 what = format!("{what} (connections: {})", serve::clients());
             }
             let so_far = format_duration(reminder.elapsed());
-            tracing::info!(so_far, "still shutting down: waiting for {what}; send a second signal to stop waiting");
+            tracing::info!(
+                so_far,
+                "still shutting down: waiting for {what}; send a second signal to stop waiting"
+            );
             notify::stopping(&format!("shutting down: waiting for {what}"));
         }
     }
@@ -63,7 +66,12 @@ const CLIENTS: &str = "client requests to finish";
 
 /// Shuts the member down. A `healthy` one transfers leadership first. Requests may continue for
 /// `drain_timeout`.
-pub async fn shut_down(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals) {
+pub async fn shut_down(
+    listeners: &Listeners,
+    healthy: bool,
+    drain_timeout: Duration,
+    signals: &Signals,
+) {
     let step = ShutdownStep::default();
     tokio::select! {
         () = steps(listeners, healthy, drain_timeout, signals, &step) => {}
@@ -71,7 +79,13 @@ pub async fn shut_down(listeners: &Listeners, healthy: bool, drain_timeout: Dura
     }
 }
 
-async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, signals: &Signals, step: &ShutdownStep) {
+async fn steps(
+    listeners: &Listeners,
+    healthy: bool,
+    drain_timeout: Duration,
+    signals: &Signals,
+    step: &ShutdownStep,
+) {
     let server = &listeners.api.server;
     notify::stopping("shutting down");
     listeners.shutdown.cancel();
@@ -81,7 +95,10 @@ async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, si
         signals.force.run_until_cancelled(transfer_leadership(server)).await;
     }
     step.set(CLIENTS);
-    let _ = signals.force.run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait())).await;
+    let _ = signals
+        .force
+        .run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait()))
+        .await;
     step.set("the disk");
     if healthy {
         // A single member is still the leader here, and no client can renew a lease any more.
@@ -96,7 +113,9 @@ async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, si
     };
     match tokio::task::spawn_blocking(close).await {
         Ok(Ok(())) => tracing::info!("closed the member"),
-        Ok(Err(error)) if healthy => tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log"),
+        Ok(Err(error)) if healthy => {
+            tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log")
+        }
         _ => {}
     }
 }
@@ -104,7 +123,11 @@ async fn steps(listeners: &Listeners, healthy: bool, drain_timeout: Duration, si
 /// Transfers leadership, so that the other members don't have to wait for an election.
 async fn transfer_leadership(server: &Server) {
     let is_leader = server.consensus.believed_leader() == server.identity.member_id;
-    let others = server.state.members().iter().any(|member| member.id != server.identity.member_id && !member.is_learner);
+    let others = server
+        .state
+        .members()
+        .iter()
+        .any(|member| member.id != server.identity.member_id && !member.is_learner);
     if !is_leader || !others {
         return;
     }

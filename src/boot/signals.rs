@@ -30,7 +30,8 @@ impl Signals {
     pub fn listen() -> Result<Self, BootError> {
         let signals = Self::default();
         for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-            let (mut stream, signals) = (signal(kind).map_err(BootError::Signals)?, signals.clone());
+            let (mut stream, signals) =
+                (signal(kind).map_err(BootError::Signals)?, signals.clone());
             tokio::spawn(async move {
                 while stream.recv().await.is_some() {
                     signals.handle(kind.as_raw_value());
@@ -46,7 +47,11 @@ impl Signals {
             tracing::info!(signal, "received signal; shutting down");
             self.stop.cancel();
         } else if first.elapsed() >= DEBOUNCE_INTERVAL && !self.force.is_cancelled() {
-            tracing::warn!(signal, "received another signal; shutting down without waiting for clients or other members");
+            tracing::warn!(
+                signal,
+                "received another signal; shutting down without waiting for clients or other \
+                 members"
+            );
             self.force.cancel();
         }
     }

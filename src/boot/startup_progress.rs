@@ -14,7 +14,7 @@ use crate::config::{Config, Discovery};
 use crate::server::Server;
 use crate::server::consensus::peer_diagnosis;
 use parking_lot::Mutex;
-use rusd_storage::progress::{ProgressTracker, LogBackoff, format_duration};
+use rusd_storage::progress::{LogBackoff, ProgressTracker, format_duration};
 use rusd_transport::Dialer;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -72,7 +72,16 @@ impl StartupProgress {
     /// Starts the clock.
     pub fn new(config: Arc<Config>, dialer: Dialer) -> Arc<Self> {
         let (opening, server, bootstrap_wait, applied, applying) = Default::default();
-        Arc::new(Self { config, dialer, opening, server, bootstrap_wait, applied, applying, reminder: Mutex::default() })
+        Arc::new(Self {
+            config,
+            dialer,
+            opening,
+            server,
+            bootstrap_wait,
+            applied,
+            applying,
+            reminder: Mutex::default(),
+        })
     }
 
     /// Sets the server. Only the first call has an effect.
@@ -142,8 +151,12 @@ impl StartupProgress {
             return Some(WaitReason::Working(description));
         }
         match (phase, self.server.get()) {
-            (StartupPhase::CatchingUp | StartupPhase::Publishing, Some(server)) => Some(self.catch_up_wait_reason(phase, server).await),
-            (StartupPhase::TakingOver, _) => Some(WaitReason::Working("taking over the data of an etcd".into())),
+            (StartupPhase::CatchingUp | StartupPhase::Publishing, Some(server)) => {
+                Some(self.catch_up_wait_reason(phase, server).await)
+            }
+            (StartupPhase::TakingOver, _) => {
+                Some(WaitReason::Working("taking over the data of an etcd".into()))
+            }
             (StartupPhase::Identity, _) => Some(self.identity_wait_reason().await),
             _ => Some(WaitReason::Working("preparing the data".into())),
         }
@@ -152,14 +165,28 @@ impl StartupProgress {
     /// Describes what a member without an identity is querying.
     async fn identity_wait_reason(&self) -> WaitReason {
         match &self.config.discovery {
-            Discovery::Registry(_) => return WaitReason::Peers("waiting for the other members in the discovery service".into()),
-            Discovery::Domain(domain) => return WaitReason::Working(format!("looking for the members of the cluster by DNS: {}", domain.name)),
+            Discovery::Registry(_) => {
+                return WaitReason::Peers(
+                    "waiting for the other members in the discovery service".into(),
+                );
+            }
+            Discovery::Domain(domain) => {
+                return WaitReason::Working(format!(
+                    "looking for the members of the cluster by DNS: {}",
+                    domain.name
+                ));
+            }
             _ => {}
         }
-        let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-        let each = others.map(|(name, urls)| async move { format!("{name} {}", peer_diagnosis::diagnose_urls(&self.dialer, urls, 0).await) });
+        let others =
+            self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
+        let each = others.map(|(name, urls)| async move {
+            format!("{name} {}", peer_diagnosis::diagnose_urls(&self.dialer, urls, 0).await)
+        });
         let responses = futures::future::join_all(each).await.join("; ");
-        WaitReason::Working(format!("requesting this member's identity from its peers. {responses}"))
+        WaitReason::Working(format!(
+            "requesting this member's identity from its peers. {responses}"
+        ))
     }
 
     async fn catch_up_wait_reason(&self, phase: StartupPhase, server: &Server) -> WaitReason {
@@ -169,7 +196,8 @@ impl StartupProgress {
         }
         if status.applied < status.committed {
             let first = *self.applied.get_or_init(|| status.applied);
-            let (done, total) = (status.applied.saturating_sub(first), status.committed.saturating_sub(first));
+            let (done, total) =
+                (status.applied.saturating_sub(first), status.committed.saturating_sub(first));
             if self.applying.describe().is_none() {
                 self.applying.begin("applying the log", done, total);
             }
@@ -179,7 +207,9 @@ impl StartupProgress {
         }
         let leader = peer_diagnosis::name(server, status.leader);
         WaitReason::Working(match phase {
-            StartupPhase::Publishing => format!("waiting for this member's name and URLs to be published; the leader is {leader}"),
+            StartupPhase::Publishing => format!(
+                "waiting for this member's name and URLs to be published; the leader is {leader}"
+            ),
             _ => format!("waiting for the log of the leader {leader}"),
         })
     }
@@ -187,24 +217,36 @@ impl StartupProgress {
 
 /// Reports why there is no leader, and which voters are unreachable.
 async fn leader_wait_reason(server: &Server) -> WaitReason {
-    let (me, members, table) = (server.identity.member_id, server.state.members(), &server.consensus.links().table);
+    let (me, members, table) =
+        (server.identity.member_id, server.state.members(), &server.consensus.links().table);
     let record = |id: u64| members.iter().find(|member| member.id == id);
     let mut others = table.ids();
     others.retain(|id| *id != me && record(*id).is_none_or(|member| !member.is_learner));
     others.sort_unstable();
-    let missing: Vec<u64> = others.iter().copied().filter(|id| server.members.presence().seen(*id).is_none()).collect();
+    let missing: Vec<u64> =
+        others.iter().copied().filter(|id| server.members.presence().seen(*id).is_none()).collect();
     let voters = others.len() + usize::from(record(me).is_none_or(|member| !member.is_learner));
     let (reachable, needed) = (voters - missing.len(), voters / 2 + 1);
-    let details = if missing.is_empty() { String::new() } else { format!(". {}", peer_diagnosis::describe(server, &missing).await) };
+    let details = if missing.is_empty() {
+        String::new()
+    } else {
+        format!(". {}", peer_diagnosis::describe(server, &missing).await)
+    };
     if reachable < needed {
         return WaitReason::Peers(format!(
-            "waiting for a quorum: {reachable} of {voters} voters reachable, {needed} needed{details}"
+            "waiting for a quorum: {reachable} of {voters} voters reachable, {needed} \
+             needed{details}"
         ));
     }
     let is_new = members.is_empty();
     WaitReason::Working(match is_new {
-        true => format!("waiting for a leader to replicate to this member; {reachable} of {voters} voters reachable{details}"),
-        false => format!("waiting for a leader election; {reachable} of {voters} voters reachable{details}"),
+        true => format!(
+            "waiting for a leader to replicate to this member; {reachable} of {voters} voters \
+             reachable{details}"
+        ),
+        false => format!(
+            "waiting for a leader election; {reachable} of {voters} voters reachable{details}"
+        ),
     })
 }
 
@@ -217,7 +259,8 @@ struct ResourceUsage {
 
 impl ResourceUsage {
     fn so_far() -> Self {
-        let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+        let read =
+            |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         Self::read(&read("stat"), &read("io"))
     }
 
@@ -226,13 +269,20 @@ impl ResourceUsage {
         // The process name is in parentheses and may contain spaces. User and system time are
         // fields 14 and 15.
         let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-        let bytes = io.lines().filter_map(|line| line.strip_prefix("read_bytes: ").or_else(|| line.strip_prefix("write_bytes: ")));
-        let sum = |numbers: &mut dyn Iterator<Item = &str>| numbers.filter_map(|number| number.parse::<u64>().ok()).sum();
+        let bytes = io.lines().filter_map(|line| {
+            line.strip_prefix("read_bytes: ").or_else(|| line.strip_prefix("write_bytes: "))
+        });
+        let sum = |numbers: &mut dyn Iterator<Item = &str>| {
+            numbers.filter_map(|number| number.parse::<u64>().ok()).sum()
+        };
         Self { ticks: sum(&mut times.into_iter()), disk_bytes: sum(&mut bytes.into_iter()) }
     }
 
     fn since(&self, before: &Self) -> Self {
-        Self { ticks: self.ticks.saturating_sub(before.ticks), disk_bytes: self.disk_bytes.saturating_sub(before.disk_bytes) }
+        Self {
+            ticks: self.ticks.saturating_sub(before.ticks),
+            disk_bytes: self.disk_bytes.saturating_sub(before.disk_bytes),
+        }
     }
 
     fn shows_progress(&self) -> bool {
@@ -246,9 +296,16 @@ mod tests {
 
     #[test]
     fn cpu_or_disk_use_counts_as_progress() {
-        let stat = |user: u64, system: u64| format!("7 (a (b) c) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 9 0 100 5 6\n");
+        let stat = |user: u64, system: u64| {
+            format!(
+                "7 (a (b) c) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 9 0 100 5 6\n"
+            )
+        };
         let io = |read: u64, written: u64| {
-            format!("rchar: 9\nwchar: 9\nsyscr: 1\nsyscw: 1\nread_bytes: {read}\nwrite_bytes: {written}\ncancelled_write_bytes: 4096\n")
+            format!(
+                "rchar: 9\nwchar: 9\nsyscr: 1\nsyscw: 1\nread_bytes: {read}\nwrite_bytes: \
+                 {written}\ncancelled_write_bytes: 4096\n"
+            )
         };
         let before = ResourceUsage::read(&stat(100, 10), &io(5, 6));
         assert_eq!(before, ResourceUsage { ticks: 110, disk_bytes: 11 });
@@ -259,7 +316,11 @@ mod tests {
             (stat(100, 10), io(1 << 20, 6), true),
             (String::new(), String::new(), false),
         ] {
-            assert_eq!(ResourceUsage::read(&stat, &io).since(&before).shows_progress(), is_progressing, "{stat}{io}");
+            assert_eq!(
+                ResourceUsage::read(&stat, &io).since(&before).shows_progress(),
+                is_progressing,
+                "{stat}{io}"
+            );
         }
     }
 }

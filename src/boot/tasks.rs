@@ -10,8 +10,8 @@
 //! | [`for_bootstrap`] | consensus | once peers are served | when done, or with openraft |
 //!
 //! Some long-lived tasks are spawned elsewhere: one per port (`listeners.rs`), one that closes
-//! streams without a leader (`src/grpc/middleware/prechecks.rs`), and the signal handlers (`signals.rs`).
-//! Short-lived tasks are spawned where their work is.
+//! streams without a leader (`src/grpc/middleware/prechecks.rs`), and the signal handlers
+//! (`signals.rs`). Short-lived tasks are spawned where their work is.
 
 use super::new_cluster;
 use super::startup_progress::StartupProgress;
@@ -19,10 +19,12 @@ use crate::grpc::Api;
 use crate::identity::InitialMember;
 use crate::metrics::recent;
 use crate::server::Server;
-use crate::server::consensus::log_purging::LogPurger;
-use crate::server::consensus::{fast_failover, election, heartbeats, quorum_loss};
 use crate::server::background::compactor::{self, Compactor};
-use crate::server::background::{backups, cluster_version, corruption, publish, self_check, slow_disk, space, revision_times};
+use crate::server::background::{
+    backups, cluster_version, corruption, publish, revision_times, self_check, slow_disk, space,
+};
+use crate::server::consensus::log_purging::LogPurger;
+use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::members::fencing;
 use crate::watch::history::StateHistory;
@@ -44,7 +46,11 @@ struct TaskGroup<'a> {
 
 impl TaskGroup<'_> {
     /// Starts a task that gets the token, and may finish its current work before it exits.
-    fn start<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, task: impl FnOnce(CancellationToken) -> F) {
+    fn start<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl FnOnce(CancellationToken) -> F,
+    ) {
         let work = task(self.end.clone());
         self.runtime.spawn(async move {
             tracing::trace!(task = name, "task started");
@@ -54,7 +60,11 @@ impl TaskGroup<'_> {
     }
 
     /// Starts a task that is dropped on cancellation, at any await point.
-    fn start_cancellable(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    fn start_cancellable(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         self.start(name, |end| async move {
             end.run_until_cancelled(task).await;
         });
@@ -75,14 +85,20 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start("leader discovery", |_| consensus.clone().refresh_leader_cache());
     group.start_cancellable("heartbeats", heartbeats::run(consensus.clone()));
     // The cluster that this member was restored from may still run.
-    let is_just_restored = server.state.origin().is_restored() && server.state.members().iter().all(|member| member.data_dir_id == 0);
+    let is_just_restored = server.state.origin().is_restored()
+        && server.state.members().iter().all(|member| member.data_dir_id == 0);
     let delay = if is_just_restored { SINGLE_MEMBER_DELAY } else { Duration::ZERO };
-    group.start_cancellable("election timer", election::run(consensus.clone(), server.config.early_election, delay));
+    group.start_cancellable(
+        "election timer",
+        election::run(consensus.clone(), server.config.early_election, delay),
+    );
     group.start_cancellable("forwarding", forwarding);
     group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
     group.start("pings", |end| liveness.clone().run(end));
     group.start("dead leaders", |_| fast_failover::watch(consensus.clone(), liveness.clone()));
-    group.start("returning members", |_| consensus.clone().reset_backoff_on_reconnect(liveness.clone()));
+    group.start("returning members", |_| {
+        consensus.clone().reset_backoff_on_reconnect(liveness.clone())
+    });
     group.start_cancellable("pending voter promotion", server.members.clone().promote_pending());
     group.start_cancellable("fencing", fencing::watch(consensus.clone(), server.state.clone()));
     group.start("log purging", |_| LogPurger::of(server).run());
@@ -97,39 +113,73 @@ pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) 
     watches.start("watch dispatcher", |end| api.hub.clone().dispatch(end));
     watches.start("unsynced watchers", |end| api.hub.clone().catch_up(end));
     let api = api.clone();
-    watches.start_cancellable("recent metrics", async move { recent::run_sampler(&api.metrics, &api.server, &api.hub).await });
+    watches.start_cancellable("recent metrics", async move {
+        recent::run_sampler(&api.metrics, &api.server, &api.hub).await
+    });
 }
 
 /// Starts the background tasks. Leader-only ones sleep on a follower. `unnamed` are initial members
 /// whose names this member publishes if they don't.
-pub fn for_background_work(server: &Arc<Server>, unnamed: Vec<InitialMember>, stop: &CancellationToken) {
+pub fn for_background_work(
+    server: &Arc<Server>,
+    unnamed: Vec<InitialMember>,
+    stop: &CancellationToken,
+) {
     let group = TaskGroup { runtime: &Handle::current(), end: stop };
-    let (history, leadership) = (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
+    let (history, leadership) =
+        (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
     let compactor = Compactor::new(server.config.auto_compaction, history, leadership);
     group.start("auto compaction", |stop| compactor.run(stop));
     group.start("garbage collection", |stop| compactor::collect_garbage(server.clone(), stop));
     group.start("certificates", |stop| server.certificates.clone().watch(stop));
-    group.start("self-check", |stop| self_check::run(server.engine.clone(), server.state.clone(), self_check::ScrubPace::default(), stop));
-    group.start_background("cluster version", server, |server| Box::pin(cluster_version::decide(server, server.members.presence())));
-    group.start_background("downgrade completion", server, |server| Box::pin(cluster_version::finish_downgrades(server, server.members.presence())));
-    group.start_background("cluster version log", server, |server| Box::pin(cluster_version::log_changes(server)));
+    group.start("self-check", |stop| {
+        self_check::run(
+            server.engine.clone(),
+            server.state.clone(),
+            self_check::ScrubPace::default(),
+            stop,
+        )
+    });
+    group.start_background("cluster version", server, |server| {
+        Box::pin(cluster_version::decide(server, server.members.presence()))
+    });
+    group.start_background("downgrade completion", server, |server| {
+        Box::pin(cluster_version::finish_downgrades(server, server.members.presence()))
+    });
+    group.start_background("cluster version log", server, |server| {
+        Box::pin(cluster_version::log_changes(server))
+    });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
     group.start_background("space reclamation", server, |server| Box::pin(space::reclaim(server)));
-    group.start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));
-    group.start_background("corruption check under an alarm", server, |server| Box::pin(corruption::verify_alarm(server)));
+    group
+        .start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));
+    group.start_background("corruption check under an alarm", server, |server| {
+        Box::pin(corruption::verify_alarm(server))
+    });
     group.start_background("backups", server, |server| Box::pin(backups::run(server)));
-    group.start_background("revision timestamps", server, |server| Box::pin(revision_times::sample(server)));
+    group.start_background("revision timestamps", server, |server| {
+        Box::pin(revision_times::sample(server))
+    });
     if !unnamed.is_empty() {
         let server = server.clone();
-        group.start_cancellable("initial member names", async move { publish::publish_initial_names(&server, &unnamed).await });
+        group.start_cancellable("initial member names", async move {
+            publish::publish_initial_names(&server, &unnamed).await
+        });
     }
 }
 
 /// Starts the one-off task of an empty member: it bootstraps the cluster, unless another initial
 /// member has data.
-pub fn for_bootstrap(server: &Arc<Server>, initial_members: Vec<InitialMember>, progress: &Arc<StartupProgress>) {
+pub fn for_bootstrap(
+    server: &Arc<Server>,
+    initial_members: Vec<InitialMember>,
+    progress: &Arc<StartupProgress>,
+) {
     let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
-    group.start_cancellable("bootstrap", new_cluster::bootstrap_cluster(server.clone(), initial_members, progress.clone()));
+    group.start_cancellable(
+        "bootstrap",
+        new_cluster::bootstrap_cluster(server.clone(), initial_members, progress.clone()),
+    );
 }

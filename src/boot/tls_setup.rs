@@ -1,10 +1,12 @@
 //! TLS setup: builds the acceptors for the ports and the dialer for peer connections from the
 //! flags.
 
-use crate::config::{Config, AutoTls, SideTls};
+use crate::config::{AutoTls, Config, SideTls};
 use crate::server::background::certificates::Certificates;
 use rusd_transport::Dialer;
-use rusd_transport::tls::{Acceptor, Connector, GenerateError, PairFiles, Settings, TlsError, generate};
+use rusd_transport::tls::{
+    Acceptor, Connector, GenerateError, PairFiles, Settings, TlsError, generate,
+};
 use std::sync::Arc;
 
 /// Schemes that mean TLS on client ports.
@@ -52,9 +54,16 @@ impl TlsSetup {
     /// Returns the certificates that this member presents.
     pub fn certificates(&self) -> Certificates {
         // Metrics ports present the same certificate as client ports.
-        let clients = self.clients.as_ref().or(self.metrics.as_ref()).map(|acceptor| ("client", acceptor.clone()));
+        let clients = self
+            .clients
+            .as_ref()
+            .or(self.metrics.as_ref())
+            .map(|acceptor| ("client", acceptor.clone()));
         let peers = self.peers.as_ref().map(|acceptor| ("peer", acceptor.clone()));
-        Certificates { serving: clients.into_iter().chain(peers).collect(), dialing: self.dialer.tls().cloned() }
+        Certificates {
+            serving: clients.into_iter().chain(peers).collect(),
+            dialing: self.dialer.tls().cloned(),
+        }
     }
 
     /// Reads or generates the certificates.
@@ -63,9 +72,15 @@ impl TlsSetup {
     /// The certificates are unusable, or can't be generated.
     pub fn new(config: &Config) -> Result<Self, TlsSetupError> {
         let security = &config.security;
-        let has = |urls: &[url::Url], schemes: &[&str]| urls.iter().any(|url| schemes.contains(&url.scheme()));
-        let for_clients = has(&config.listen_client_urls, CLIENT_TLS_SCHEMES) || has(&config.listen_client_http_urls, CLIENT_TLS_SCHEMES);
-        let (for_metrics, for_peers) = (has(&config.listen_metrics_urls, PEER_TLS_SCHEMES), has(&config.listen_peer_urls, PEER_TLS_SCHEMES));
+        let has = |urls: &[url::Url], schemes: &[&str]| {
+            urls.iter().any(|url| schemes.contains(&url.scheme()))
+        };
+        let for_clients = has(&config.listen_client_urls, CLIENT_TLS_SCHEMES)
+            || has(&config.listen_client_http_urls, CLIENT_TLS_SCHEMES);
+        let (for_metrics, for_peers) = (
+            has(&config.listen_metrics_urls, PEER_TLS_SCHEMES),
+            has(&config.listen_peer_urls, PEER_TLS_SCHEMES),
+        );
         let clients = settings("client", &security.clients, for_clients || for_metrics)?;
         let peers = settings("peer", &security.peers, for_peers)?;
         let acceptor = |side, settings: &Settings, wanted: bool| {
@@ -77,7 +92,8 @@ impl TlsSetup {
         // Without settings the default dialer uses the system's trust store, which is loaded only
         // when an `https` URL is dialled.
         if (Settings { check_addresses: false, ..peers.clone() }) != Settings::default() {
-            let connector = Connector::new(&peers).map_err(|error| TlsSetupError::Tls { side: "peer", error })?;
+            let connector = Connector::new(&peers)
+                .map_err(|error| TlsSetupError::Tls { side: "peer", error })?;
             dialer = Dialer::new(Arc::new(connector));
         }
         Ok(Self {
@@ -91,9 +107,10 @@ impl TlsSetup {
 
 fn settings(side: &'static str, from: &SideTls, wanted: bool) -> Result<Settings, TlsSetupError> {
     let pair = match &from.generated {
-        Some(AutoTls { directory, hosts, valid_years }) if wanted => {
-            Some(generate(directory, hosts, *valid_years).map_err(|error| TlsSetupError::Generated { side, error })?)
-        }
+        Some(AutoTls { directory, hosts, valid_years }) if wanted => Some(
+            generate(directory, hosts, *valid_years)
+                .map_err(|error| TlsSetupError::Generated { side, error })?,
+        ),
         _ => from.settings.pair.clone(),
     };
     if let Some(PairFiles { certificate, key }) = pair.as_ref().filter(|_| wanted) {

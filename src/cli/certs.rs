@@ -13,7 +13,9 @@
 
 use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use rusd_transport::tls::{CertificateAuthority, Certificate, IssueError, Subject, PairFiles, PrivateKey};
+use rusd_transport::tls::{
+    Certificate, CertificateAuthority, IssueError, PairFiles, PrivateKey, Subject,
+};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
@@ -29,7 +31,12 @@ const DEFAULT_DAYS: &str = "365";
 
 pub fn command() -> Command {
     let days = |name: &'static str, default: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name("N").value_parser(value_parser!(u32).range(1..)).default_value(default).help(help)
+        Arg::new(name)
+            .long(name)
+            .value_name("N")
+            .value_parser(value_parser!(u32).range(1..))
+            .default_value(default)
+            .help(help)
     };
     let repeatable = |name: &'static str, value: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(value).action(ArgAction::Append).help(help)
@@ -37,10 +44,26 @@ pub fn command() -> Command {
     Command::new("certs")
         .about("Create a CA and issue or renew TLS certificates for members and clients")
         .after_help(
-            "rusd certs pki --member a=10.0.0.1,a.example --member b=10.0.0.2 --client root\n    Creates ca.crt, member-a.crt, member-b.crt and root.crt in the directory pki, each with its private key (.key).\n    With authentication enabled, a client's name is its user name. Existing files are kept.\n\nrusd certs pki --renew\n    Renews every certificate signed by the CA in pki. Members reload their certificates without a restart.\n\nKeep ca.key off the members' hosts: it can be used to impersonate any member or user.",
+            "rusd certs pki --member a=10.0.0.1,a.example --member b=10.0.0.2 --client \
+             root\n    Creates ca.crt, member-a.crt, member-b.crt and root.crt in the directory \
+             pki, each with its private key (.key).\n    With authentication enabled, a client's \
+             name is its user name. Existing files are kept.\n\nrusd certs pki --renew\n    \
+             Renews every certificate signed by the CA in pki. Members reload their certificates \
+             without a restart.\n\nKeep ca.key off the members' hosts: it can be used to \
+             impersonate any member or user.",
         )
-        .arg(Arg::new("directory").value_name("DIR").required(true).value_parser(value_parser!(PathBuf)).help("Directory for certificates and keys"))
-        .arg(repeatable("member", "NAME=HOST,...", "Issue a certificate for a member, valid for these host names and IP addresses"))
+        .arg(
+            Arg::new("directory")
+                .value_name("DIR")
+                .required(true)
+                .value_parser(value_parser!(PathBuf))
+                .help("Directory for certificates and keys"),
+        )
+        .arg(repeatable(
+            "member",
+            "NAME=HOST,...",
+            "Issue a certificate for a member, valid for these host names and IP addresses",
+        ))
         .arg(repeatable("client", "NAME", "Issue a certificate for a client"))
         .arg(days("days", DEFAULT_DAYS, "Number of days until certificates expire"))
         .arg(days("ca-days", DEFAULT_CA_DAYS, "Number of days until a new CA certificate expires"))
@@ -52,10 +75,9 @@ pub fn command() -> Command {
                 .help("Private key of the CA [default: DIR/ca.key]"),
         )
         .arg(
-            Arg::new("renew")
-                .long("renew")
-                .action(ArgAction::SetTrue)
-                .help("Reissue existing certificates with the same keys; without names, all in DIR"),
+            Arg::new("renew").long("renew").action(ArgAction::SetTrue).help(
+                "Reissue existing certificates with the same keys; without names, all in DIR",
+            ),
         )
 }
 
@@ -67,11 +89,14 @@ enum CertsError {
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     #[error(
-        "missing private key: {} exists, but {} does not. If the key is elsewhere, copy it here or name it with --ca-key; if it is lost, move the certificate away", certificate.display(), key.display()
+        "missing private key: {} exists, but {} does not. If the key is elsewhere, copy it here \
+         or name it with --ca-key; if it is lost, move the certificate away", certificate.display(), key.display()
     )]
     NoKey { certificate: PathBuf, key: PathBuf },
     #[error(
-        "missing CA certificate: {} exists, but {} does not. Copy it here from a member's --trusted-ca-file; a new CA would have a different name, so members would reject what it signs. If there never was a CA, move the first file away", found.display(), certificate.display()
+        "missing CA certificate: {} exists, but {} does not. Copy it here from a member's \
+         --trusted-ca-file; a new CA would have a different name, so members would reject what \
+         it signs. If there never was a CA, move the first file away", found.display(), certificate.display()
     )]
     NoCertificate { certificate: PathBuf, found: PathBuf },
     #[error("{} is for {}, not for {}; --renew reissues it", path.display(), describe(.there), describe(.wanted))]
@@ -108,7 +133,9 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// Parses `--member` and `--client` into certificate owners.
 fn owners(matches: &ArgMatches) -> Result<Vec<Subject>, String> {
-    let given = |name: &str| matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>();
+    let given = |name: &str| {
+        matches.get_many::<String>(name).into_iter().flatten().cloned().collect::<Vec<_>>()
+    };
     let mut owners = Vec::new();
     for member in given("member") {
         let (name, hosts) = member.split_once('=').unwrap_or((&member[..], ""));
@@ -116,17 +143,22 @@ fn owners(matches: &ArgMatches) -> Result<Vec<Subject>, String> {
         let hosts = hosts.split(',').map(|host| host.trim().trim_matches(['[', ']']).to_owned());
         let hosts: Vec<String> = hosts.filter(|host| !host.is_empty()).collect();
         if hosts.is_empty() {
-            return Err(format!("member {name} has no host names or addresses: use --member {name}=10.0.0.1,{name}.example"));
+            return Err(format!(
+                "member {name} has no host names or addresses: use --member \
+                 {name}=10.0.0.1,{name}.example"
+            ));
         }
-        if let Some(wrong) =
-            hosts.iter().find(|host| host.contains('/') || (host.contains(':') && host.parse::<std::net::IpAddr>().is_err()))
-        {
+        if let Some(wrong) = hosts.iter().find(|host| {
+            host.contains('/') || (host.contains(':') && host.parse::<std::net::IpAddr>().is_err())
+        }) {
             return Err(format!("invalid host {wrong:?}; write it without scheme and port"));
         }
         owners.push(Subject { name: format!("{MEMBER_PREFIX}{name}"), hosts });
     }
     owners.extend(given("client").into_iter().map(|name| Subject { name, hosts: Vec::new() }));
-    let is_bad = |name: &str| name.is_empty() || name == CA_NAME || name.starts_with('.') || name.contains(['/', '\0']);
+    let is_bad = |name: &str| {
+        name.is_empty() || name == CA_NAME || name.starts_with('.') || name.contains(['/', '\0'])
+    };
     if let Some(bad) = owners.iter().find(|owner| is_bad(&owner.name)) {
         return Err(format!("{:?} is not usable as a file name; choose another one", bad.name));
     }
@@ -136,7 +168,8 @@ fn owners(matches: &ArgMatches) -> Result<Vec<Subject>, String> {
 fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsError> {
     let directory = matches.get_one::<PathBuf>("directory").cloned().expect("clap requires it");
     let days = |name: &str| matches.get_one::<u32>(name).copied().expect("it has a default");
-    std::fs::create_dir_all(&directory).map_err(|error| CertsError::Io { path: directory.clone(), error })?;
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| CertsError::Io { path: directory.clone(), error })?;
     let own = PairFiles { certificate: directory.join("ca.crt"), key: directory.join("ca.key") };
     let named = matches.get_one::<PathBuf>("ca-key").cloned();
     // Only a key in this directory can be left over from an interrupted run.
@@ -154,13 +187,28 @@ fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsEr
         let key = load_or_create_key(&files.key)?;
         write(&files.certificate, &CertificateAuthority::create(&key, days("ca-days"))?)?;
         // Writing to a String can't fail.
-        let _ = writeln!(output, "{}: created a new CA. Keep {} away from the members", files.certificate.display(), files.key.display());
+        let _ = writeln!(
+            output,
+            "{}: created a new CA. Keep {} away from the members",
+            files.certificate.display(),
+            files.key.display()
+        );
     } else if !files.key.exists() {
         return Err(CertsError::NoKey { certificate: files.certificate, key: files.key });
     }
     let authority = CertificateAuthority::open(&files)?;
-    let mut issuing = Issuer { directory, authority, days: days("days"), renews: matches.get_flag("renew"), output };
-    let all = if owners.is_empty() && issuing.renews { issuing.signed_owners()? } else { owners.to_vec() };
+    let mut issuing = Issuer {
+        directory,
+        authority,
+        days: days("days"),
+        renews: matches.get_flag("renew"),
+        output,
+    };
+    let all = if owners.is_empty() && issuing.renews {
+        issuing.signed_owners()?
+    } else {
+        owners.to_vec()
+    };
     all.iter().try_for_each(|owner| issuing.ensure_certificate(owner))?;
     Ok(issuing.output)
 }
@@ -178,15 +226,32 @@ impl Issuer {
                 let there = Certificate::of_file(&certificate).map_err(IssueError::from)?;
                 let owner = Subject::of(&there);
                 if !owner.is_equivalent(wanted) {
-                    return Err(CertsError::OwnerMismatch { path: certificate, there: owner, wanted: wanted.clone() });
+                    return Err(CertsError::OwnerMismatch {
+                        path: certificate,
+                        there: owner,
+                        wanted: wanted.clone(),
+                    });
                 }
-                let _ = writeln!(self.output, "{}: kept, valid until {}. --renew reissues it", certificate.display(), there.not_after());
+                let _ = writeln!(
+                    self.output,
+                    "{}: kept, valid until {}. --renew reissues it",
+                    certificate.display(),
+                    there.not_after()
+                );
                 return Ok(());
             }
         }
-        write(&certificate, &self.authority.issue(wanted, &load_or_create_key(&key_file)?, self.days)?)?;
+        write(
+            &certificate,
+            &self.authority.issue(wanted, &load_or_create_key(&key_file)?, self.days)?,
+        )?;
         let expiry = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
-        let _ = writeln!(self.output, "{}: for {}, valid until {expiry}", certificate.display(), describe(wanted));
+        let _ = writeln!(
+            self.output,
+            "{}: for {}, valid until {expiry}",
+            certificate.display(),
+            describe(wanted)
+        );
         Ok(())
     }
 
@@ -197,8 +262,14 @@ impl Issuer {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.directory).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
-            let is_pair = path.extension().is_some_and(|end| end == "crt") && path.with_extension("key").exists();
-            names.extend(path.file_stem().and_then(|name| name.to_str()).filter(|name| is_pair && *name != CA_NAME).map(str::to_owned));
+            let is_pair = path.extension().is_some_and(|end| end == "crt")
+                && path.with_extension("key").exists();
+            names.extend(
+                path.file_stem()
+                    .and_then(|name| name.to_str())
+                    .filter(|name| is_pair && *name != CA_NAME)
+                    .map(str::to_owned),
+            );
         }
         names.sort();
         let issuer = self.authority.certificate().subject();
@@ -209,18 +280,27 @@ impl Issuer {
             is_ours.then(|| Subject::of(&there))
         };
         let owners: Vec<Subject> = names.iter().filter_map(owner).collect();
-        if owners.is_empty() { Err(CertsError::NothingToRenew(self.directory.clone())) } else { Ok(owners) }
+        if owners.is_empty() {
+            Err(CertsError::NothingToRenew(self.directory.clone()))
+        } else {
+            Ok(owners)
+        }
     }
 }
 
 fn describe(owner: &Subject) -> String {
-    if owner.hosts.is_empty() { format!("the client {}", owner.name) } else { owner.hosts.join(", ") }
+    if owner.hosts.is_empty() {
+        format!("the client {}", owner.name)
+    } else {
+        owner.hosts.join(", ")
+    }
 }
 
 /// Returns the first certificate of a directory, by name.
 fn first_certificate(directory: &Path) -> Result<Option<PathBuf>, CertsError> {
     let failed = |error| CertsError::Io { path: directory.to_owned(), error };
-    let entries: Vec<std::fs::DirEntry> = std::fs::read_dir(directory).and_then(Iterator::collect).map_err(failed)?;
+    let entries: Vec<std::fs::DirEntry> =
+        std::fs::read_dir(directory).and_then(Iterator::collect).map_err(failed)?;
     let paths = entries.iter().map(std::fs::DirEntry::path);
     Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "crt")).min())
 }
@@ -237,12 +317,15 @@ fn load_or_create_key(path: &Path) -> Result<PrivateKey, CertsError> {
 
 /// Writes a key atomically, never replacing an existing one.
 fn write_key(path: &Path, text: &str) -> io::Result<()> {
-    let create = |path: &Path| std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let create = |path: &Path| {
+        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+    };
     let new = path.with_extension(format!("key.{}", std::process::id()));
     // An interrupted run may have left this file, possibly as a hard link to a key in use, so
     // unlink it rather than overwrite it.
     let _ = std::fs::remove_file(&new);
-    let written = create(&new).and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    let written = create(&new)
+        .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
     let placed = written.and_then(|()| match std::fs::hard_link(&new, path) {
         // On file systems without hard links, claim the name with an empty file first.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -259,7 +342,12 @@ fn write_key(path: &Path, text: &str) -> io::Result<()> {
 fn write(path: &Path, text: &str) -> Result<(), CertsError> {
     let new = path.with_extension("new");
     let write = || {
-        let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o644).open(&new)?;
+        let mut file = std::fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o644)
+            .open(&new)?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all())?;
         std::fs::rename(&new, path)
     };
@@ -271,7 +359,11 @@ mod tests {
     use super::*;
 
     fn read(arguments: &[&str]) -> Result<Vec<Subject>, String> {
-        owners(&command().try_get_matches_from([&["certs", "pki"], arguments].concat()).expect("clap takes it"))
+        owners(
+            &command()
+                .try_get_matches_from([&["certs", "pki"], arguments].concat())
+                .expect("clap takes it"),
+        )
     }
 
     #[test]
@@ -279,19 +371,31 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.key");
         // Simulate the leftover of a killed run.
-        std::fs::write(directory.path().join(format!("ca.key.{}", std::process::id())), "-----BEG").expect("it writes");
+        std::fs::write(directory.path().join(format!("ca.key.{}", std::process::id())), "-----BEG")
+            .expect("it writes");
         write_key(&path, "first").expect("the name is free");
         let error = write_key(&path, "second").expect_err("it is taken");
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read_to_string(&path).expect("it reads"), "first");
-        assert_eq!(std::fs::read_dir(directory.path()).expect("it lists").count(), 1, "nothing else stays");
+        assert_eq!(
+            std::fs::read_dir(directory.path()).expect("it lists").count(),
+            1,
+            "nothing else stays"
+        );
     }
 
     #[test]
     fn owners_are_parsed_leniently() {
-        let all = read(&["--member", "a=10.0.0.1, a.example,[::1]", "--client=root"]).expect("they are right");
+        let all = read(&["--member", "a=10.0.0.1, a.example,[::1]", "--client=root"])
+            .expect("they are right");
         let hosts: Vec<String> = ["10.0.0.1", "a.example", "::1"].map(str::to_owned).to_vec();
-        assert_eq!(all, [Subject { name: "member-a".into(), hosts }, Subject { name: "root".into(), hosts: Vec::new() }]);
+        assert_eq!(
+            all,
+            [
+                Subject { name: "member-a".into(), hosts },
+                Subject { name: "root".into(), hosts: Vec::new() }
+            ]
+        );
         for (arguments, part) in [
             (&["--member=a"][..], "--member a=10.0.0.1,a.example"),
             (&["--member=a=http://a:2380"], "without scheme and port"),

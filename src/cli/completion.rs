@@ -9,9 +9,14 @@ pub fn command() -> Command {
     Command::new("completion")
         .about("Print a shell completion script for commands, flags and values")
         .after_help(
-            "For the current shell only:\n  source <(rusd completion bash)\n\nFor every new shell:\n  rusd completion bash > /etc/bash_completion.d/rusd\n  rusd completion zsh > \"${fpath[1]}/_rusd\"\n  rusd completion fish > ~/.config/fish/completions/rusd.fish",
+            "For the current shell only:\n  source <(rusd completion bash)\n\nFor every new \
+             shell:\n  rusd completion bash > /etc/bash_completion.d/rusd\n  rusd completion zsh \
+             > \"${fpath[1]}/_rusd\"\n  rusd completion fish > \
+             ~/.config/fish/completions/rusd.fish",
         )
-        .arg(Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell)))
+        .arg(
+            Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell)),
+        )
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -37,7 +42,8 @@ fn script(shell: Shell) -> String {
 
 const PREVIOUS: &str = "prev=\"$3\"\n";
 /// bash splits `--log-level=in` at the equals sign, so the flag is one word further back.
-const PREVIOUS_WITH_EQUALS: &str = "prev=\"$3\"\n    [[ \"$prev\" == \"=\" ]] && prev=\"${COMP_WORDS[COMP_CWORD-2]}\"\n";
+const PREVIOUS_WITH_EQUALS: &str =
+    "prev=\"$3\"\n    [[ \"$prev\" == \"=\" ]] && prev=\"${COMP_WORDS[COMP_CWORD-2]}\"\n";
 
 /// Adapts a flag for completion. Shells show one line per flag, so only the first sentence of its
 /// help is kept. Booleans offer no values: shells would complete them as a separate argument, but
@@ -87,7 +93,12 @@ mod tests {
             ("comp", "completion"),
             ("completion z", "zsh"),
         ];
-        let Ok(mut bash) = Command::new("bash").arg("--norc").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
+        let Ok(mut bash) = Command::new("bash")
+            .arg("--norc")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
         else {
             return eprintln!("SKIPPED: there is no bash");
         };
@@ -95,11 +106,13 @@ mod tests {
         let mut input = format!("{}\ncompopt() {{ :; }}\n", script(Shell::Bash));
         for (line, _) in LINES {
             let words: Vec<&str> = line.split(' ').collect();
-            let (last, before) = (words[words.len() - 1], words.iter().rev().nth(1).copied().unwrap_or("rusd"));
+            let (last, before) =
+                (words[words.len() - 1], words.iter().rev().nth(1).copied().unwrap_or("rusd"));
             let index = words.len();
             let _ = writeln!(
                 input,
-                "COMP_WORDS=(rusd {line} ''); COMP_CWORD={index}; _rusd rusd '{last}' '{before}'; echo \"${{COMPREPLY[*]}}\""
+                "COMP_WORDS=(rusd {line} ''); COMP_CWORD={index}; _rusd rusd '{last}' \
+                 '{before}'; echo \"${{COMPREPLY[*]}}\""
             );
         }
         bash.stdin.take().expect("piped").write_all(input.as_bytes()).expect("bash reads");

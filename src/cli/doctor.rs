@@ -14,10 +14,18 @@ use std::process::ExitCode;
 
 pub fn command() -> Command {
     Command::new("doctor")
-        .about("Check disk, network, certificates and flags, before startup or next to a running member")
+        .about(
+            "Check disk, network, certificates and flags, before startup or next to a running \
+             member",
+        )
         .override_usage("rusd doctor [-w simple|json] [MEMBER FLAGS]")
         .after_help(
-            "Reads flags, environment variables and the configuration file exactly as a member does:\n  rusd --name a --data-dir /var/lib/rusd ...          starts a member\n  rusd doctor --name a --data-dir /var/lib/rusd ...   reports what would go wrong\n\nIf only --data-dir is given and a member is running on it, that member's flags are used.\nThe checks change nothing and take less than 10 s. The exit code is 1 if any check fails.",
+            "Reads flags, environment variables and the configuration file exactly as a member \
+             does:\n  rusd --name a --data-dir /var/lib/rusd ...          starts a member\n  \
+             rusd doctor --name a --data-dir /var/lib/rusd ...   reports what would go wrong\n\n\
+             If only --data-dir is given and a member is running on it, that member's flags are \
+             used.\nThe checks change nothing and take less than 10 s. The exit code is 1 if any \
+             check fails.",
         )
         .arg(
             Arg::new("flags")
@@ -25,7 +33,10 @@ pub fn command() -> Command {
                 .num_args(0..)
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
-                .help("Member flags, as listed by `rusd --help`. `-w json` prints JSON, in which warn is \"look\" and error is \"wrong\"."),
+                .help(
+                    "Member flags, as listed by `rusd --help`. `-w json` prints JSON, in which \
+                     warn is \"look\" and error is \"wrong\".",
+                ),
         )
 }
 
@@ -37,19 +48,27 @@ enum Format {
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
-    let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
+    let given: Vec<String> =
+        matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
     let (format, arguments) = match extract_format(given) {
         Ok(split) => split,
         Err(argument) => {
-            super::print_stderr(&format!("rusd doctor: unknown output format -w {argument}; use simple or json\n"));
+            super::print_stderr(&format!(
+                "rusd doctor: unknown output format -w {argument}; use simple or json\n"
+            ));
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let environment: Vec<(String, String)> =
-        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        })
+        .collect();
     let checks = match Flags::read(&arguments, &environment) {
         Ok(flags) => run_checks(flags),
-        Err(ParseError::Help) => return print(&command().bin_name("rusd doctor").render_help().to_string()),
+        Err(ParseError::Help) => {
+            return print(&command().bin_name("rusd doctor").render_help().to_string());
+        }
         Err(ParseError::Version) => return print(&super::version::text()),
         Err(error) => Some(vec![parse_error_check(&error)]),
     };
@@ -67,7 +86,9 @@ fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
         let wanted = match name.split_once('=') {
             _ if !argument.starts_with('-') => None,
             Some(("w" | "write-out", value)) => Some(value.to_owned()),
-            None if matches!(name.as_str(), "w" | "write-out") => Some(arguments.next().unwrap_or_default()),
+            None if matches!(name.as_str(), "w" | "write-out") => {
+                Some(arguments.next().unwrap_or_default())
+            }
             _ => None,
         };
         match wanted.as_deref() {
@@ -89,32 +110,55 @@ fn extract_format(given: Vec<String>) -> Result<(Format, Vec<String>), String> {
 fn parse_error_check(error: &ParseError) -> Check {
     let message = error.to_string();
     let advice = match error {
-        ParseError::Conflict { variable } => Some(format!("`unset {variable}`, or remove the corresponding flag")),
-        ParseError::Usage(diagnostic) | ParseError::Config(diagnostic) | ParseError::Bare(diagnostic) => {
+        ParseError::Conflict { variable } => {
+            Some(format!("`unset {variable}`, or remove the corresponding flag"))
+        }
+        ParseError::Usage(diagnostic)
+        | ParseError::Config(diagnostic)
+        | ParseError::Bare(diagnostic) => {
             diagnostic.advice.clone().or_else(|| help::advice(&message))
         }
         ParseError::Help | ParseError::Version => None,
     };
-    Check::wrong("flags", message, advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()))
+    Check::wrong(
+        "flags",
+        message,
+        advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()),
+    )
 }
 
 /// Suggests valid values for inconsistent flags.
 fn remedy_for(error: &ConfigError, flags: &Flags) -> String {
     match error {
-        ConfigError::ElectionTooShort(_, heartbeat) => format!("--election-timeout={}", heartbeat.saturating_mul(10).min(49_999)),
+        ConfigError::ElectionTooShort(_, heartbeat) => {
+            format!("--election-timeout={}", heartbeat.saturating_mul(10).min(49_999))
+        }
         ConfigError::ElectionTooLong(_) => {
-            "--election-timeout=5000 --heartbeat-interval=500, which suits high-latency links".into()
+            "--election-timeout=5000 --heartbeat-interval=500, which suits high-latency links"
+                .into()
         }
         ConfigError::AdvertiseClientUnset => {
-            format!("--advertise-client-urls={}, or the URLs at which clients reach this member", flags.text("listen-client-urls"))
+            format!(
+                "--advertise-client-urls={}, or the URLs at which clients reach this member",
+                flags.text("listen-client-urls")
+            )
         }
-        ConfigError::Bind(_) => "use an IP address of this host instead of its name, or 0.0.0.0 for all interfaces".into(),
+        ConfigError::Bind(_) => {
+            "use an IP address of this host instead of its name, or 0.0.0.0 for all interfaces"
+                .into()
+        }
         ConfigError::RequestTooLarge(_) => format!("--max-request-bytes={MAX_REQUEST_BYTES}"),
         ConfigError::NoPairForClients(_) | ConfigError::NoPairForMetrics => {
             "--cert-file=FILE --key-file=FILE, or http instead of https".into()
         }
-        ConfigError::NoPairForPeers(_) => "--peer-cert-file=FILE --peer-key-file=FILE, or http instead of https".into(),
-        ConfigError::HalfPair { .. } => "set both the certificate and its key: --cert-file=FILE --key-file=FILE, or the --peer- equivalents".into(),
+        ConfigError::NoPairForPeers(_) => {
+            "--peer-cert-file=FILE --peer-key-file=FILE, or http instead of https".into()
+        }
+        ConfigError::HalfPair { .. } => {
+            "set both the certificate and its key: --cert-file=FILE --key-file=FILE, or the \
+             --peer- equivalents"
+                .into()
+        }
         ConfigError::ImpossiblePort(_) => "use a port between 1 and 65535".into(),
         _ => "`rusd --help` lists the valid values of each flag".into(),
     }
@@ -122,23 +166,34 @@ fn remedy_for(error: &ConfigError, flags: &Flags) -> String {
 
 /// Runs the checks for a member with these flags; `None` if interrupted.
 fn run_checks(flags: Flags) -> Option<Vec<Check>> {
-    let (running, flags) = doctor::flags_of_running(&flags).map_or((None, flags), |(process, flags)| (Some(process), flags));
+    let (running, flags) = doctor::flags_of_running(&flags)
+        .map_or((None, flags), |(process, flags)| (Some(process), flags));
     let (mut checks, config, scope) = match Config::new(&flags) {
         Ok(config) => (Vec::new(), config, Scope::All),
         Err(error) => {
-            let directories = ["data-dir", "wal-dir", "name"].map(|name| format!("--{name}={}", flags.text(name)));
-            let config = Flags::read(&directories, &[]).ok().and_then(|flags| Config::new(&flags).ok())?;
-            (vec![Check::wrong("flags", error.to_string(), remedy_for(&error, &flags))], config, Scope::Machine)
+            let directories = ["data-dir", "wal-dir", "name"]
+                .map(|name| format!("--{name}={}", flags.text(name)));
+            let config =
+                Flags::read(&directories, &[]).ok().and_then(|flags| Config::new(&flags).ok())?;
+            (
+                vec![Check::wrong("flags", error.to_string(), remedy_for(&error, &flags))],
+                config,
+                Scope::Machine,
+            )
         }
     };
     if let Some(process) = running {
-        let text = format!("only --data-dir was given; using the flags of the running member: {process}");
+        let text =
+            format!("only --data-dir was given; using the flags of the running member: {process}");
         checks.push(Check { name: "flags", findings: vec![Finding::ok(text)] });
     }
     if io::stderr().is_terminal() {
-        super::print_stderr("Running checks and measuring fsync latency. This takes a few seconds.\n");
+        super::print_stderr(
+            "Running checks and measuring fsync latency. This takes a few seconds.\n",
+        );
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().ok()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().ok()?;
     let found = runtime.block_on(async {
         let stop = boot::stop_signal().ok()?;
         stop.run_until_cancelled(doctor::run_checks(flags, config, scope)).await
@@ -163,7 +218,9 @@ fn report(checks: &[Check], format: Format) -> ExitCode {
 fn render_text(checks: &[Check]) -> String {
     let mut text = String::new();
     let (mut warnings, mut errors) = (0, 0);
-    for (check, finding) in checks.iter().flat_map(|check| check.findings.iter().map(move |finding| (check, finding))) {
+    for (check, finding) in
+        checks.iter().flat_map(|check| check.findings.iter().map(move |finding| (check, finding)))
+    {
         let level = match finding.level {
             Level::Ok => "ok",
             Level::Look => "warn",
@@ -172,7 +229,8 @@ fn render_text(checks: &[Check]) -> String {
         warnings += usize::from(finding.level == Level::Look);
         errors += usize::from(finding.level == Level::Wrong);
         // Writing to a String can't fail.
-        let _ = writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
+        let _ =
+            writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
         if let Some(next) = &finding.next {
             let _ = writeln!(text, "{:21}-> {}", "", escape_controls(next));
         }
@@ -189,7 +247,15 @@ fn render_text(checks: &[Check]) -> String {
 /// Escapes control characters: names come from other hosts and could contain terminal escape
 /// sequences.
 fn escape_controls(text: &str) -> String {
-    text.chars().map(|character| if character.is_control() { character.escape_default().to_string() } else { character.to_string() }).collect()
+    text.chars()
+        .map(|character| {
+            if character.is_control() {
+                character.escape_default().to_string()
+            } else {
+                character.to_string()
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -217,9 +283,12 @@ mod tests {
     #[test]
     fn every_argument_reaches_the_flag_parser() {
         for line in ["-heartbeat-interval 100 --name=x -w json", "--name x -h", "-w json -name x"] {
-            let matches =
-                command().no_binary_name(true).try_get_matches_from(arguments(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
-            let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
+            let matches = command()
+                .no_binary_name(true)
+                .try_get_matches_from(arguments(line))
+                .unwrap_or_else(|error| panic!("{line}: {error}"));
+            let given: Vec<String> =
+                matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
             assert_eq!(given, arguments(line));
         }
     }
@@ -227,6 +296,10 @@ mod tests {
     #[test]
     fn control_characters_are_escaped() {
         let check = Check::wrong("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
-        assert_eq!(render_text(&[check]), "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop it\\n\n\nErrors: 1.\n");
+        assert_eq!(
+            render_text(&[check]),
+            "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop \
+             it\\n\n\nErrors: 1.\n"
+        );
     }
 }

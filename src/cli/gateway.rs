@@ -1,11 +1,11 @@
 //! `rusd gateway start`: the command line of the TCP proxy. Flags, messages and exit codes match
 //! `etcd gateway`.
 
-use super::proxy::{members, endpoint_source, start};
+use super::proxy::{endpoint_source, members, start};
 use super::{log_at, print};
 use crate::boot::notify;
 use crate::config::value;
-use crate::proxy::gateway::{TcpGateway, GatewayError};
+use crate::proxy::gateway::{GatewayError, TcpGateway};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,7 +15,9 @@ pub fn command() -> Command {
     let start = Command::new("start")
         .about("Forward TCP connections to any available member")
         .after_help(
-            "TLS is end to end between client and member, so member certificates must also be valid for the gateway's host. A client that requests the member list gets the members' own URLs.",
+            "TLS is end to end between client and member, so member certificates must also be \
+             valid for the gateway's host. A client that requests the member list gets the \
+             members' own URLs.",
         )
         .arg(
             Arg::new("listen-addr")
@@ -30,7 +32,10 @@ pub fn command() -> Command {
                 .long("trusted-ca-file")
                 .value_name("FILE")
                 .value_parser(value_parser!(PathBuf))
-                .help("CA file, which must exist with --discovery-srv. As in etcd, it is not used otherwise."),
+                .help(
+                    "CA file, which must exist with --discovery-srv. As in etcd, it is not used \
+                     otherwise.",
+                ),
         )
         .arg(
             Arg::new("retry-delay")
@@ -40,7 +45,9 @@ pub fn command() -> Command {
                 .value_parser(value::duration)
                 .help("Delay before retrying a member that did not accept a connection."),
         );
-    Command::new("gateway").about("Run a TCP proxy that gives clients one address for all members").subcommand(start)
+    Command::new("gateway")
+        .about("Run a TCP proxy that gives clients one address for all members")
+        .subcommand(start)
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {

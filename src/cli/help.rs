@@ -32,7 +32,11 @@ const USAGE: &str = "Usage:
 pub fn usage() -> String {
     let binary = std::env::args_os().next().unwrap_or_default();
     match std::path::Path::new(&binary).file_name().is_some_and(|name| name == "etcd") {
-        true => format!("{}\nThis etcd is rusd {}.\n", USAGE.replace("\n  rusd ", "\n  etcd "), env!("CARGO_PKG_VERSION")),
+        true => format!(
+            "{}\nThis etcd is rusd {}.\n",
+            USAGE.replace("\n  rusd ", "\n  etcd "),
+            env!("CARGO_PKG_VERSION")
+        ),
         false => USAGE.to_owned(),
     }
 }
@@ -51,7 +55,8 @@ fn flags(width: Option<usize>) -> String {
     }
     // clap adds its `help` flag only in this step.
     command.build();
-    let mut command = command.mut_arg("help", |help| help.help("Show all commands and flags.").help_heading("Other"));
+    let mut command = command
+        .mut_arg("help", |help| help.help("Show all commands and flags.").help_heading("Other"));
     let text = command.render_help().to_string();
     // In etcd's help a space follows every flag name, and scripts grep for that.
     format!("{}\n", text.replace("[=<", " [=<").trim_end())
@@ -68,11 +73,19 @@ pub fn usage_error(diagnostic: &Diagnostic) -> String {
 pub fn advice(message: &str) -> Option<String> {
     let word = message.strip_suffix(" is not a valid flag")?.trim_matches('"');
     if value::boolean(word).is_some() {
-        return Some(format!("a boolean flag takes its value after an equals sign, as in --pre-vote={word}"));
+        return Some(format!(
+            "a boolean flag takes its value after an equals sign, as in --pre-vote={word}"
+        ));
     }
     let offered = super::visible_command();
-    let name = suggestions::nearest(word, offered.get_subcommands().map(clap::Command::get_name).chain(["help"]));
-    Some(name.map_or_else(|| "rusd --help shows all commands and flags".into(), |name| format!("did you mean rusd {name}?")))
+    let name = suggestions::nearest(
+        word,
+        offered.get_subcommands().map(clap::Command::get_name).chain(["help"]),
+    );
+    Some(name.map_or_else(
+        || "rusd --help shows all commands and flags".into(),
+        |name| format!("did you mean rusd {name}?"),
+    ))
 }
 
 #[cfg(test)]
@@ -85,15 +98,24 @@ mod tests {
         let advised = |word: &str| advice(&format!("{word:?} is not a valid flag"));
         assert_eq!(advised("verison").as_deref(), Some("did you mean rusd version?"));
         assert_eq!(advised("complete").as_deref(), Some("did you mean rusd completion?"));
-        assert_eq!(advised("false").as_deref(), Some("a boolean flag takes its value after an equals sign, as in --pre-vote=false"));
-        assert_eq!(advised("nonsense").as_deref(), Some("rusd --help shows all commands and flags"));
+        assert_eq!(
+            advised("false").as_deref(),
+            Some("a boolean flag takes its value after an equals sign, as in --pre-vote=false")
+        );
+        assert_eq!(
+            advised("nonsense").as_deref(),
+            Some("rusd --help shows all commands and flags")
+        );
         assert_eq!(advice("unknown log format"), None);
     }
 
     #[test]
     fn the_error_is_printed_first_and_last() {
         let output = usage_error(&Diagnostic::with("no", "write yes".to_owned()));
-        assert!(output.starts_with("no\nUsage:\n") && output.ends_with("\n\nno; write yes\n"), "{output}");
+        assert!(
+            output.starts_with("no\nUsage:\n") && output.ends_with("\n\nno; write yes\n"),
+            "{output}"
+        );
         assert!(usage_error(&"no".into()).ends_with("\nno\n"));
     }
 
@@ -111,10 +133,19 @@ mod tests {
                 assert!(text.contains(&format!("\n{group}:\n")), "{group}");
                 for flag in *flags {
                     let own = format!("      --{} ", flag.name);
-                    assert_eq!(text.lines().filter(|line| format!("{line} ").starts_with(&own)).count(), 1, "--{}", flag.name);
+                    assert_eq!(
+                        text.lines().filter(|line| format!("{line} ").starts_with(&own)).count(),
+                        1,
+                        "--{}",
+                        flag.name
+                    );
                     assert!(all.contains(&words(flag.help)), "--{} lacks its text", flag.name);
                     let default = format!("[default: {}]", flag.default);
-                    assert!(flag.default.is_empty() || all.contains(&default), "--{} lacks its default", flag.name);
+                    assert!(
+                        flag.default.is_empty() || all.contains(&default),
+                        "--{} lacks its default",
+                        flag.name
+                    );
                 }
             }
         }
@@ -124,8 +155,18 @@ mod tests {
     #[test]
     fn texts_are_sentences() {
         for flag in flags::all() {
-            assert!(flag.help.ends_with('.') && !flag.help.contains("..."), "--{}: {}", flag.name, flag.help);
-            assert!(flag.help.len() <= 240 && flag.help.matches(". ").count() <= 1, "--{}: {}", flag.name, flag.help);
+            assert!(
+                flag.help.ends_with('.') && !flag.help.contains("..."),
+                "--{}: {}",
+                flag.name,
+                flag.help
+            );
+            assert!(
+                flag.help.len() <= 240 && flag.help.matches(". ").count() <= 1,
+                "--{}: {}",
+                flag.name,
+                flag.help
+            );
         }
     }
 }

@@ -68,12 +68,20 @@ pub fn join_command() -> Command {
     Command::new("join")
         .about("Join the cluster if necessary, then start the member; for StatefulSet pods")
         .after_help(
-            "If the data directory is empty and the cluster is running, this member is added to it. A member that has run before is replaced, but only with RUSD_JOIN_REPLACES=true, which the Helm chart sets. The cluster is reached through ETCDCTL_ENDPOINTS and the other ETCDCTL_* variables.",
+            "If the data directory is empty and the cluster is running, this member is added to \
+             it. A member that has run before is replaced, but only with \
+             RUSD_JOIN_REPLACES=true, which the Helm chart sets. The cluster is reached through \
+             ETCDCTL_ENDPOINTS and the other ETCDCTL_* variables.",
         )
         .hide(true)
         .disable_help_flag(true)
         .arg(
-            Arg::new("flags").value_name("FLAGS").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).help("Member flags."),
+            Arg::new("flags")
+                .value_name("FLAGS")
+                .num_args(0..)
+                .trailing_var_arg(true)
+                .allow_hyphen_values(true)
+                .help("Member flags."),
         )
 }
 
@@ -81,10 +89,18 @@ pub fn keep_command() -> Command {
     Command::new("keep")
         .about("Remove all members except the named ones, before a scale-down deletes their pods")
         .after_help(
-            "Fails unless all other members have been removed. Removes nothing if none of the names belongs to a member. The cluster is reached through ETCDCTL_ENDPOINTS and the other ETCDCTL_* variables.",
+            "Fails unless all other members have been removed. Removes nothing if none of the \
+             names belongs to a member. The cluster is reached through ETCDCTL_ENDPOINTS and the \
+             other ETCDCTL_* variables.",
         )
         .hide(true)
-        .arg(Arg::new("names").value_name("NAME").num_args(1..).required(true).help("Members to keep."))
+        .arg(
+            Arg::new("names")
+                .value_name("NAME")
+                .num_args(1..)
+                .required(true)
+                .help("Members to keep."),
+        )
 }
 
 fn arguments(matches: &ArgMatches, name: &str) -> Vec<String> {
@@ -93,10 +109,14 @@ fn arguments(matches: &ArgMatches, name: &str) -> Vec<String> {
 
 pub fn join(matches: &ArgMatches) -> ExitCode {
     let flags = arguments(matches, "flags");
-    let environment: Vec<(String, String)> =
-        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        })
+        .collect();
     // Invalid flags are reported by `member::run`.
-    if let Some(config) = Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
+    if let Some(config) =
+        Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
         && let Err(message) = prepare_unless_stopped(config)
     {
         super::print_stderr(&format!("rusd join: {message}\n"));
@@ -120,13 +140,19 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_with_retry()?;
     for member in leaving(&members, names)? {
-        retry_until(&["member", "remove", &format!("{:x}", member.id)], |members| members.iter().all(|other| other.id != member.id))
-            .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
+        retry_until(&["member", "remove", &format!("{:x}", member.id)], |members| {
+            members.iter().all(|other| other.id != member.id)
+        })
+        .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
     let members = members_with_retry()?;
     let left: Vec<&str> = leaving(&members, names)?.into_iter().map(pod).collect();
-    if left.is_empty() { Ok(()) } else { Err(format!("{} rejoined in the meantime", left.join(", "))) }
+    if left.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{} rejoined in the meantime", left.join(", ")))
+    }
 }
 
 /// One entry of `member list`.
@@ -157,10 +183,18 @@ fn pod(member: &ListedMember) -> &str {
 ///
 /// # Errors
 /// No member would remain, so the names belong to another cluster.
-fn leaving<'m>(members: &'m [ListedMember], names: &BTreeSet<String>) -> Result<Vec<&'m ListedMember>, String> {
-    let (staying, mut leaving): (Vec<&ListedMember>, Vec<&ListedMember>) = members.iter().partition(|member| names.contains(pod(member)));
+fn leaving<'m>(
+    members: &'m [ListedMember],
+    names: &BTreeSet<String>,
+) -> Result<Vec<&'m ListedMember>, String> {
+    let (staying, mut leaving): (Vec<&ListedMember>, Vec<&ListedMember>) =
+        members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
-        return Err("no member has one of these names, so nothing was removed; check the names and ETCDCTL_ENDPOINTS".into());
+        return Err(
+            "no member has one of these names, so nothing was removed; check the names and \
+             ETCDCTL_ENDPOINTS"
+                .into(),
+        );
     }
     leaving.sort_by(|one, other| (pod(other).len(), pod(other)).cmp(&(pod(one).len(), pod(one))));
     Ok(leaving)
@@ -169,7 +203,10 @@ fn leaving<'m>(members: &'m [ListedMember], names: &BTreeSet<String>) -> Result<
 /// Prepares a member, which may take long. PID 1 of a container receives SIGTERM only if it
 /// installs a handler.
 fn prepare_unless_stopped(config: Config) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| error.to_string())?;
     runtime.block_on(prepared_or_stopped(config))
 }
 
@@ -195,7 +232,11 @@ fn is_true(variable: &str) -> bool {
 fn set_aside_removed(config: &Config) -> Result<(), String> {
     let member = member_dir(config);
     // Without the chart, the member reports its removal and exits.
-    let Some(mark) = fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES_VARIABLE)) else { return Ok(()) };
+    let Some(mark) =
+        fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES_VARIABLE))
+    else {
+        return Ok(());
+    };
     let age = mark.modified().ok().and_then(|at| at.elapsed().ok()).unwrap_or(REJOIN_DELAY);
     let rest = REJOIN_DELAY.saturating_sub(age);
     if !rest.is_zero() {
@@ -211,8 +252,14 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => fs::rename(&member, &aside),
     };
-    cleared.map_err(|error| format!("failed to move the removed member's data to {}: {error}", aside.display()))?;
-    super::print_stderr(&format!("rusd join: {} was removed; moved its data to {} and rejoining as a new member\n", config.name, aside.display()));
+    cleared.map_err(|error| {
+        format!("failed to move the removed member's data to {}: {error}", aside.display())
+    })?;
+    super::print_stderr(&format!(
+        "rusd join: {} was removed; moved its data to {} and rejoining as a new member\n",
+        config.name,
+        aside.display()
+    ));
     Ok(())
 }
 
@@ -275,38 +322,65 @@ fn ensure_membership(config: &Config) -> Result<(), String> {
         return Ok(());
     }
     // It would fail to start, yet count as a member.
-    if !config.initial_cluster.is_empty() && config.initial_cluster.iter().all(|(other, _)| other != name) {
+    if !config.initial_cluster.is_empty()
+        && config.initial_cluster.iter().all(|(other, _)| other != name)
+    {
         return Err(format!(
-            "--initial-cluster doesn't name {name}, so it was not added. Use `helm upgrade` to change the number of members"
+            "--initial-cluster doesn't name {name}, so it was not added. Use `helm upgrade` to \
+             change the number of members"
         ));
     }
-    if let Some(url) = config.advertise_peer_urls.iter().chain(&config.advertise_client_urls).find(|url| probe(url) == Reachability::Listening) {
-        return Err(format!("{name} is already running: {url} accepts connections. Check --data-dir; nothing was changed"));
+    if let Some(url) = config
+        .advertise_peer_urls
+        .iter()
+        .chain(&config.advertise_client_urls)
+        .find(|url| probe(url) == Reachability::Listening)
+    {
+        return Err(format!(
+            "{name} is already running: {url} accepts connections. Check --data-dir; nothing \
+             was changed"
+        ));
     }
     if let Some(former) = former {
         let id = format!("{:x}", former.id);
         if !is_true(REPLACES_VARIABLE) {
             return Err(format!(
-                "{name} is member {id} of the cluster, but {} is empty. Check --data-dir and that its disk is mounted. If the data is lost, remove the member first (etcdctl member remove {id})",
+                "{name} is member {id} of the cluster, but {} is empty. Check --data-dir and \
+                 that its disk is mounted. If the data is lost, remove the member first (etcdctl \
+                 member remove {id})",
                 config.data_dir.display()
             ));
         }
-        let is_healthy = |url: &String| etcdctl(&["endpoint", "health"], &[("ETCDCTL_ENDPOINTS", url.as_str())]).is_ok();
+        let is_healthy = |url: &String| {
+            etcdctl(&["endpoint", "health"], &[("ETCDCTL_ENDPOINTS", url.as_str())]).is_ok()
+        };
         if let Some(url) = former.client_urls.iter().find(|url| is_healthy(url)) {
-            return Err(format!("member {id} is healthy at {url}, so it was not replaced. Check --data-dir"));
+            return Err(format!(
+                "member {id} is healthy at {url}, so it was not replaced. Check --data-dir"
+            ));
         }
-        super::print_stderr(&format!("rusd join: {name} has lost its data; replacing member {id}\n"));
-        retry_until(&["member", "remove", &id], |members| members.iter().all(|member| member.id != former.id))?;
+        super::print_stderr(&format!(
+            "rusd join: {name} has lost its data; replacing member {id}\n"
+        ));
+        retry_until(&["member", "remove", &id], |members| {
+            members.iter().all(|member| member.id != former.id)
+        })?;
     }
     let urls_flag = format!("--peer-urls={}", config.advertise_peer_urls.join(","));
-    retry_until(&["member", "add", name, &urls_flag], |members| members.iter().any(|member| member.peer_urls == urls))
+    retry_until(&["member", "add", name, &urls_flag], |members| {
+        members.iter().any(|member| member.peer_urls == urls)
+    })
 }
 
 /// Records that this member found no cluster. The marker is only used under the chart.
 fn mark_bootstrapping(data_dir: &Path) {
     if is_true(REPLACES_VARIABLE) {
         // If the directory isn't writable, the member reports that.
-        let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir).and_then(|()| fs::write(data_dir.join(BOOTSTRAP_MARKER), b""));
+        let _ = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(data_dir)
+            .and_then(|()| fs::write(data_dir.join(BOOTSTRAP_MARKER), b""));
     }
 }
 
@@ -314,9 +388,11 @@ fn mark_bootstrapping(data_dir: &Path) {
 /// member may bootstrap it. A pod may start before its network and DNS are ready, which makes peers
 /// only seem absent.
 fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
-    let own: Vec<&str> = config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
+    let own: Vec<&str> =
+        config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
     let endpoints = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".into());
-    let others: Vec<&str> = endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
+    let others: Vec<&str> =
+        endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
     if others.is_empty() {
         return None;
     }
@@ -336,12 +412,16 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
         } else if reached.iter().all(|reached| *reached == Reachability::Unresolved) {
             "the network: no other member's host name resolves"
         } else if has_run {
-            "the other members: none accepts connections, and this cluster has run before, so a new one is not bootstrapped"
+            "the other members: none accepts connections, and this cluster has run before, so a \
+             new one is not bootstrapped"
         } else {
             return None;
         };
         if last_missing != missing {
-            super::print_stderr(&format!("rusd join: {} has no data, and waits for {missing} ({endpoints})\n", config.name));
+            super::print_stderr(&format!(
+                "rusd join: {} has no data, and waits for {missing} ({endpoints})\n",
+                config.name
+            ));
             last_missing = missing;
         }
         std::thread::sleep(RETRY_DELAY);
@@ -350,7 +430,10 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
 
 /// Retries a membership change until the member list shows it. A failed request may still have
 /// taken effect.
-fn retry_until(arguments: &[&str], is_done: impl Fn(&[ListedMember]) -> bool) -> Result<(), String> {
+fn retry_until(
+    arguments: &[&str],
+    is_done: impl Fn(&[ListedMember]) -> bool,
+) -> Result<(), String> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let result = etcdctl(arguments, &[]);
@@ -375,7 +458,11 @@ enum Reachability {
 
 fn probe(url: &str) -> Reachability {
     let Ok(mut all) = host_and_port(url).to_socket_addrs() else { return Reachability::Unresolved };
-    if all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) { Reachability::Listening } else { Reachability::Unreachable }
+    if all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) {
+        Reachability::Listening
+    } else {
+        Reachability::Unreachable
+    }
 }
 
 fn host_and_port(url: &str) -> &str {
@@ -389,7 +476,9 @@ fn members() -> Result<Vec<ListedMember>, String> {
         members: Vec<ListedMember>,
     }
     let response = etcdctl(&["member", "list", "--write-out=json"], &[])?;
-    serde_json::from_str::<MemberListResponse>(&response).map(|response| response.members).map_err(|error| error.to_string())
+    serde_json::from_str::<MemberListResponse>(&response)
+        .map(|response| response.members)
+        .map_err(|error| error.to_string())
 }
 
 /// Requests the member list until the cluster responds or the timeout expires.
@@ -398,7 +487,9 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
     loop {
         match members() {
             Err(message) if Instant::now() > deadline => {
-                return Err(format!("failed to list the members, so none can be removed safely: {message}"));
+                return Err(format!(
+                    "failed to list the members, so none can be removed safely: {message}"
+                ));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),
             members => return members,
@@ -409,8 +500,13 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
 /// Runs this binary as `etcdctl` with extra environment variables. Returns its stdout, or the
 /// error.
 fn etcdctl(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
-    let run = std::env::current_exe()
-        .and_then(|binary| std::process::Command::new(binary).arg("ctl").args(arguments).envs(variables.iter().copied()).output());
+    let run = std::env::current_exe().and_then(|binary| {
+        std::process::Command::new(binary)
+            .arg("ctl")
+            .args(arguments)
+            .envs(variables.iter().copied())
+            .output()
+    });
     let output = run.map_err(|error| format!("can't run etcdctl: {error}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
@@ -429,10 +525,12 @@ mod tests {
             client_urls: Vec::new(),
         };
         // The last member was added but never started. It still counts as a voter.
-        let members: Vec<ListedMember> = (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
+        let members: Vec<ListedMember> =
+            (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
         let leaving = |kept: &[String]| {
             let kept: BTreeSet<String> = kept.iter().cloned().collect();
-            leaving(&members, &kept).map(|leaving| leaving.iter().map(|member| member.id).collect::<Vec<_>>())
+            leaving(&members, &kept)
+                .map(|leaving| leaving.iter().map(|member| member.id).collect::<Vec<_>>())
         };
         let names = |count: u64| (0..count).map(|id| format!("etcd-{id}")).collect::<Vec<_>>();
         assert_eq!(leaving(&names(9)), Ok(vec![12, 11, 10, 9]));
@@ -443,7 +541,10 @@ mod tests {
     #[test]
     fn any_file_in_the_member_directory_counts_as_data() {
         let directory = tempfile::tempdir().expect("a directory");
-        let config = Config::new(&Flags::read(&[format!("--data-dir={}", directory.path().display())], &[]).expect("it parses"));
+        let config = Config::new(
+            &Flags::read(&[format!("--data-dir={}", directory.path().display())], &[])
+                .expect("it parses"),
+        );
         let config = config.expect("a config");
         assert!(!has_data(&config));
         fs::create_dir(directory.path().join("member")).expect("it makes");

@@ -2,7 +2,7 @@
 //! implements it, with `etcdctl`'s flags and variables; this file declares them for help and
 //! completion.
 
-use super::undo::{arguments, raw_arguments, positionals};
+use super::undo::{arguments, positionals, raw_arguments};
 use clap::{ArgMatches, Command};
 use rusd_ctl::limits;
 use std::process::ExitCode;
@@ -26,7 +26,20 @@ fn set() -> Command {
              rusd limit set [OPTIONS] --client=ADDRESS --in-flight=N",
         )
         .after_help(
-            "PREFIX selects all keys that start with it; \"\" selects all keys. If several prefixes match a key, all limits apply.\n\nSize: the bytes of live keys and values, without history; `rusd top` shows it as SIZE. A write that would exceed the\nlimit is rejected with an out-of-space error. Deletes and other writes that reduce the size always pass. All members\nenforce it identically.\n\nWrites: puts and deletes per second, counted by each member for its own clients; deletes are never rejected.\n\nIn flight: concurrent key and lease requests on one member, per authenticated user or per client address. Watches,\nkeep-alives, locks, elections and authentication don't count. A request over the write rate or the in-flight limit\nfails immediately with \"too many requests\".\n\nWithout PREFIX or --client, --user names the user to limit; authenticate with --login or ETCDCTL_USER in that case.\nWith authentication enabled, setting limits requires the root role.\n\nrusd limit set /registry/events/ --size=1GiB --writes=200/s\nrusd limit set --client=10.0.0.7 --in-flight=100",
+            "PREFIX selects all keys that start with it; \"\" selects all keys. If several \
+             prefixes match a key, all limits apply.\n\nSize: the bytes of live keys and values, \
+             without history; `rusd top` shows it as SIZE. A write that would exceed the\nlimit \
+             is rejected with an out-of-space error. Deletes and other writes that reduce the \
+             size always pass. All members\nenforce it identically.\n\nWrites: puts and deletes \
+             per second, counted by each member for its own clients; deletes are never \
+             rejected.\n\nIn flight: concurrent key and lease requests on one member, per \
+             authenticated user or per client address. Watches,\nkeep-alives, locks, elections \
+             and authentication don't count. A request over the write rate or the in-flight \
+             limit\nfails immediately with \"too many requests\".\n\nWithout PREFIX or --client, \
+             --user names the user to limit; authenticate with --login or ETCDCTL_USER in that \
+             case.\nWith authentication enabled, setting limits requires the root role.\n\nrusd \
+             limit set /registry/events/ --size=1GiB --writes=200/s\nrusd limit set \
+             --client=10.0.0.7 --in-flight=100",
         )
         .args(arguments(limits::set_flags()))
         .arg(positionals())
@@ -63,7 +76,16 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 #[test]
 fn etcdctl_syntax_is_accepted() {
     for args in [
-        &["limit", "set", "/a/", "--size", "1GiB", "--writes=200/s", "--user=root:x", "--endpoints=a:1,b:2"][..],
+        &[
+            "limit",
+            "set",
+            "/a/",
+            "--size",
+            "1GiB",
+            "--writes=200/s",
+            "--user=root:x",
+            "--endpoints=a:1,b:2",
+        ][..],
         &["limit", "set", "--user=ann", "--in-flight=100", "--login=root:x"],
         &["limit", "list", "-wjson", "--cluster"],
         &["limit", "remove", "/a/", "--size", "--hex=false"],

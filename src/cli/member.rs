@@ -1,16 +1,22 @@
 //! `rusd` without a subcommand: parses the flags, runs a member, and maps its errors to log lines
 //! and exit codes.
 
-use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, reject_config, print_stderr, version};
+use super::{
+    EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, print_stderr, reject_config, version,
+};
 use crate::boot::{self, BootError};
-use crate::config::{Config, Flags, ParseError, Diagnostic, flags, suggestions};
+use crate::config::{Config, Diagnostic, Flags, ParseError, flags, suggestions};
 use crate::identity::bootstrap::BootstrapError;
 use crate::logging::{Logging, LoggingError};
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use std::process::ExitCode;
 
 /// Parses the flags and serves until the member exits. `is_orchestrated` is set by `rusd join`.
-pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrated: bool) -> ExitCode {
+pub fn run(
+    arguments: &[String],
+    environment: &[(String, String)],
+    is_orchestrated: bool,
+) -> ExitCode {
     match Flags::read(arguments, environment) {
         Ok(flags) => serve(&flags, is_orchestrated),
         Err(ParseError::Help) => help::show(),
@@ -19,7 +25,9 @@ pub fn run(arguments: &[String], environment: &[(String, String)], is_orchestrat
             print_stderr(&help::usage_error(&diagnostic));
             ExitCode::from(EXIT_USAGE)
         }
-        Err(ParseError::Config(Diagnostic { message: sentence, advice })) => reject_config(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref()),
+        Err(ParseError::Config(Diagnostic { message: sentence, advice })) => {
+            reject_config(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref())
+        }
         Err(ParseError::Bare(Diagnostic { message: sentence, advice })) => {
             let advice = advice.map(|advice| format!("rusd: {advice}\n")).unwrap_or_default();
             print_stderr(&format!("{sentence}\n{advice}"));
@@ -38,7 +46,10 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
         Ok(logging) => {
             // As in etcd, errors in a configuration file go to stderr, wherever the file directs
             // the log.
-            if let Some(error) = Config::new(flags).err().filter(|error| flags.from_file && !error.is_startup_error()) {
+            if let Some(error) = Config::new(flags)
+                .err()
+                .filter(|error| flags.from_file && !error.is_startup_error())
+            {
                 return reject_config(&error.to_string(), error.advice().as_deref());
             }
             logging.install();
@@ -46,17 +57,28 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
         // etcd detects this value too late to report it like the others, but exits with the same
         // code.
         Err(error @ LoggingError::Level(_)) => {
-            print_stderr(&format!("{error}; {}\n", suggestions::value("log-level", kind("log-level"), flags.text("log-level"))));
+            print_stderr(&format!(
+                "{error}; {}\n",
+                suggestions::value("log-level", kind("log-level"), flags.text("log-level"))
+            ));
             return ExitCode::from(EXIT_USAGE);
         }
         Err(error) => {
             let flag = if matches!(error, LoggingError::Logger(_)) { Some("logger") } else { None };
-            return reject_config(&error.to_string(), flag.map(|flag| suggestions::value(flag, kind(flag), flags.text(flag))).as_deref());
+            return reject_config(
+                &error.to_string(),
+                flag.map(|flag| suggestions::value(flag, kind(flag), flags.text(flag))).as_deref(),
+            );
         }
     }
     for notice in &flags.notices {
         match notice.warn {
-            true => tracing::warn!(subject = notice.subject, advice = notice.advice.as_deref(), "{}", notice.message),
+            true => tracing::warn!(
+                subject = notice.subject,
+                advice = notice.advice.as_deref(),
+                "{}",
+                notice.message
+            ),
             false => tracing::info!(subject = notice.subject, "{}", notice.message),
         }
     }
@@ -77,22 +99,29 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
                 // etcd logs this message for every startup failure.
                 BootError::Port(ref port) => {
                     tracing::error!(target: STRUCTURED_LOG_TARGET, fatal = true, flag = port.flag, %error, advice = port.advice(), "discovery failed");
-                    let advice = port.advice().map(|advice| format!(": {advice}")).unwrap_or_default();
+                    let advice =
+                        port.advice().map(|advice| format!(": {advice}")).unwrap_or_default();
                     tracing::error!(target: HUMAN_LOG_TARGET, fatal = true, "{error}{advice}");
                 }
                 BootError::Bootstrap(BootstrapError::Unreadable { ref path, .. }) => {
                     tracing::error!(fatal = true, dir = %path.display(), %error, "failed to list data directory");
                 }
-                BootError::Bootstrap(BootstrapError::Registry { ref token, ref endpoints, .. }) => {
+                BootError::Bootstrap(BootstrapError::Registry {
+                    ref token, ref endpoints, ..
+                }) => {
                     tracing::warn!(
                         discovery_token = token,
                         discovery_endpoints = endpoints,
                         %error,
                         "failed to bootstrap; discovery token was already used"
                     );
-                    tracing::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
+                    tracing::warn!(
+                        "do not reuse discovery token; generate a new one to bootstrap a cluster"
+                    );
                 }
-                BootError::Secure(ref secure) => tracing::error!(fatal = true, %error, "{}", secure.headline()),
+                BootError::Secure(ref secure) => {
+                    tracing::error!(fatal = true, %error, "{}", secure.headline())
+                }
                 BootError::Bootstrap(BootstrapError::InitialCluster(ref diagnostic)) => {
                     tracing::error!(fatal = true, %error, advice = diagnostic.advice.as_deref(), "discovery failed");
                 }
@@ -124,7 +153,10 @@ fn warn_of_defaults(flags: &Flags, config: &Config) {
     }
     // etcd treats any other value as `basic`, so it must not prevent startup.
     if !["", "basic", "extensive"].contains(&flags.text("metrics")) {
-        tracing::warn!(metrics = flags.text("metrics"), "unknown --metrics level, using basic; valid levels are basic and extensive");
+        tracing::warn!(
+            metrics = flags.text("metrics"),
+            "unknown --metrics level, using basic; valid levels are basic and extensive"
+        );
     }
 }
 

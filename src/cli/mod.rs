@@ -17,11 +17,11 @@ mod completion;
 mod doctor;
 mod gateway;
 mod help;
+mod history;
 mod join;
 mod limit;
 mod member;
 mod membership;
-mod history;
 mod proxy;
 mod restore;
 mod signals;
@@ -32,11 +32,11 @@ mod undo;
 mod utl;
 mod version;
 
-use rusd_gocompat::DurationError;
 use crate::config::{Flags, arguments, suggestions};
 use crate::logging::Logging;
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use clap::{ArgMatches, Command};
+use rusd_gocompat::DurationError;
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -75,9 +75,13 @@ pub fn main() -> ExitCode {
     if utl::is_invoked_as_etcdutl() {
         return utl::main(1);
     }
-    let arguments: Vec<String> = std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
-    let environment: Vec<(String, String)> =
-        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
+    let arguments: Vec<String> =
+        std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        })
+        .collect();
     match arguments.first().map(String::as_str) {
         Some("help") if arguments.len() == 1 => help::show(),
         Some(word) if subcommand_names().any(|name| name == word) => run(&arguments),
@@ -87,17 +91,23 @@ pub fn main() -> ExitCode {
 
 /// The full clap definition: member flags and all subcommands.
 fn command() -> Command {
-    arguments::command().bin_name("rusd").subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
+    arguments::command()
+        .bin_name("rusd")
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
 }
 
 /// The clap definition without hidden subcommands, for completion and suggestions.
 fn visible_command() -> Command {
-    let visible_command = SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
+    let visible_command =
+        SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
     arguments::command().bin_name("rusd").subcommands(visible_command)
 }
 
 fn subcommand_names() -> impl Iterator<Item = String> {
-    SUBCOMMANDS.iter().map(|(command, _)| command().get_name().to_owned()).chain(["help".to_owned()])
+    SUBCOMMANDS
+        .iter()
+        .map(|(command, _)| command().get_name().to_owned())
+        .chain(["help".to_owned()])
 }
 
 fn run(arguments: &[String]) -> ExitCode {
@@ -106,15 +116,24 @@ fn run(arguments: &[String]) -> ExitCode {
         Err(error) => {
             // An error means that stderr is closed, so there is nowhere to report it.
             let _ = error.print();
-            if let Some(wrong) = error.source().and_then(|source| source.downcast_ref::<DurationError>()) {
+            if let Some(wrong) =
+                error.source().and_then(|source| source.downcast_ref::<DurationError>())
+            {
                 print_stderr(&format!("rusd: {}\n", suggestions::period(wrong.text())));
             }
-            let usage_code = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") { EXIT_FAILURE } else { EXIT_USAGE };
+            let usage_code = if matches!(arguments[0].as_str(), "gateway" | "grpc-proxy") {
+                EXIT_FAILURE
+            } else {
+                EXIT_USAGE
+            };
             return ExitCode::from(if error.use_stderr() { usage_code } else { 0 });
         }
     };
     let (name, matches) = matches.subcommand().expect("the first argument is a subcommand");
-    let (_, run) = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name).expect("clap's subcommands come from SUBCOMMANDS");
+    let (_, run) = SUBCOMMANDS
+        .iter()
+        .find(|(command, _)| command().get_name() == name)
+        .expect("clap's subcommands come from SUBCOMMANDS");
     run(matches)
 }
 
@@ -170,8 +189,12 @@ fn reject_config(message: &str, advice: Option<&str>) -> ExitCode {
 
 #[test]
 fn flags_may_come_before_start() {
-    let sorted = |text: &str| start_first(&text.split(' ').map(String::from).collect::<Vec<_>>()).join(" ");
-    assert_eq!(sorted("gateway --endpoints=a --listen-addr start start"), "gateway start --endpoints=a --listen-addr start");
+    let sorted =
+        |text: &str| start_first(&text.split(' ').map(String::from).collect::<Vec<_>>()).join(" ");
+    assert_eq!(
+        sorted("gateway --endpoints=a --listen-addr start start"),
+        "gateway start --endpoints=a --listen-addr start"
+    );
     assert_eq!(sorted("grpc-proxy start --namespace start"), "grpc-proxy start --namespace start");
     assert_eq!(sorted("snapshot start a"), "snapshot start a");
 }

@@ -4,10 +4,10 @@
 use super::{EXIT_FAILURE, log_at, member, print, print_stderr};
 use crate::boot;
 use crate::config::{self, Config, Flags, arguments, flags, value};
-use crate::proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
-use crate::proxy::endpoints::EndpointSource;
-use crate::proxy::namespace::Namespace;
 use crate::proxy::balancer::KeepaliveConfig;
+use crate::proxy::endpoints::EndpointSource;
+use crate::proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
+use crate::proxy::namespace::Namespace;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_transport::tls::{Certificate, Settings};
 use std::net::SocketAddr;
@@ -24,8 +24,16 @@ const MEMBER_FLAGS: &[(&str, &str, &str)] = &[
     ("trusted-ca-file", "trusted-ca-file", ""),
     ("client-crl-file", "client-crl-file", ""),
     ("auto-tls", "auto-tls", "Generate a self-signed certificate for client connections."),
-    ("self-signed-cert-validity", "self-signed-cert-validity", "Number of years until a generated self-signed certificate expires."),
-    ("data-dir", "data-dir", "Directory for generated self-signed certificates. [default: default.proxy]"),
+    (
+        "self-signed-cert-validity",
+        "self-signed-cert-validity",
+        "Number of years until a generated self-signed certificate expires.",
+    ),
+    (
+        "data-dir",
+        "data-dir",
+        "Directory for generated self-signed certificates. [default: default.proxy]",
+    ),
     ("listen-cipher-suites", "cipher-suites", ""),
     ("tls-min-version", "tls-min-version", ""),
     ("tls-max-version", "tls-max-version", ""),
@@ -34,12 +42,17 @@ const MEMBER_FLAGS: &[(&str, &str, &str)] = &[
         "enable-pprof",
         "Serve CPU profiles to `go tool pprof http://HOST:PORT/debug/pprof/profile`.",
     ),
-    ("metrics-addr", "listen-metrics-urls", "Extra URL on which to serve metrics and health checks."),
+    (
+        "metrics-addr",
+        "listen-metrics-urls",
+        "Extra URL on which to serve metrics and health checks.",
+    ),
     ("max-concurrent-streams", "max-concurrent-streams", ""),
     (
         "grpc-keepalive-min-time",
         "grpc-keepalive-min-time",
-        "Minimum interval between a client's keepalive pings; faster clients are disconnected. [default: 5s]",
+        "Minimum interval between a client's keepalive pings; faster clients are disconnected. \
+         [default: 5s]",
     ),
     ("grpc-keepalive-interval", "grpc-keepalive-interval", ""),
     ("grpc-keepalive-timeout", "grpc-keepalive-timeout", ""),
@@ -47,11 +60,25 @@ const MEMBER_FLAGS: &[(&str, &str, &str)] = &[
 
 /// Flags for unsupported features, each with an alternative.
 const UNSUPPORTED_FLAGS: &[(&str, &str)] = &[
-    ("resolver-prefix", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
-    ("resolver-ttl", "proxies don't register themselves in the cluster, so give clients the addresses of all of them"),
+    (
+        "resolver-prefix",
+        "proxies don't register themselves in the cluster, so give clients the addresses of all \
+         of them",
+    ),
+    (
+        "resolver-ttl",
+        "proxies don't register themselves in the cluster, so give clients the addresses of all \
+         of them",
+    ),
     ("experimental-leasing-prefix", "the proxy doesn't cache keys, so remove this flag"),
-    ("experimental-serializable-ordering", "serializable reads may go back in time, so use linearizable reads where that matters"),
-    ("experimental-enable-grpc-logging", "members can log requests, with --enable-distributed-tracing or --log-level=debug"),
+    (
+        "experimental-serializable-ordering",
+        "serializable reads may go back in time, so use linearizable reads where that matters",
+    ),
+    (
+        "experimental-enable-grpc-logging",
+        "members can log requests, with --enable-distributed-tracing or --log-level=debug",
+    ),
 ];
 
 fn text(name: &'static str, value: &'static str, help: &'static str) -> Arg {
@@ -68,7 +95,8 @@ fn duration(name: &'static str, default: &'static str, help: &'static str) -> Ar
 
 /// A Go-style boolean flag, which takes a value only after an equals sign.
 fn switch(name: &'static str, help: &'static str) -> Arg {
-    let switch = text(name, "BOOL", help).num_args(0..=1).require_equals(true).default_missing_value("true");
+    let switch =
+        text(name, "BOOL", help).num_args(0..=1).require_equals(true).default_missing_value("true");
     switch.value_parser(|text: &str| value::boolean(text).ok_or("parse error"))
 }
 
@@ -86,17 +114,26 @@ pub fn members() -> [Arg; 4] {
         text(
             "discovery-srv",
             "DOMAIN",
-            "DNS domain whose SRV records _etcd-client-ssl._tcp and _etcd-client._tcp list the members.",
+            "DNS domain whose SRV records _etcd-client-ssl._tcp and _etcd-client._tcp list the \
+             members.",
         ),
-        text("discovery-srv-name", "NAME", "Suffix of the SRV service name, as in _etcd-client-NAME._tcp."),
-        switch("insecure-discovery", "Also accept discovered members that have no TLS record or are currently unreachable."),
+        text(
+            "discovery-srv-name",
+            "NAME",
+            "Suffix of the SRV service name, as in _etcd-client-NAME._tcp.",
+        ),
+        switch(
+            "insecure-discovery",
+            "Also accept discovered members that have no TLS record or are currently unreachable.",
+        ),
     ]
 }
 
 /// Parses the flags that locate the members. `trusted_ca` names the CA file flag.
 pub fn endpoint_source(matches: &ArgMatches, trusted_ca: &str) -> EndpointSource {
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
-    let endpoints: Vec<String> = matches.get_many("endpoints").into_iter().flatten().cloned().collect();
+    let endpoints: Vec<String> =
+        matches.get_many("endpoints").into_iter().flatten().cloned().collect();
     EndpointSource {
         // An empty flag means no endpoints, as in etcd.
         endpoints: if endpoints == [""] { Vec::new() } else { endpoints },
@@ -111,10 +148,15 @@ pub fn endpoint_source(matches: &ArgMatches, trusted_ca: &str) -> EndpointSource
 pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<(), E>) -> ExitCode {
     member::raise_file_limit();
     let run = || {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|error| format!("can't start threads: {error}"))?;
-        let result = runtime
-            .block_on(async { work(boot::stop_signal().map_err(|error| error.to_string())?).await.map_err(|error| error.to_string()) });
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| format!("can't start threads: {error}"))?;
+        let result = runtime.block_on(async {
+            work(boot::stop_signal().map_err(|error| error.to_string())?)
+                .await
+                .map_err(|error| error.to_string())
+        });
         runtime.shutdown_background();
         result
     };
@@ -128,9 +170,11 @@ pub fn start<E: ToString>(work: impl AsyncFnOnce(CancellationToken) -> Result<()
 }
 
 pub fn command() -> Command {
-    let unsupported =
-        |(name, _): &(&'static str, &'static str)| Arg::new(*name).long(*name).num_args(0..=1).default_missing_value("true").hide(true);
-    visible_command().mut_subcommand("start", |start| start.args(UNSUPPORTED_FLAGS.iter().map(unsupported)))
+    let unsupported = |(name, _): &(&'static str, &'static str)| {
+        Arg::new(*name).long(*name).num_args(0..=1).default_missing_value("true").hide(true)
+    };
+    visible_command()
+        .mut_subcommand("start", |start| start.args(UNSUPPORTED_FLAGS.iter().map(unsupported)))
 }
 
 /// The command without its unsupported flags, which completion must not offer.
@@ -142,39 +186,61 @@ pub fn visible_command() -> Command {
     };
     let start = Command::new("start")
         .about("Forward client requests to live members")
-        .after_help("Responses are not cached and watches are not coalesced. To forward TCP connections unchanged, use `rusd gateway start`.")
-        .arg(text("listen-addr", "HOST:PORT", "Address on which to accept client connections.").default_value("127.0.0.1:23790"))
+        .after_help(
+            "Responses are not cached and watches are not coalesced. To forward TCP connections \
+             unchanged, use `rusd gateway start`.",
+        )
+        .arg(
+            text("listen-addr", "HOST:PORT", "Address on which to accept client connections.")
+                .default_value("127.0.0.1:23790"),
+        )
         .args(members())
         .arg(
             text(
                 "advertise-client-url",
                 "URL",
-                "Address to return to clients that request the member list. If empty, the real members are returned.",
+                "Address to return to clients that request the member list. If empty, the real \
+                 members are returned.",
             )
             .default_value("127.0.0.1:23790"),
         )
-        .arg(text("namespace", "PREFIX", "Confine clients to the keys under this prefix, which is stripped from the keys that they see."))
+        .arg(text(
+            "namespace",
+            "PREFIX",
+            "Confine clients to the keys under this prefix, which is stripped from the keys \
+             that they see.",
+        ))
         .arg(
             text(
                 "max-send-bytes",
                 "BYTES",
-                "Maximum size of a request with --namespace. Without it, only the members' --max-request-bytes applies.",
+                "Maximum size of a request with --namespace. Without it, only the members' \
+                 --max-request-bytes applies.",
             )
             .default_value("1572864")
             .value_parser(value_parser!(u32)),
         )
         .arg(
-            text("max-recv-bytes", "BYTES", "Maximum size of a response with --namespace, which buffers each response in memory.")
-                .default_value("2147483647")
-                .value_parser(value_parser!(u32)),
+            text(
+                "max-recv-bytes",
+                "BYTES",
+                "Maximum size of a response with --namespace, which buffers each response in \
+                 memory.",
+            )
+            .default_value("2147483647")
+            .value_parser(value_parser!(u32)),
         )
         .arg(file(
             "cert",
-            "TLS client certificate to present to members. It must have no common name, which would become the user of every client.",
+            "TLS client certificate to present to members. It must have no common name, which \
+             would become the user of every client.",
         ))
         .arg(file("key", "Private key for --cert."))
         .arg(file("cacert", "CA certificates used to verify members."))
-        .arg(switch("insecure-skip-tls-verify", "Skip verification of the members' certificates. For tests only."))
+        .arg(switch(
+            "insecure-skip-tls-verify",
+            "Skip verification of the members' certificates. For tests only.",
+        ))
         .arg(duration(
             "dial-keepalive-time",
             "0s",
@@ -183,17 +249,24 @@ pub fn visible_command() -> Command {
         .arg(duration(
             "dial-keepalive-timeout",
             "20s",
-            "Timeout after which the connection is closed if a member hasn't acknowledged a keepalive ping.",
+            "Timeout after which the connection is closed if a member hasn't acknowledged a \
+             keepalive ping.",
         ))
         .arg(duration(
             "endpoints-auto-sync-interval",
             "0s",
-            "Interval at which to refresh the member list and balance over all members. With 0s only --endpoints are used.",
+            "Interval at which to refresh the member list and balance over all members. With 0s \
+             only --endpoints are used.",
         ))
-        .arg(switch("permit-without-stream", "Send keepalive pings to members even when no RPC is open."))
+        .arg(switch(
+            "permit-without-stream",
+            "Send keepalive pings to members even when no RPC is open.",
+        ))
         .args(MEMBER_FLAGS.iter().map(member_flag))
         .arg(switch("debug", "Log at debug level."));
-    Command::new("grpc-proxy").about("Run a gRPC proxy that gives clients one address for all members").subcommand(start)
+    Command::new("grpc-proxy")
+        .about("Run a gRPC proxy that gives clients one address for all members")
+        .subcommand(start)
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -211,13 +284,17 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<GrpcProxy, ProxyError> {
     for &(flag, instead) in UNSUPPORTED_FLAGS {
         // These values leave the feature disabled.
-        if matches.get_one::<String>(flag).is_some_and(|text| !matches!(text.as_str(), "" | "0" | "0s" | "false")) {
+        if matches
+            .get_one::<String>(flag)
+            .is_some_and(|text| !matches!(text.as_str(), "" | "0" | "0s" | "false"))
+        {
             return Err(ProxyError::NotBuilt { flag, instead });
         }
     }
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
     let time = |name: &str| matches.get_one::<Duration>(name).copied().unwrap_or_default();
-    let bytes = |name: &str| matches.get_one::<u32>(name).map_or(usize::MAX, |bytes| *bytes as usize);
+    let bytes =
+        |name: &str| matches.get_one::<u32>(name).map_or(usize::MAX, |bytes| *bytes as usize);
     Ok(GrpcProxy {
         clients: Config::new(&member_flags(matches, listen)?)?,
         members: endpoint_source(matches, "cacert"),
@@ -229,42 +306,61 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<GrpcProxy, ProxyErr
         },
         sync_interval: time("endpoints-auto-sync-interval"),
         advertised: text("advertise-client-url"),
-        namespace: Some(text("namespace"))
-            .filter(|prefix| !prefix.is_empty())
-            .map(|prefix| Namespace::new(&prefix, bytes("max-send-bytes"), bytes("max-recv-bytes"))),
+        namespace: Some(text("namespace")).filter(|prefix| !prefix.is_empty()).map(|prefix| {
+            Namespace::new(&prefix, bytes("max-send-bytes"), bytes("max-recv-bytes"))
+        }),
     })
 }
 
 /// Translates the proxy's client-facing flags into the equivalent member flags.
 fn member_flags(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, ProxyError> {
-    let given = |name: &str| matches.get_many::<String>(name).and_then(Iterator::last).map_or("", String::as_str);
-    let has_tls = ["cert-file", "key-file", "trusted-ca-file"].iter().any(|name| !given(name).is_empty());
-    let scheme = if has_tls || value::boolean(given("auto-tls")) == Some(true) { "https" } else { "http" };
+    let given = |name: &str| {
+        matches.get_many::<String>(name).and_then(Iterator::last).map_or("", String::as_str)
+    };
+    let has_tls =
+        ["cert-file", "key-file", "trusted-ca-file"].iter().any(|name| !given(name).is_empty());
+    let scheme =
+        if has_tls || value::boolean(given("auto-tls")) == Some(true) { "https" } else { "http" };
     let fixed = [
         "--data-dir=default.proxy".into(),
         format!("--listen-client-urls={scheme}://{listen}"),
         "--advertise-client-urls=http://proxy:1".into(),
     ];
-    let forwarded =
-        MEMBER_FLAGS.iter().filter(|(name, ..)| !given(name).is_empty()).map(|(name, member, _)| format!("--{member}={}", given(name)));
+    let forwarded = MEMBER_FLAGS
+        .iter()
+        .filter(|(name, ..)| !given(name).is_empty())
+        .map(|(name, member, _)| format!("--{member}={}", given(name)));
     Ok(Flags::read(&fixed.into_iter().chain(forwarded).collect::<Vec<_>>(), &[])?)
 }
 
 /// Returns the TLS settings for connections to members; `None` if no such flag is set.
 fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
-    let path = |name: &str| matches.get_one::<PathBuf>(name).filter(|path| !path.as_os_str().is_empty()).cloned();
+    let path = |name: &str| {
+        matches.get_one::<PathBuf>(name).filter(|path| !path.as_os_str().is_empty()).cloned()
+    };
     let pair = config::pair(path("cert"), path("key"))?;
     if let Some(files) = &pair {
         let name = Certificate::of_file(&files.certificate)?.common_name;
         if !name.is_empty() {
-            return Err(ProxyError::NamedCertificate { name, file: files.certificate.display().to_string() });
+            return Err(ProxyError::NamedCertificate {
+                name,
+                file: files.certificate.display().to_string(),
+            });
         }
     }
     let skip_verify = is_on(matches, "insecure-skip-tls-verify");
     if skip_verify {
-        tracing::warn!("--insecure-skip-tls-verify is set, so member certificates are not verified; use it for tests only");
+        tracing::warn!(
+            "--insecure-skip-tls-verify is set, so member certificates are not verified; use it \
+             for tests only"
+        );
     }
-    let settings = Settings { pair, trusted_ca: path("cacert"), insecure_skip_verify: skip_verify, ..Settings::default() };
+    let settings = Settings {
+        pair,
+        trusted_ca: path("cacert"),
+        insecure_skip_verify: skip_verify,
+        ..Settings::default()
+    };
     Ok(Some(settings).filter(|settings| *settings != Settings::default()))
 }
 
@@ -273,24 +369,44 @@ mod tests {
     use super::*;
 
     fn read(arguments: &[&str]) -> Result<GrpcProxy, ProxyError> {
-        let matches = command().try_get_matches_from([&["grpc-proxy", "start"], arguments].concat()).expect("clap takes it");
+        let matches = command()
+            .try_get_matches_from([&["grpc-proxy", "start"], arguments].concat())
+            .expect("clap takes it");
         proxy(matches.subcommand().expect("start").1, "127.0.0.1:5".parse().expect("an address"))
     }
 
     #[test]
     fn clients_are_served_as_by_a_member_with_such_flags() {
         let plain = read(&["--metrics-addr=http://127.0.0.1:6"]).expect("it is built").clients;
-        assert_eq!((plain.listen_client_urls[0].as_str(), plain.listen_metrics_urls.len()), ("http://127.0.0.1:5/", 1));
-        let secure = read(&["--auto-tls", "--grpc-keepalive-min-time=7s", "--tls-min-version=TLS1.3"]).expect("it is built").clients;
-        assert_eq!((secure.listen_client_urls[0].scheme(), secure.keep_alive.min_ping_interval), ("https", Duration::from_secs(7)));
-        assert!(secure.security.clients.generated.is_some_and(|pair| pair.directory.starts_with("default.proxy")));
+        assert_eq!(
+            (plain.listen_client_urls[0].as_str(), plain.listen_metrics_urls.len()),
+            ("http://127.0.0.1:5/", 1)
+        );
+        let secure =
+            read(&["--auto-tls", "--grpc-keepalive-min-time=7s", "--tls-min-version=TLS1.3"])
+                .expect("it is built")
+                .clients;
+        assert_eq!(
+            (secure.listen_client_urls[0].scheme(), secure.keep_alive.min_ping_interval),
+            ("https", Duration::from_secs(7))
+        );
+        assert!(
+            secure
+                .security
+                .clients
+                .generated
+                .is_some_and(|pair| pair.directory.starts_with("default.proxy"))
+        );
         assert!(!secure.security.clients.settings.versions.tls12);
     }
 
     #[test]
     fn unsupported_flags_are_rejected_unless_disabled() {
         for (flag, instead) in UNSUPPORTED_FLAGS {
-            assert_eq!(read(&[&format!("--{flag}=5")]).expect_err(flag).to_string(), format!("only etcd's proxy has --{flag}: {instead}"));
+            assert_eq!(
+                read(&[&format!("--{flag}=5")]).expect_err(flag).to_string(),
+                format!("only etcd's proxy has --{flag}: {instead}")
+            );
             assert!(read(&[&format!("--{flag}=0")]).is_ok(), "{flag}");
         }
     }

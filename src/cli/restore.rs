@@ -20,10 +20,26 @@ const DEFAULT_REVISION_BUMP: &str = "1000000000";
 
 pub fn command() -> Command {
     Command::new("restore")
-        .about("Restore a member from a backup, moving its old data aside; run it on each member of a lost cluster")
+        .about(
+            "Restore a member from a backup, moving its old data aside; run it on each member \
+             of a lost cluster",
+        )
         .override_usage("rusd restore [OPTIONS] FILE [MEMBER FLAGS]")
         .after_help(
-            "Stop all members first. Run this on each host with the same file, then start the members as usual:\n  rusd --name a --data-dir /var/lib/rusd ...                      starts a member\n  rusd restore backup.db --name a --data-dir /var/lib/rusd ...    restores it\n\nFlags, ETCD_* variables and the configuration file are read exactly as a member reads them. The Debian package sets some variables in its systemd unit and reads others from two files, so with the package the command is:\n  (set -a; ETCD_NAME=$(hostname)\n   ETCD_DATA_DIR=/var/lib/etcd/default\n   [ ! -e /etc/default/etcd ] || . /etc/default/etcd\n   . /etc/default/rusd\n   rusd restore backup.db $DAEMON_ARGS)\n\nIf the cluster has been restored since the backup was taken, --bump-revision must be larger than in that restore. A host that still has its data checks this.\n\nIf only one member is lost, use rusd replace instead: the member then receives all data from its peers.\n\nBackups use etcd's snapshot format, which does not include limits. Set them again with rusd limit.",
+            "Stop all members first. Run this on each host with the same file, then start the \
+             members as usual:\n  rusd --name a --data-dir /var/lib/rusd \
+             ...                      starts a member\n  rusd restore backup.db --name a \
+             --data-dir /var/lib/rusd ...    restores it\n\nFlags, ETCD_* variables and the \
+             configuration file are read exactly as a member reads them. The Debian package sets \
+             some variables in its systemd unit and reads others from two files, so with the \
+             package the command is:\n  (set -a; ETCD_NAME=$(hostname)\n   \
+             ETCD_DATA_DIR=/var/lib/etcd/default\n   [ ! -e /etc/default/etcd ] || . \
+             /etc/default/etcd\n   . /etc/default/rusd\n   rusd restore backup.db \
+             $DAEMON_ARGS)\n\nIf the cluster has been restored since the backup was taken, \
+             --bump-revision must be larger than in that restore. A host that still has its data \
+             checks this.\n\nIf only one member is lost, use rusd replace instead: the member \
+             then receives all data from its peers.\n\nBackups use etcd's snapshot format, which \
+             does not include limits. Set them again with rusd limit.",
         )
         .arg(
             Arg::new("bump-revision")
@@ -31,21 +47,26 @@ pub fn command() -> Command {
                 .value_name("N")
                 .value_parser(value_parser!(i64).range(0..))
                 .default_value(DEFAULT_REVISION_BUMP)
-                .help("Amount to add to the revision, so that clients notice that their caches are stale; 0 if there are no such clients"),
+                .help(
+                    "Amount to add to the revision, so that clients notice that their caches \
+                     are stale; 0 if there are no such clients",
+                ),
         )
+        .arg(Arg::new("skip-hash-check").long("skip-hash-check").action(ArgAction::SetTrue).help(
+            "Accept a database without a SHA-256 checksum, such as one copied from a \
+                     data directory",
+        ))
+        .arg(Arg::new("other-members").long("other-members").action(ArgAction::SetTrue).help(
+            "Accept an --initial-cluster whose members differ from the backup's; it \
+                     must be the same on all hosts",
+        ))
         .arg(
-            Arg::new("skip-hash-check")
-                .long("skip-hash-check")
-                .action(ArgAction::SetTrue)
-                .help("Accept a database without a SHA-256 checksum, such as one copied from a data directory"),
+            Arg::new("file")
+                .value_name("FILE")
+                .required(true)
+                .value_parser(value_parser!(PathBuf))
+                .help("Snapshot file written by rusd or etcd"),
         )
-        .arg(
-            Arg::new("other-members")
-                .long("other-members")
-                .action(ArgAction::SetTrue)
-                .help("Accept an --initial-cluster whose members differ from the backup's; it must be the same on all hosts"),
-        )
-        .arg(Arg::new("file").value_name("FILE").required(true).value_parser(value_parser!(PathBuf)).help("Snapshot file written by rusd or etcd"))
         .arg(
             Arg::new("flags")
                 .value_name("FLAGS")
@@ -57,25 +78,35 @@ pub fn command() -> Command {
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
-    let given: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
-    let environment: Vec<(String, String)> =
-        std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
+    let given: Vec<String> =
+        matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        })
+        .collect();
     let config = match Flags::read(&given, &environment) {
         Ok(flags) => Config::new(&flags)
             .map_err(|error| with_advice(error.to_string(), error.advice()))
             .and_then(|config| check_data_dir(&flags, &config).map(|()| config)),
-        Err(ParseError::Help) => return print(&command().bin_name("rusd restore").render_help().to_string()),
+        Err(ParseError::Help) => {
+            return print(&command().bin_name("rusd restore").render_help().to_string());
+        }
         Err(ParseError::Version) => return print(&super::version::text()),
         Err(error) => {
             let message = error.to_string();
             let advice = match &error {
-                ParseError::Usage(diagnostic) | ParseError::Config(diagnostic) | ParseError::Bare(diagnostic) => diagnostic.advice.clone(),
+                ParseError::Usage(diagnostic)
+                | ParseError::Config(diagnostic)
+                | ParseError::Bare(diagnostic) => diagnostic.advice.clone(),
                 _ => None,
             };
             Err(with_advice(message.clone(), advice.or_else(|| help::advice(&message))))
         }
     };
-    match config.and_then(|config| check_members_known(&config).and_then(|()| check_not_forced(&config)).map(|()| config)) {
+    match config.and_then(|config| {
+        check_members_known(&config).and_then(|()| check_not_forced(&config)).map(|()| config)
+    }) {
         Ok(config) => restore(matches, &config),
         Err(message) => {
             print_stderr(&format!("Error: {message}\n"));
@@ -96,11 +127,15 @@ fn check_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
     }
     let default = absolute(&config.data_dir);
     if config.data_dir.join("member").exists() {
-        print_stderr(&format!("Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n", default.display()));
+        print_stderr(&format!(
+            "Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n",
+            default.display()
+        ));
         return Ok(());
     }
     Err(format!(
-        "neither --data-dir nor ETCD_DATA_DIR is set, and there is no member in the default, {}. Specify the member's data directory; under systemd, `systemctl cat rusd` shows it",
+        "neither --data-dir nor ETCD_DATA_DIR is set, and there is no member in the default, \
+         {}. Specify the member's data directory; under systemd, `systemctl cat rusd` shows it",
         default.display()
     ))
 }
@@ -116,7 +151,9 @@ fn check_members_known(config: &Config) -> Result<(), String> {
     }
     match config.discovery {
         Discovery::Flags => Ok(()),
-        _ => Err("discovery can't be used for a restore; list the members with --initial-cluster=NAME=URL,... instead".into()),
+        _ => Err("discovery can't be used for a restore; list the members with \
+             --initial-cluster=NAME=URL,... instead"
+            .into()),
     }
 }
 
@@ -126,7 +163,9 @@ fn check_members_known(config: &Config) -> Result<(), String> {
 fn check_not_forced(config: &Config) -> Result<(), String> {
     if config.force_new_cluster && config.initial_cluster.len() > 1 {
         return Err(
-            "with --force-new-cluster this member would remove the others at its next start. Remove the flag from its configuration and from this command".into()
+            "with --force-new-cluster this member would remove the others at its next start. \
+             Remove the flag from its configuration and from this command"
+                .into(),
         );
     }
     Ok(())
@@ -146,7 +185,11 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         bump: matches.get_one::<i64>("bump-revision").copied().filter(|by| *by > 0),
         replaced: HighWater::of(&config.data_dir),
     };
-    let place = TakeOver { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone(), ttl_min_secs: config.lease_ttl_min_secs() };
+    let place = TakeOver {
+        data_dir: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+        ttl_min_secs: config.lease_ttl_min_secs(),
+    };
     let (restored, aside) = match restore.in_place(&place, matches.get_flag("other-members")) {
         Ok(done) => done,
         Err(error) => {
@@ -159,21 +202,28 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
     let (directory, name) = (data_dir.display(), &restore.name);
     let unchecked = match restore.bump.filter(|_| restore.replaced == HighWater::default()) {
         Some(_) => {
-            "This host has no record of the revisions that the cluster has used. If clients have already seen this revision, for example after an earlier restore, restore all members again with a larger --bump-revision.\n"
+            "This host has no record of the revisions that the cluster has used. If clients \
+             have already seen this revision, for example after an earlier restore, restore all \
+             members again with a larger --bump-revision.\n"
         }
         None => "",
     };
-    let aside = aside.map(|aside| format!("Moved the previous data to {}.\n", aside.display())).unwrap_or_default();
+    let aside = aside
+        .map(|aside| format!("Moved the previous data to {}.\n", aside.display()))
+        .unwrap_or_default();
     let next = match StoredIdentity::of_new_cluster(name, &restore.cluster, &restore.token) {
         // Equal history IDs prove equal files, and equal cluster IDs prove equal member lists.
         Some(stored) if names.len() > 1 => format!(
-            "Restore every member from the same file, and start them as usual if all report the same IDs: history {:x}, cluster {:x}.",
+            "Restore every member from the same file, and start them as usual if all report the \
+             same IDs: history {:x}, cluster {:x}.",
             restored.origin, stored.cluster_id
         ),
         _ => format!("Start {name} as usual."),
     };
     print(&format!(
-        "Restored {name} in {directory} at revision {}, in a cluster of {}.\n{aside}{unchecked}{next}\nBackups don't include limits. If there were any, set them again with `rusd limit`.\n",
+        "Restored {name} in {directory} at revision {}, in a cluster of \
+         {}.\n{aside}{unchecked}{next}\nBackups don't include limits. If there were any, set \
+         them again with `rusd limit`.\n",
         restored.revision,
         names.join(", ")
     ))
@@ -188,14 +238,25 @@ mod tests {
     #[test]
     fn flags_after_the_file_are_member_flags() {
         let read = |line: &str| {
-            let matches =
-                command().no_binary_name(true).try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
-            let flags: Vec<String> = matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
-            (matches.get_one::<PathBuf>("file").expect("it is required").display().to_string(), flags.join(" "))
+            let matches = command()
+                .no_binary_name(true)
+                .try_get_matches_from(line.split(' '))
+                .unwrap_or_else(|error| panic!("{line}: {error}"));
+            let flags: Vec<String> =
+                matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
+            (
+                matches.get_one::<PathBuf>("file").expect("it is required").display().to_string(),
+                flags.join(" "),
+            )
         };
-        for flags in ["--name a --data-dir d --pre-vote", "-name a", "--name=a", "--data-dir d --name a -h"] {
+        for flags in
+            ["--name a --data-dir d --pre-vote", "-name a", "--name=a", "--data-dir d --name a -h"]
+        {
             assert_eq!(read(&format!("backup.db {flags}")), ("backup.db".into(), flags.into()));
-            assert_eq!(read(&format!("--bump-revision 5 backup.db {flags}")), ("backup.db".into(), flags.into()));
+            assert_eq!(
+                read(&format!("--bump-revision 5 backup.db {flags}")),
+                ("backup.db".into(), flags.into())
+            );
         }
         assert_eq!(read("backup.db").1, "");
     }

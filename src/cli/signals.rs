@@ -9,8 +9,17 @@
 //! | all others | ignored |
 
 /// Signals whose default action would terminate the process.
-const IGNORED_SIGNALS: [libc::c_int; 9] =
-    [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGXCPU, libc::SIGXFSZ, libc::SIGIO, libc::SIGPWR];
+const IGNORED_SIGNALS: [libc::c_int; 9] = [
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGALRM,
+    libc::SIGVTALRM,
+    libc::SIGPROF,
+    libc::SIGXCPU,
+    libc::SIGXFSZ,
+    libc::SIGIO,
+    libc::SIGPWR,
+];
 
 /// Ignores those signals. Must run before any handler is installed for one of them: profiling uses
 /// SIGPROF.

@@ -1,7 +1,6 @@
 //! `rusd snapshot restore`, `status`, `check` and `get`. Flags, messages and exit codes match
 //! `etcdutl` where it has the same command, and `etcdctl get`.
 
-use rusd_gocompat::format_size;
 use super::{log_without_flags, print, print_stderr, undo};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
 use crate::backup::keys::{self, KeysError};
@@ -10,6 +9,7 @@ use crate::backup::status::{Prefix, Status};
 use crate::config::urls;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_ctl::undo::{Backup, BackupKey, BackupQuery, get_flags, snapshot_get};
+use rusd_gocompat::format_size;
 use rusd_storage::KeyValue;
 use std::error::Error;
 use std::fmt::Write;
@@ -39,29 +39,68 @@ fn file() -> Arg {
 }
 
 fn restore() -> Command {
-    let text = |name: &'static str, value: &'static str, default: &'static str, help: &'static str| {
-        let argument = Arg::new(name).long(name).value_name(value).help(help);
-        if default.is_empty() { argument } else { argument.default_value(default) }
-    };
+    let text =
+        |name: &'static str, value: &'static str, default: &'static str, help: &'static str| {
+            let argument = Arg::new(name).long(name).value_name(value).help(help);
+            if default.is_empty() { argument } else { argument.default_value(default) }
+        };
     Command::new("restore")
-        .about("Create the data directory for a member of a new cluster from a snapshot of rusd or etcd 3.4 to 3.7")
+        .about(
+            "Create the data directory for a member of a new cluster from a snapshot of rusd or \
+             etcd 3.4 to 3.7",
+        )
         .after_help(
-            "Restore each member from the same file with the same --initial-cluster, then start all of them with the same flags.\nTwo clusters that run at the same time need different tokens if they have the same URLs.",
+            "Restore each member from the same file with the same --initial-cluster, then start \
+             all of them with the same flags.\nTwo clusters that run at the same time need \
+             different tokens if they have the same URLs.",
         )
         .arg(file())
         .arg(text("data-dir", "DIR", "", "Data directory to create [default: NAME.etcd]"))
         .arg(text("name", "NAME", "default", "Name of this member"))
-        .arg(text("initial-cluster", "NAME=URL,...", "default=http://localhost:2380", "Names and peer URLs of all members of the new cluster"))
-        .arg(text("initial-cluster-token", "TOKEN", "etcd-cluster", "Token that distinguishes this cluster from others with the same URLs"))
-        .arg(text("initial-advertise-peer-urls", "URL,...", "http://localhost:2380", "URLs at which peers reach this member"))
-        .arg(flag("skip-hash-check", "Accept a database without a SHA-256 checksum, such as one copied from a data directory"))
+        .arg(text(
+            "initial-cluster",
+            "NAME=URL,...",
+            "default=http://localhost:2380",
+            "Names and peer URLs of all members of the new cluster",
+        ))
+        .arg(text(
+            "initial-cluster-token",
+            "TOKEN",
+            "etcd-cluster",
+            "Token that distinguishes this cluster from others with the same URLs",
+        ))
+        .arg(text(
+            "initial-advertise-peer-urls",
+            "URL,...",
+            "http://localhost:2380",
+            "URLs at which peers reach this member",
+        ))
+        .arg(flag(
+            "skip-hash-check",
+            "Accept a database without a SHA-256 checksum, such as one copied from a data \
+             directory",
+        ))
         .arg(
-            text("bump-revision", "N", "0", "Amount to add to the revision, so that no client sees a revision twice")
-                .value_parser(value_parser!(i64).range(0..)),
+            text(
+                "bump-revision",
+                "N",
+                "0",
+                "Amount to add to the revision, so that no client sees a revision twice",
+            )
+            .value_parser(value_parser!(i64).range(0..)),
         )
-        .arg(flag("mark-compacted", "Compact everything below the new revision; required with --bump-revision"))
-        .arg(text("wal-dir", "DIR", "", "Has no effect: rusd stores its log with its state").hide(true))
-        .arg(text("initial-memory-map-size", "BYTES", "", "Has no effect: rusd does not use mmap").hide(true))
+        .arg(flag(
+            "mark-compacted",
+            "Compact everything below the new revision; required with --bump-revision",
+        ))
+        .arg(
+            text("wal-dir", "DIR", "", "Has no effect: rusd stores its log with its state")
+                .hide(true),
+        )
+        .arg(
+            text("initial-memory-map-size", "BYTES", "", "Has no effect: rusd does not use mmap")
+                .hide(true),
+        )
 }
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -70,22 +109,40 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 
 fn status() -> Command {
     Command::new("status")
-        .about("Print the revision, hash and size of a snapshot or of a stopped member's data directory")
+        .about(
+            "Print the revision, hash and size of a snapshot or of a stopped member's data \
+             directory",
+        )
         .arg(file())
-        .arg(Arg::new("write-out").long("write-out").short('w').value_parser(["simple", "fields", "json", "table"]).default_value("simple"))
+        .arg(
+            Arg::new("write-out")
+                .long("write-out")
+                .short('w')
+                .value_parser(["simple", "fields", "json", "table"])
+                .default_value("simple"),
+        )
         .arg(
             Arg::new("prefixes")
                 .long("prefixes")
                 .value_name("DEPTH")
                 .value_parser(value_parser!(u8).range(1..))
-                .help("Show key count and size, with and without history, per prefix of DEPTH path segments, largest first"),
+                .help(
+                    "Show key count and size, with and without history, per prefix of DEPTH \
+                     path segments, largest first",
+                ),
         )
 }
 
 fn check() -> Command {
     Command::new("check")
-        .about("Verify the integrity of a snapshot or of a stopped member's data directory by reading all of it")
-        .after_help("Accepts files of both rusd and etcd. Nothing is modified, so a read-only mount works. The exit code is 0 if the data is intact, otherwise 1.")
+        .about(
+            "Verify the integrity of a snapshot or of a stopped member's data directory by \
+             reading all of it",
+        )
+        .after_help(
+            "Accepts files of both rusd and etcd. Nothing is modified, so a read-only mount \
+             works. The exit code is 0 if the data is intact, otherwise 1.",
+        )
         .arg(file())
 }
 
@@ -94,7 +151,11 @@ fn get() -> Command {
         .about("Print keys from a backup, or put them into a running cluster")
         .override_usage("rusd snapshot get [OPTIONS] FILE [KEY] [RANGE_END]")
         .after_help(
-            "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\nWith --put, the keys are compared with the cluster's, shown, and written after confirmation, as in rusd undo.\n\nrusd snapshot get backup.db --prefix=/config/ --keys-only\nrusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
+            "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\n\
+             With --put, the keys are compared with the cluster's, shown, and written after \
+             confirmation, as in rusd undo.\n\nrusd snapshot get backup.db --prefix=/config/ \
+             --keys-only\nrusd snapshot get backup.db --prefix=/config/ --put \
+             --endpoints=http://10.0.0.1:2379",
         )
         .args(undo::arguments(get_flags()))
         .arg(undo::positionals())
@@ -110,7 +171,14 @@ fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
 
 fn kept(found: Result<KeyValue, KeysError>) -> Result<BackupKey, Box<dyn Error + Send + Sync>> {
     let KeyValue { key, value, create_revision, mod_revision, version, lease } = found?;
-    Ok(BackupKey { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease })
+    Ok(BackupKey {
+        key: key.into(),
+        value: value.into(),
+        create_revision,
+        mod_revision,
+        version,
+        lease,
+    })
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -141,14 +209,18 @@ fn run_restore(file: &Path, matches: &ArgMatches) -> ExitCode {
     if bump.is_some() != matches.get_flag("mark-compacted") {
         return fail(BAD_ARGUMENTS, "--mark-compacted required if --revision-bump > 0");
     }
-    let urls = urls::parse_list(&text("initial-advertise-peer-urls"))
-        .and_then(|peers| Ok((urls::texts(&peers), urls::parse_cluster(&text("initial-cluster"))?)));
+    let urls = urls::parse_list(&text("initial-advertise-peer-urls")).and_then(|peers| {
+        Ok((urls::texts(&peers), urls::parse_cluster(&text("initial-cluster"))?))
+    });
     let (peer_urls, cluster) = match urls {
         Ok(urls) => urls,
         Err(error) => return fail(FAILED, &error.to_string()),
     };
     let name = text("name");
-    let data_dir = Some(text("data-dir")).filter(|dir| !dir.is_empty()).unwrap_or_else(|| format!("{name}.etcd")).into();
+    let data_dir = Some(text("data-dir"))
+        .filter(|dir| !dir.is_empty())
+        .unwrap_or_else(|| format!("{name}.etcd"))
+        .into();
     let restore = Restore {
         snapshot: file.to_owned(),
         name,
@@ -174,13 +246,19 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     let Inspected { status, to_apply } = inspect(path, None, true)?;
     tell_of_log(to_apply);
     let Status { revision, total_key, total_size, .. } = status;
-    Ok(print(&format!("{} is intact: revision {revision}, {total_key} keys, {}\n", path.display(), format_size(total_size))))
+    Ok(print(&format!(
+        "{} is intact: revision {revision}, {total_key} keys, {}\n",
+        path.display(),
+        format_size(total_size)
+    )))
 }
 
 /// A member's log may end with entries that aren't committed yet.
 fn tell_of_log(to_apply: u64) {
     if to_apply > 0 {
-        print_stderr(&format!("The log has {to_apply} more entries, which the member may apply at its next start.\n"));
+        print_stderr(&format!(
+            "The log has {to_apply} more entries, which the member may apply at its next start.\n"
+        ));
     }
 }
 
@@ -207,7 +285,13 @@ fn run_status(file: &Path, matches: &ArgMatches) -> Result<ExitCode, Box<dyn Err
 
 fn cells(status: &Status) -> [String; 5] {
     let Status { hash, revision, total_key, total_size, version, .. } = status;
-    [format!("{hash:x}"), revision.to_string(), total_key.to_string(), format_size(*total_size), version.clone()]
+    [
+        format!("{hash:x}"),
+        revision.to_string(),
+        total_key.to_string(),
+        format_size(*total_size),
+        version.clone(),
+    ]
 }
 
 fn lines(prefixes: Option<&[Prefix]>) -> String {
@@ -230,24 +314,38 @@ fn prefix_cells(prefixes: &[Prefix]) -> Vec<[String; 5]> {
         revisions: sum(|one| one.revisions),
         history: sum(|one| one.history),
     });
-    let cells = |one: &Prefix| [one.prefix.clone(), one.keys.to_string(), format_size(one.bytes), one.revisions.to_string(), format_size(one.history)];
+    let cells = |one: &Prefix| {
+        [
+            one.prefix.clone(),
+            one.keys.to_string(),
+            format_size(one.bytes),
+            one.revisions.to_string(),
+            format_size(one.history),
+        ]
+    };
     first.iter().chain(&others).map(cells).collect()
 }
 
 fn table(status: &Status) -> String {
-    let mut table = rows(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &[cells(status)]);
+    let mut table =
+        rows(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &[cells(status)]);
     if let Some(prefixes) = &status.prefixes {
-        table += &rows(["PREFIX", "KEYS", "SIZE", "REVISIONS", "WITH HISTORY"], &prefix_cells(prefixes));
+        table +=
+            &rows(["PREFIX", "KEYS", "SIZE", "REVISIONS", "WITH HISTORY"], &prefix_cells(prefixes));
     }
     table
 }
 
 fn rows<const N: usize>(head: [&str; N], cells: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|at| cells.iter().map(|row| row[at].chars().count()).fold(head[at].len(), usize::max));
-    let line =
-        |left: &str, between: &str, right: &str| format!("{left}{}{right}\n", widths.map(|width| "─".repeat(width + 2)).join(between));
+    let widths: [usize; N] = std::array::from_fn(|at| {
+        cells.iter().map(|row| row[at].chars().count()).fold(head[at].len(), usize::max)
+    });
+    let line = |left: &str, between: &str, right: &str| {
+        format!("{left}{}{right}\n", widths.map(|width| "─".repeat(width + 2)).join(between))
+    };
     let row = |row: [&str; N]| {
-        let cells: Vec<String> = std::iter::zip(row, widths).map(|(cell, width)| format!(" {cell:>width$} ")).collect();
+        let cells: Vec<String> =
+            std::iter::zip(row, widths).map(|(cell, width)| format!(" {cell:>width$} ")).collect();
         format!("│{}│\n", cells.join("│"))
     };
     let mut table = line("┌", "┬", "┐") + &row(head) + &line("├", "┼", "┤");
@@ -261,7 +359,13 @@ mod tests {
 
     #[test]
     fn many_prefixes_end_with_a_sum() {
-        let prefix = |number: u64| Prefix { prefix: format!("/{number}/"), keys: 1, bytes: 10, revisions: 3, history: 30 };
+        let prefix = |number: u64| Prefix {
+            prefix: format!("/{number}/"),
+            keys: 1,
+            bytes: 10,
+            revisions: 3,
+            history: 30,
+        };
         let of = |count: u64| prefix_cells(&(0..count).map(prefix).collect::<Vec<_>>());
         assert_eq!((of(0).len(), of(20).len(), of(23).len()), (0, 20, 21));
         assert_eq!(of(23)[20], ["(3 others)", "3", "30 B", "9", "90 B"]);

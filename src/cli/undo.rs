@@ -12,7 +12,19 @@ pub fn command() -> Command {
         .about("Revert deleted or changed keys in a running rusd or etcd cluster")
         .override_usage("rusd undo [OPTIONS] [KEY] [RANGE_END]")
         .after_help(
-            "The cluster keeps old revisions until the next compaction; anything older is only in backups (rusd snapshot get).\nWithout --to-revision or --before, the most recent deletes are listed, each with the revision before it.\n\nThe differences between the current and the old state are shown and applied after confirmation. A key that is modified\nconcurrently is skipped. Keys created since that revision are kept unless --delete-new is given.\n\nLeases: a key is restored with its lease if that is still alive. If the lease has expired, the key is skipped, because\nit would never expire; --with-expired restores it without a lease. Keys now attached to another lease are skipped.\nVersions: a deleted key restarts at version 1. Every write gets a new revision, never the old one, so that watchers\nand Kubernetes notice it. In Kubernetes, restore owners together with their dependents.\n\nrusd undo --prefix=/config/ --to-revision=1234\nrusd undo --prefix=/config/ --before=5m --dry-run",
+            "The cluster keeps old revisions until the next compaction; anything older is only \
+             in backups (rusd snapshot get).\nWithout --to-revision or --before, the most recent \
+             deletes are listed, each with the revision before it.\n\nThe differences between \
+             the current and the old state are shown and applied after confirmation. A key that \
+             is modified\nconcurrently is skipped. Keys created since that revision are kept \
+             unless --delete-new is given.\n\nLeases: a key is restored with its lease if that \
+             is still alive. If the lease has expired, the key is skipped, because\nit would \
+             never expire; --with-expired restores it without a lease. Keys now attached to \
+             another lease are skipped.\nVersions: a deleted key restarts at version 1. Every \
+             write gets a new revision, never the old one, so that watchers\nand Kubernetes \
+             notice it. In Kubernetes, restore owners together with their dependents.\n\nrusd \
+             undo --prefix=/config/ --to-revision=1234\nrusd undo --prefix=/config/ --before=5m \
+             --dry-run",
         )
         .args(arguments(undo_flags()))
         .arg(positionals())
@@ -26,17 +38,32 @@ pub fn positionals() -> Arg {
 /// Declares `rusd-ctl`'s flags to clap for help and completion, accepting Go's flag syntax.
 pub fn arguments(flags: impl Iterator<Item = FlagInfo>) -> impl Iterator<Item = Arg> {
     flags.map(|flag| {
-        let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
-        let argument = Arg::new(flag.name).long(flag.name).help(format!("{}{default}", flag.help)).action(ArgAction::Append);
+        let default = if flag.default.is_empty() {
+            String::new()
+        } else {
+            format!(" [default: {}]", flag.default)
+        };
+        let argument = Arg::new(flag.name)
+            .long(flag.name)
+            .help(format!("{}{default}", flag.help))
+            .action(ArgAction::Append);
         let argument = argument.value_parser(value_parser!(OsString));
         let argument = match flag.value_name {
             Some(value) => argument.value_name(value).allow_hyphen_values(true),
-            None => {
-                argument.num_args(0..=1).require_equals(true).default_missing_value("true").hide_possible_values(true).value_name("BOOL")
-            }
+            None => argument
+                .num_args(0..=1)
+                .require_equals(true)
+                .default_missing_value("true")
+                .hide_possible_values(true)
+                .value_name("BOOL"),
         };
-        let argument = if let Some(short) = flag.shorthand { argument.short(short) } else { argument };
-        if flag.is_global { argument.help_heading("Connection and output (as in etcdctl)") } else { argument }
+        let argument =
+            if let Some(short) = flag.shorthand { argument.short(short) } else { argument };
+        if flag.is_global {
+            argument.help_heading("Connection and output (as in etcdctl)")
+        } else {
+            argument
+        }
     })
 }
 

@@ -15,8 +15,12 @@ use std::process::ExitCode;
 
 /// Passes the arguments through unparsed, since they follow etcdutl's syntax.
 pub fn command() -> Command {
-    let arguments = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
-    Command::new("utl").about("Run the built-in etcdutl on the files of stopped members").disable_help_flag(true).arg(arguments)
+    let arguments =
+        Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
+    Command::new("utl")
+        .about("Run the built-in etcdutl on the files of stopped members")
+        .disable_help_flag(true)
+        .arg(arguments)
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
@@ -81,7 +85,8 @@ impl DataFiles for LocalFiles {
     }
 
     fn hash(file: &Path, revision: i64, lock_wait: LockTimeout) -> Result<Hash, String> {
-        let (hash, hash_revision, compact_revision) = hash::of(file, revision, lock_wait).map_err(text)?;
+        let (hash, hash_revision, compact_revision) =
+            hash::of(file, revision, lock_wait).map_err(text)?;
         Ok(Hash { hash, hash_revision, compact_revision })
     }
 
@@ -89,7 +94,12 @@ impl DataFiles for LocalFiles {
         rewrite::defragment(data_dir, lock_wait).map_err(text)
     }
 
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, lock_wait: LockTimeout) -> Result<(), String> {
+    fn migrate(
+        data_dir: &Path,
+        target: (i64, i64),
+        forced: bool,
+        lock_wait: LockTimeout,
+    ) -> Result<(), String> {
         migrate::run(data_dir, target, forced, lock_wait).map_err(text)
     }
 }

@@ -6,7 +6,8 @@ use clap::{ArgMatches, Command};
 use std::process::ExitCode;
 
 pub fn command() -> Command {
-    Command::new("version").about("Print the version of rusd and the etcd version that it is compatible with")
+    Command::new("version")
+        .about("Print the version of rusd and the etcd version that it is compatible with")
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
@@ -23,8 +24,8 @@ pub fn text() -> String {
     };
     let commit = Commit::current();
     format!(
-        "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (rusd is written in Rust)\nGo OS/Arch: {}/{arch}\nrusd Version: {}\n\
-         Commit Date: {}\n",
+        "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (rusd is written in Rust)\n\
+         Go OS/Arch: {}/{arch}\nrusd Version: {}\nCommit Date: {}\n",
         commit.short(),
         std::env::consts::OS,
         env!("CARGO_PKG_VERSION"),

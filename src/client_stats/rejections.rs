@@ -54,7 +54,13 @@ impl ClientConn {
         self.client().add(ClientCounter::Refused, 1);
         self.stats.refusals.add(limit);
         let (client, user) = (&self.client().host, &self.client().user);
-        tracing::warn!(limit = kind_name(limit.kind), of = quoted(&limit.name), client, user, "a limit refuses calls");
+        tracing::warn!(
+            limit = kind_name(limit.kind),
+            of = quoted(&limit.name),
+            client,
+            user,
+            "a limit refuses calls"
+        );
     }
 }
 

@@ -63,9 +63,12 @@ impl RequestSamples {
         let both = self.0.lock();
         let mut groups: BTreeMap<(&str, &[u8]), (RequestGroup, usize)> = BTreeMap::new();
         for (kept, may_write) in both.iter().zip([false, true]) {
-            for SampledRequest { method, key } in kept.iter().filter(|sampled| sampled.key.starts_with(prefix)) {
+            for SampledRequest { method, key } in
+                kept.iter().filter(|sampled| sampled.key.starts_with(prefix))
+            {
                 let first = || (RequestGroup { method, prefix: key.to_vec(), may_write }, 0);
-                let (summary, count) = groups.entry((method, group(key, prefix.len()))).or_insert_with(first);
+                let (summary, count) =
+                    groups.entry((method, group(key, prefix.len()))).or_insert_with(first);
                 let common = summary.prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
                 summary.prefix.truncate(common);
                 *count += 1;
@@ -88,14 +91,23 @@ fn group(key: &[u8], from: usize) -> &[u8] {
 fn keys_are_grouped_by_prefix() {
     let samples = RequestSamples::default();
     let within = |prefix: &str| -> Vec<String> {
-        samples.within(prefix.as_bytes()).iter().map(|summary| format!("{} {}", summary.method, summary.prefix.escape_ascii())).collect()
+        samples
+            .within(prefix.as_bytes())
+            .iter()
+            .map(|summary| format!("{} {}", summary.method, summary.prefix.escape_ascii()))
+            .collect()
     };
     for key in ["/registry/pods/a/1", "/registry/events/a/1", "/registry/events/b/2"] {
         samples.record("Txn", key.as_bytes(), true);
     }
-    (0..1000).for_each(|number| samples.record("Range", format!("flag{}", number % 20).as_bytes(), false));
+    (0..1000).for_each(|number| {
+        samples.record("Range", format!("flag{}", number % 20).as_bytes(), false)
+    });
     assert_eq!(within(""), ["Txn /registry/events/", "Txn /registry/pods/a/1", "Range flag"]);
-    assert_eq!(within("/registry/events/"), ["Txn /registry/events/a/1", "Txn /registry/events/b/2"]);
+    assert_eq!(
+        within("/registry/events/"),
+        ["Txn /registry/events/a/1", "Txn /registry/events/b/2"]
+    );
     assert_eq!(within("/other"), [""; 0]);
     samples.record("Put", &[b'k'; 100_000], true);
     assert_eq!(samples.within(&[b'k'; 200])[0].prefix.len(), MAX_KEY_BYTES);

@@ -32,13 +32,16 @@ impl Addresses {
     /// Rejects a member that would advertise the default client URL while listening elsewhere. As
     /// in etcd, a configuration file may omit the flag.
     pub(super) fn check_given(flags: &Flags) -> Result<(), ConfigError> {
-        let is_missing = flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") && !flags.from_file;
+        let is_missing = flags.is_set("listen-client-urls")
+            && !flags.is_set("advertise-client-urls")
+            && !flags.from_file;
         if is_missing { Err(ConfigError::AdvertiseClientUnset) } else { Ok(()) }
     }
 
     /// Rejects ports that can't be bound. etcd detects these after all other checks.
     pub(super) fn check_ports(&self) -> Result<(), ConfigError> {
-        let bound = [&self.listen_peer, &self.listen_client, &self.listen_http, &self.listen_metrics];
+        let bound =
+            [&self.listen_peer, &self.listen_client, &self.listen_http, &self.listen_metrics];
         if let Some(port) = bound.into_iter().flatten().find_map(Address::invalid_port) {
             return Err(ConfigError::ImpossiblePort(port.into()));
         }
@@ -56,12 +59,16 @@ impl Addresses {
         if let Some((all, one)) = without_host(&self.advertise_peer) {
             return Err(ConfigError::EmptyPeerHost(all, one));
         }
-        without_host(&self.advertise_client).map_or(Ok(()), |(all, one)| Err(ConfigError::EmptyClientHost(all, one)))
+        without_host(&self.advertise_client)
+            .map_or(Ok(()), |(all, one)| Err(ConfigError::EmptyClientHost(all, one)))
     }
 
     /// Returns the first advertised peer IP address that is reachable from other hosts.
     pub(super) fn peer_address(&self) -> Option<IpAddr> {
-        let mut addresses = self.advertise_peer.iter().filter_map(|address| address.url.host().parse::<IpAddr>().ok());
+        let mut addresses = self
+            .advertise_peer
+            .iter()
+            .filter_map(|address| address.url.host().parse::<IpAddr>().ok());
         addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
     }
 
@@ -70,7 +77,12 @@ impl Addresses {
     fn replace_default_hosts(&mut self) {
         let Some(host) = default_host() else { return };
         replace_default_host(&self.listen_peer, &mut self.advertise_peer, DEFAULT_PEER_URL, &host);
-        replace_default_host(&self.listen_client, &mut self.advertise_client, DEFAULT_CLIENT_URL, &host);
+        replace_default_host(
+            &self.listen_client,
+            &mut self.advertise_client,
+            DEFAULT_CLIENT_URL,
+            &host,
+        );
     }
 }
 

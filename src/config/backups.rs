@@ -23,7 +23,9 @@ pub struct BackupConfig {
 impl BackupConfig {
     pub(super) fn new(flags: &Flags) -> Self {
         Self {
-            directory: Some(flags.text("rusd-backup-dir")).filter(|text| !text.is_empty()).map(PathBuf::from),
+            directory: Some(flags.text("rusd-backup-dir"))
+                .filter(|text| !text.is_empty())
+                .map(PathBuf::from),
             interval: flags.duration("rusd-backup-interval").max(MIN_INTERVAL),
             keep: usize::try_from(flags.uint("rusd-backup-keep")).unwrap_or(usize::MAX).max(1),
             only_leader: flags.text("rusd-backup-by") == "leader",

@@ -71,7 +71,10 @@ pub struct Registry {
 impl fmt::Debug for Registry {
     /// Omits secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Registry").field("token", &self.token).field("endpoints", &self.endpoints).finish_non_exhaustive()
+        f.debug_struct("Registry")
+            .field("token", &self.token)
+            .field("endpoints", &self.endpoints)
+            .finish_non_exhaustive()
     }
 }
 
@@ -83,7 +86,9 @@ pub(super) fn initial_cluster_flag(flags: &Flags) -> &str {
     // For a file etcd compares the value with the default; for a command line it checks whether the
     // flag was given.
     let is_overridden = match flags.from_file {
-        true => is_discovered && flags::find("initial-cluster").is_some_and(|flag| flag.default == text),
+        true => {
+            is_discovered && flags::find("initial-cluster").is_some_and(|flag| flag.default == text)
+        }
         false => (is_discovered || has("discovery-srv-name")) && !flags.is_set("initial-cluster"),
     };
     if is_overridden { "" } else { text }
@@ -94,7 +99,8 @@ fn endpoints(flags: &Flags) -> Vec<String> {
     if !flags.is_set("discovery-endpoints") {
         return Vec::new();
     }
-    let mut all: Vec<String> = flags.text("discovery-endpoints").split(',').map(str::to_owned).collect();
+    let mut all: Vec<String> =
+        flags.text("discovery-endpoints").split(',').map(str::to_owned).collect();
     if !flags.from_file {
         all.sort();
         all.dedup();
@@ -105,8 +111,10 @@ fn endpoints(flags: &Flags) -> Vec<String> {
 impl Discovery {
     /// Parses the flags and rejects conflicting ones, in etcd's order.
     pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
-        let (domain, token, endpoints) = (flags.text("discovery-srv"), flags.text("discovery-token"), endpoints(flags));
-        let methods = [!initial_cluster_flag(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
+        let (domain, token, endpoints) =
+            (flags.text("discovery-srv"), flags.text("discovery-token"), endpoints(flags));
+        let methods =
+            [!initial_cluster_flag(flags).is_empty(), !domain.is_empty(), !endpoints.is_empty()];
         if methods.into_iter().filter(|is_set| *is_set).count() > 1 {
             return Err(ConfigError::SeveralClusters);
         }
@@ -119,21 +127,30 @@ impl Discovery {
         Ok(match (domain, token) {
             ("", "") => Self::Flags,
             ("", _) => Self::Registry(Box::new(registry(flags, endpoints))),
-            _ => Self::Domain(Domain { name: domain.into(), cluster: flags.text("discovery-srv-name").into() }),
+            _ => Self::Domain(Domain {
+                name: domain.into(),
+                cluster: flags.text("discovery-srv-name").into(),
+            }),
         })
     }
 }
 
 fn registry(flags: &Flags, endpoints: Vec<String>) -> Registry {
     let text = |name: &str| Some(flags.text(name)).filter(|text| !text.is_empty());
-    let only_in_file = |name: &str| flags.file_only.get(name).filter(|text| !text.is_empty()).cloned();
+    let only_in_file =
+        |name: &str| flags.file_only.get(name).filter(|text| !text.is_empty()).cloned();
     let login = match (text("discovery-user"), text("discovery-password")) {
         (Some(name), Some(password)) => Some((name, password)),
-        (Some(both), None) => both.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty()),
+        (Some(both), None) => {
+            both.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty())
+        }
         (None, _) => None,
     };
     if login.is_none() && text("discovery-user").is_some() {
-        tracing::warn!("--discovery-user has no password, so this member doesn't authenticate with the discovery service");
+        tracing::warn!(
+            "--discovery-user has no password, so this member doesn't authenticate with the \
+             discovery service"
+        );
     }
     Registry {
         token: flags.text("discovery-token").into(),
@@ -162,11 +179,20 @@ mod tests {
 
     #[test]
     fn a_registry_names_a_cluster_that_begins_with_this_member() {
-        let flags = ["--name=x", "--initial-advertise-peer-urls=http://a:2,http://a:1", "--initial-cluster-token=unused"];
+        let flags = [
+            "--name=x",
+            "--initial-advertise-peer-urls=http://a:2,http://a:1",
+            "--initial-cluster-token=unused",
+        ];
         let config = config(&[&flags[..], &REGISTRY].concat()).expect("a config");
-        assert_eq!(config.initial_cluster, [("x".to_owned(), vec!["http://a:1".to_owned(), "http://a:2".to_owned()])]);
+        assert_eq!(
+            config.initial_cluster,
+            [("x".to_owned(), vec!["http://a:1".to_owned(), "http://a:2".to_owned()])]
+        );
         assert_eq!(config.initial_cluster_token, "t", "ids are made with it, as in etcd");
-        let Discovery::Registry(registry) = config.discovery else { panic!("{:?}", config.discovery) };
+        let Discovery::Registry(registry) = config.discovery else {
+            panic!("{:?}", config.discovery)
+        };
         assert_eq!(
             (registry.endpoints, registry.request_timeout, registry.login.is_none()),
             (vec!["a:1".into(), "b:1".into()], Duration::from_secs(5), true)
@@ -181,30 +207,55 @@ mod tests {
             (&["--discovery-user=u"], None),
             (&["--discovery-password=p"], None),
         ] {
-            let Discovery::Registry(registry) = config(&[flags, &REGISTRY].concat()).expect("a config").discovery else {
+            let Discovery::Registry(registry) =
+                config(&[flags, &REGISTRY].concat()).expect("a config").discovery
+            else {
                 panic!("a registry")
             };
-            assert_eq!(registry.login.as_ref().map(|login| (&login.name[..], &login.password[..])), expected);
+            assert_eq!(
+                registry.login.as_ref().map(|login| (&login.name[..], &login.password[..])),
+                expected
+            );
             assert!(!format!("{registry:?}").contains("p:q"));
         }
     }
 
     #[test]
     fn a_domain_has_no_members_before_the_lookup() {
-        let config = config(&["--name=x", "--discovery-srv=rusd.test", "--discovery-srv-name=two"]).expect("a config");
-        assert_eq!((config.initial_cluster, config.initial_cluster_token.as_str()), (vec![], "etcd-cluster"));
+        let config = config(&["--name=x", "--discovery-srv=rusd.test", "--discovery-srv-name=two"])
+            .expect("a config");
+        assert_eq!(
+            (config.initial_cluster, config.initial_cluster_token.as_str()),
+            (vec![], "etcd-cluster")
+        );
         let Discovery::Domain(domain) = config.discovery else { panic!("{:?}", config.discovery) };
-        assert_eq!((domain.name.as_str(), domain.service("etcd-server").as_str()), ("rusd.test", "etcd-server-two"));
+        assert_eq!(
+            (domain.name.as_str(), domain.service("etcd-server").as_str()),
+            ("rusd.test", "etcd-server-two")
+        );
     }
 
     #[test]
     fn only_one_method_may_be_chosen() {
-        let several = "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
+        let several = "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
+             \"discovery-endpoints\" or \"discovery-srv\"";
         assert_eq!(error_message(&[&REGISTRY[..], &["--discovery-srv=x"]].concat()), several);
-        assert_eq!(error_message(&["--discovery-srv=x", "--initial-cluster=default=http://localhost:2380"]), several);
+        assert_eq!(
+            error_message(&[
+                "--discovery-srv=x",
+                "--initial-cluster=default=http://localhost:2380"
+            ]),
+            several
+        );
         assert!(config(&["--discovery-srv=x", "--initial-cluster="]).is_ok());
-        assert_eq!(error_message(&["--discovery-token=t"]), "both --discovery-token and --discovery-endpoints must be set");
-        assert_eq!(error_message(&["--discovery-endpoints="]), "both --discovery-token and --discovery-endpoints must be set");
+        assert_eq!(
+            error_message(&["--discovery-token=t"]),
+            "both --discovery-token and --discovery-endpoints must be set"
+        );
+        assert_eq!(
+            error_message(&["--discovery-endpoints="]),
+            "both --discovery-token and --discovery-endpoints must be set"
+        );
         assert_eq!(
             error_message(&["--discovery-token=t", "--discovery-endpoints=a,,b"]),
             "--discovery-endpoints must not contain empty endpoints"

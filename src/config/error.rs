@@ -2,9 +2,9 @@
 
 use super::flags::{self, FlagKind};
 use super::suggestions;
-use rusd_gocompat::quote;
 use super::urls::UrlError;
 use rusd_gocompat::DurationError;
+use rusd_gocompat::quote;
 use rusd_network::MAX_REQUEST_BYTES;
 use rusd_transport::tls::{Suites, UnknownSuite};
 
@@ -58,7 +58,8 @@ pub enum ParseError {
     Bare(Diagnostic),
     /// A flag and its environment variable are both set. The exit code is 1.
     #[error(
-        "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))"
+        "conflicting environment variable is shadowed by corresponding command-line flag \
+         (either unset environment variable or disable flag))"
     )]
     Conflict {
         /// The name of the variable, `ETCD_X`.
@@ -74,13 +75,17 @@ pub enum ConfigError {
     Bind(String),
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     AdvertiseClientUnset,
-    #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
+    #[error(
+        "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}"
+    )]
     SameForHttp(String),
-    #[error("--initial-advertise-peer-urls {0:?} must be \"host:port\" (unexpected empty host ({1}))")]
+    #[error(
+        "--initial-advertise-peer-urls {0:?} must be \"host:port\" (unexpected empty host ({1}))"
+    )]
     EmptyPeerHost(String, String),
     #[error(
-        "--advertise-client-urls {0:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" \
-         (unexpected empty host ({1}))"
+        "--advertise-client-urls {0:?} must be in the format \"host:port\", \
+         \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" (unexpected empty host ({1}))"
     )]
     EmptyClientHost(String, String),
     #[error("listen tcp: address {0}: invalid port")]
@@ -88,7 +93,8 @@ pub enum ConfigError {
     #[error("error setting up initial cluster: {0}")]
     Cluster(#[from] UrlError),
     #[error(
-        "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""
+        "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
+         \"discovery-endpoints\" or \"discovery-srv\""
     )]
     SeveralClusters,
     #[error("both --discovery-token and --discovery-endpoints must be set")]
@@ -97,11 +103,14 @@ pub enum ConfigError {
     EmptyEndpoint,
     #[error("--{0} must be >0 (set to 0ms)")]
     ZeroTime(&'static str),
-    #[error("--election-timeout[{0}ms] should be at least as 5 times as --heartbeat-interval[{1}ms]")]
+    #[error(
+        "--election-timeout[{0}ms] should be at least as 5 times as --heartbeat-interval[{1}ms]"
+    )]
     ElectionTooShort(u64, u64),
     #[error("--election-timeout[{0}ms] is too long, and should be set less than 50000ms")]
     ElectionTooLong(u64),
-    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests can't be replicated", max = MAX_REQUEST_BYTES)]
+    #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests \
+         can't be replicated", max = MAX_REQUEST_BYTES)]
     RequestTooLarge(u64),
     #[error("--compact-hash-check-time must be >0 (set to {0})")]
     CompactHashCheckTime(String),
@@ -111,7 +120,10 @@ pub enum ConfigError {
     CompactionMode(String),
     #[error("error parsing CompactionRetention: {0}")]
     CompactionRetention(#[from] DurationError),
-    #[error("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint")]
+    #[error(
+        "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
+         LeaseCheckpoint"
+    )]
     PersistWithoutCheckpoint,
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion(String),
@@ -125,9 +137,14 @@ pub enum ConfigError {
     HalfPair { key: String, certificate: String },
     #[error("AllowedCNs and AllowedHostnames are mutually exclusive (cns={}, hostnames={})", list(.0), list(.1))]
     AllowedTwice(Vec<String>, Vec<String>),
-    #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]
+    #[error(
+        "TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS \
+         scheme"
+    )]
     NoPairForClients(String),
-    #[error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url")]
+    #[error(
+        "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
+    )]
     NoPairForMetrics,
     #[error("cannot listen on TLS for {0}: KeyFile and CertFile are not presented")]
     NoPairForPeers(String),
@@ -147,19 +164,28 @@ impl ConfigError {
             _ => None,
         };
         match self {
-            Self::Bind(_) => Some("write an IP address of this host, or 0.0.0.0 for all interfaces".into()),
-            Self::AdvertiseClientUnset => Some("set it to the URLs at which clients reach this member".into()),
+            Self::Bind(_) => {
+                Some("write an IP address of this host, or 0.0.0.0 for all interfaces".into())
+            }
+            Self::AdvertiseClientUnset => {
+                Some("set it to the URLs at which clients reach this member".into())
+            }
             Self::ImpossiblePort(_) => Some("the highest port is 65535".into()),
-            Self::Cluster(error) => error.text().and_then(|text| suggestions::address("initial-cluster", text)).map(|url| format!("write {url}")),
+            Self::Cluster(error) => error
+                .text()
+                .and_then(|text| suggestions::address("initial-cluster", text))
+                .map(|url| format!("write {url}")),
             Self::ElectionTooShort(_, heartbeat) => {
                 let election = heartbeat.saturating_mul(10);
-                (election <= super::MAX_ELECTION_TIMEOUT_MS).then(|| format!("write --election-timeout={election}"))
+                (election <= super::MAX_ELECTION_TIMEOUT_MS)
+                    .then(|| format!("write --election-timeout={election}"))
             }
             Self::NoCompactionMode => word("auto-compaction-mode", ""),
             Self::CompactionMode(text) => word("auto-compaction-mode", text),
             Self::CompactionRetention(error) => Some(suggestions::period(error.text())),
             Self::TlsVersion(text) => word("tls-min-version", text),
-            Self::Suite(unknown) => suggestions::nearest(&unknown.0, Suites::known()).map(|name| format!("did you mean {name}?")),
+            Self::Suite(unknown) => suggestions::nearest(&unknown.0, Suites::known())
+                .map(|name| format!("did you mean {name}?")),
             _ => None,
         }
     }
@@ -169,7 +195,11 @@ impl ConfigError {
     pub fn is_startup_error(&self) -> bool {
         let found_late = matches!(
             self,
-            Self::Cluster(_) | Self::ImpossiblePort(_) | Self::CompactionRetention(_) | Self::SameForHttp(_) | Self::MaxLearners
+            Self::Cluster(_)
+                | Self::ImpossiblePort(_)
+                | Self::CompactionRetention(_)
+                | Self::SameForHttp(_)
+                | Self::MaxLearners
         );
         found_late || self.is_tls_error()
     }

@@ -13,9 +13,9 @@
 mod advice;
 mod types;
 
-use super::error::{ParseError, Diagnostic};
-use super::flags::{self, Flag, FlagKind};
+use super::error::{Diagnostic, ParseError};
 use super::flag_values::Flags;
+use super::flags::{self, Flag, FlagKind};
 use super::text::os_error_text;
 use super::{suggestions, yaml};
 use serde_json::{Map, Value};
@@ -24,8 +24,15 @@ pub(super) use types::found;
 use types::{go_field, go_type, text};
 
 /// Flags that aren't keys in etcd's file format. Their values are ignored.
-const NOT_IN_FILES: &[&str] =
-    &["config-file", "version", "discovery", "discovery-fallback", "discovery-proxy", "raft-read-timeout", "raft-write-timeout"];
+const NOT_IN_FILES: &[&str] = &[
+    "config-file",
+    "version",
+    "discovery",
+    "discovery-fallback",
+    "discovery-proxy",
+    "raft-read-timeout",
+    "raft-write-timeout",
+];
 
 /// Allowed common names of client certificates, one per line. Only settable in a file.
 pub(super) const CLIENT_NAMES: &str = "client-cert-allowed-cn";
@@ -38,9 +45,15 @@ pub enum FileError {
     Open(String, String),
     #[error("error converting YAML to JSON: {0}")]
     Yaml(String),
-    #[error("error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go value of type embed.configYAML")]
+    #[error(
+        "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go \
+         value of type embed.configYAML"
+    )]
     NoMap { found: &'static str },
-    #[error("error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go struct field {field} of type {kind}")]
+    #[error(
+        "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go \
+         struct field {field} of type {kind}"
+    )]
     Kind { found: String, field: String, kind: &'static str },
     #[error("unexpected error setting up {flag}: {error}")]
     Url { flag: &'static str, error: String },
@@ -70,7 +83,11 @@ impl From<FileError> for ParseError {
             error => (error, None),
         };
         let diagnostic = Diagnostic::with(&error, advice);
-        if matches!(error, FileError::Url { .. }) { Self::Bare(diagnostic) } else { Self::Config(diagnostic) }
+        if matches!(error, FileError::Url { .. }) {
+            Self::Bare(diagnostic)
+        } else {
+            Self::Config(diagnostic)
+        }
     }
 }
 
@@ -96,11 +113,13 @@ const CHECKED_FIRST: [&str; 8] = [
 
 /// Reads the file.
 pub(super) fn read(path: &Path) -> Result<Flags, FileError> {
-    let bytes = std::fs::read(path).map_err(|error| FileError::Open(path.display().to_string(), os_error_text(&error)))?;
+    let bytes = std::fs::read(path)
+        .map_err(|error| FileError::Open(path.display().to_string(), os_error_text(&error)))?;
     let mut flags = parse(&bytes)?;
     flags.note(
         false,
-        "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided",
+        "loaded server configuration, other configuration command line flags and environment \
+         variables will be ignored if provided",
         &path.display().to_string(),
     );
     Ok(flags)
@@ -127,12 +146,21 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
                 file.flags.note(true, flags::deprecation(&key).unwrap_or_default(), &key);
             }
             name => match block_of(name).filter(|_| flags::find(name).is_some()) {
-                Some(block) => file.flags.note(true, &format!("ignoring misplaced key; in a configuration file it belongs in the block {block}"), name),
+                Some(block) => file.flags.note(
+                    true,
+                    &format!(
+                        "ignoring misplaced key; in a configuration file it belongs in the block \
+                     {block}"
+                    ),
+                    name,
+                ),
                 None => read_flag(&mut file, name, &value, None)?,
             },
         }
     }
-    file.values.sort_by_key(|(flag, _)| CHECKED_FIRST.iter().position(|name| *name == flag.name).unwrap_or(CHECKED_FIRST.len()));
+    file.values.sort_by_key(|(flag, _)| {
+        CHECKED_FIRST.iter().position(|name| *name == flag.name).unwrap_or(CHECKED_FIRST.len())
+    });
     file.values.iter().try_for_each(|(flag, text)| set(&mut file.flags, flag, text))?;
     Ok(file.flags)
 }
@@ -151,12 +179,18 @@ pub(super) fn fold(name: &str) -> String {
 fn set(flags: &mut Flags, flag: &Flag, text: &str) -> Result<(), FileError> {
     let to_file_error = |error| match flag.kind {
         // etcd names the wrong flag in this message.
-        FlagKind::Urls if flag.name == "advertise-client-urls" => FileError::Url { flag: "advertise-peer-urls", error },
+        FlagKind::Urls if flag.name == "advertise-client-urls" => {
+            FileError::Url { flag: "advertise-peer-urls", error }
+        }
         FlagKind::Urls => FileError::Url { flag: flag.name, error },
-        FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => FileError::ClusterState(text.into()),
+        FlagKind::OneOf(_) if flag.name == "initial-cluster-state" => {
+            FileError::ClusterState(text.into())
+        }
         _ => FileError::Value { error },
     };
-    flags.set(flag.name, text).map_err(|error| to_file_error(error).with_advice(Some(suggestions::value(flag.name, flag.kind, text))))
+    flags.set(flag.name, text).map_err(|error| {
+        to_file_error(error).with_advice(Some(suggestions::value(flag.name, flag.kind, text)))
+    })
 }
 
 /// The keys of the two TLS blocks. Other keys are ignored there, even if valid elsewhere.
@@ -173,13 +207,22 @@ const SECURITY: [&str; 10] = [
     "skip-client-san-verification",
 ];
 
-fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) -> Result<(), FileError> {
+fn read_security(
+    file: &mut Contents,
+    key: &str,
+    block: &Value,
+    prefix: &str,
+) -> Result<(), FileError> {
     let block = match block {
         Value::Null => return Ok(()),
         Value::Object(block) => block,
         other => {
             let field = format!("configYAML.configJSON.{key}");
-            return Err(FileError::Kind { found: found(other).into(), field, kind: "embed.securityConfig" });
+            return Err(FileError::Kind {
+                found: found(other).into(),
+                field,
+                kind: "embed.securityConfig",
+            });
         }
     };
     for (name, value) in block {
@@ -187,8 +230,14 @@ fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) ->
         let field = format!("securityConfig.configJSON.{key}.{name}");
         let flag = match name.as_str() {
             other if !SECURITY.contains(&other) => {
-                let advice = suggestions::nearest(other, SECURITY).map(|name| format!("did you mean {name}?"));
-                file.flags.note_with(true, &format!("ignoring unknown key in the block {key}"), other, advice);
+                let advice = suggestions::nearest(other, SECURITY)
+                    .map(|name| format!("did you mean {name}?"));
+                file.flags.note_with(
+                    true,
+                    &format!("ignoring unknown key in the block {key}"),
+                    other,
+                    advice,
+                );
                 continue;
             }
             "allowed-cn" if prefix.is_empty() => {
@@ -207,10 +256,17 @@ fn read_security(file: &mut Contents, key: &str, block: &Value, prefix: &str) ->
 
 /// Reads the allowed common names of clients. Only peers have an equivalent flag.
 fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<(), FileError> {
-    let wrong = |found: &Value| FileError::Kind { found: self::found(found).into(), field: field.clone(), kind: "[]string" };
+    let wrong = |found: &Value| FileError::Kind {
+        found: self::found(found).into(),
+        field: field.clone(),
+        kind: "[]string",
+    };
     let names = match value {
         Value::Null => return Ok(()),
-        Value::Array(names) => names.iter().map(|name| name.as_str().ok_or_else(|| wrong(name))).collect::<Result<Vec<_>, _>>()?,
+        Value::Array(names) => names
+            .iter()
+            .map(|name| name.as_str().ok_or_else(|| wrong(name)))
+            .collect::<Result<Vec<_>, _>>()?,
         other => return Err(wrong(other)),
     };
     // A name may contain a comma or be empty.
@@ -224,7 +280,9 @@ fn read_client_names(flags: &mut Flags, value: &Value, field: String) -> Result<
 fn block_of(name: &str) -> Option<&'static str> {
     let has_prefix = |word: &str| name.starts_with(word);
     match name {
-        "cert-file" | "key-file" | "trusted-ca-file" | "auto-tls" => Some("client-transport-security"),
+        "cert-file" | "key-file" | "trusted-ca-file" | "auto-tls" => {
+            Some("client-transport-security")
+        }
         _ if has_prefix("client-") => Some("client-transport-security"),
         _ if has_prefix("peer-") => Some("peer-transport-security"),
         _ if has_prefix("socket-") => Some("socket-options"),
@@ -239,9 +297,18 @@ fn read_sockets(file: &mut Contents, block: &Value) -> Result<(), FileError> {
         Value::Null => Ok(()),
         Value::Object(block) => block.iter().try_for_each(|(name, value)| {
             let name = fold(name);
-            read_flag(file, &format!("socket-{name}"), value, Some(format!("SocketOpts.{path}.{name}")))
+            read_flag(
+                file,
+                &format!("socket-{name}"),
+                value,
+                Some(format!("SocketOpts.{path}.{name}")),
+            )
         }),
-        other => Err(FileError::Kind { found: found(other).into(), field: format!("configYAML.{path}"), kind: "transport.SocketOpts" }),
+        other => Err(FileError::Kind {
+            found: found(other).into(),
+            field: format!("configYAML.{path}"),
+            kind: "transport.SocketOpts",
+        }),
     }
 }
 
@@ -256,13 +323,17 @@ const REGISTRY: [(&str, &str, &str); 4] = [
 /// Reads one of those blocks recursively.
 fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), FileError> {
     let find = |path: &str| REGISTRY.iter().find(|(block, ..)| *block == path);
-    let wrong = |outer: &str, kind| FileError::Kind { found: found(value).into(), field: format!("{outer}.Config.{path}"), kind };
+    let wrong = |outer: &str, kind| FileError::Kind {
+        found: found(value).into(),
+        field: format!("{outer}.Config.{path}"),
+        kind,
+    };
     if let Some(&(_, outer, kind)) = find(path) {
         return match value {
             Value::Null => Ok(()),
-            Value::Object(block) => {
-                block.iter().try_for_each(|(name, value)| read_registry(file, &format!("{path}.{}", fold(name)), value))
-            }
+            Value::Object(block) => block.iter().try_for_each(|(name, value)| {
+                read_registry(file, &format!("{path}.{}", fold(name)), value)
+            }),
             _ => Err(wrong(outer, kind)),
         };
     }
@@ -273,7 +344,12 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
         "discovery-config.client.auth.token" => "discovery-user-token",
         _ => {
             let name = if name == "username" { "user" } else { name };
-            return read_flag(file, &format!("discovery-{name}"), value, Some(format!("{outer}.Config.{path}")));
+            return read_flag(
+                file,
+                &format!("discovery-{name}"),
+                value,
+                Some(format!("{outer}.Config.{path}")),
+            );
         }
     };
     if !value.is_null() {
@@ -284,7 +360,12 @@ fn read_registry(file: &mut Contents, path: &str, value: &Value) -> Result<(), F
 }
 
 /// Reads one flag. `field` is the Go field path of a nested key.
-fn read_flag(file: &mut Contents, name: &str, value: &Value, field: Option<String>) -> Result<(), FileError> {
+fn read_flag(
+    file: &mut Contents,
+    name: &str,
+    value: &Value,
+    field: Option<String>,
+) -> Result<(), FileError> {
     let Some(flag) = flags::find(name) else {
         let advice = advice::suggest_key(name, field.is_some());
         file.flags.note_with(true, "ignoring unknown key in the configuration file", name, advice);
@@ -292,7 +373,11 @@ fn read_flag(file: &mut Contents, name: &str, value: &Value, field: Option<Strin
     };
     // A key without a value is unset, as in etcd's sample file.
     let text = text(flag, value).map_err(|found| {
-        let error = FileError::Kind { found, field: field.unwrap_or_else(|| go_field(flag)), kind: go_type(flag) };
+        let error = FileError::Kind {
+            found,
+            field: field.unwrap_or_else(|| go_field(flag)),
+            kind: go_type(flag),
+        };
         error.with_advice(advice::suggest_value(flag, value))
     })?;
     file.values.extend(text.map(|text| (flag, text)));
@@ -311,31 +396,50 @@ mod tests {
     fn names_are_matched_as_by_gos_json() {
         crate::config::rules::check("fields", |text| {
             // One of these keys belongs in a block.
-            let in_block = text.to_lowercase().ends_with(": true") || text.ends_with("yes") || text.ends_with("on");
-            let flags = parse(&if in_block { format!("peer-transport-security: {{{text}}}") } else { text.into() })
-                .map_err(|error| error.to_string())?;
+            let in_block = text.to_lowercase().ends_with(": true")
+                || text.ends_with("yes")
+                || text.ends_with("on");
+            let flags = parse(&if in_block {
+                format!("peer-transport-security: {{{text}}}")
+            } else {
+                text.into()
+            })
+            .map_err(|error| error.to_string())?;
             let text = |name: &str| if flags.is_set(name) { flags.text(name) } else { "" };
             let skip = flags.boolean("peer-skip-client-san-verification");
-            Ok(serde_json::json!({"name": text("name"), "data-dir": text("data-dir"), "skip-client-san-verification": skip}))
+            Ok(
+                serde_json::json!({"name": text("name"), "data-dir": text("data-dir"), "skip-client-san-verification": skip}),
+            )
         });
     }
 
     #[test]
     fn errors_are_found_in_etcds_order() {
         let diagnostic = |text: &str| parse(text).expect_err(text).to_string();
-        assert!(diagnostic("advertise-client-urls: foo\nname: 5").ends_with("configYAML.Config.name of type string"));
-        assert!(diagnostic("advertise-client-urls: foo\nfeature-gates: x").contains("missing bool value"));
+        assert!(
+            diagnostic("advertise-client-urls: foo\nname: 5")
+                .ends_with("configYAML.Config.name of type string")
+        );
+        assert!(
+            diagnostic("advertise-client-urls: foo\nfeature-gates: x")
+                .contains("missing bool value")
+        );
         assert!(diagnostic("advertise-client-urls: foo\nlisten-peer-urls: bar").ends_with(": bar"));
     }
 
     #[test]
     fn yaml_and_json_are_read() {
         let flags = parse(
-            "name: 'x y'\nheartbeat-interval: 50\npre-vote: false\nlog-outputs: [stderr]\nwatch-progress-notify-interval: 5000000000\n\
-             listen-peer-urls: http://127.0.0.1:1,http://127.0.0.1:2\nwhat: ever\ndata-dir:\nclient-transport-security:\n  cert-file:\n",
+            "name: 'x y'\nheartbeat-interval: 50\npre-vote: false\nlog-outputs: [stderr]\n\
+             watch-progress-notify-interval: 5000000000\nlisten-peer-urls: \
+             http://127.0.0.1:1,http://127.0.0.1:2\nwhat: ever\ndata-dir:\n\
+             client-transport-security:\n  cert-file:\n",
         )
         .expect("YAML");
-        assert_eq!((flags.text("name"), flags.uint("heartbeat-interval"), flags.boolean("pre-vote")), ("x y", 50, false));
+        assert_eq!(
+            (flags.text("name"), flags.uint("heartbeat-interval"), flags.boolean("pre-vote")),
+            ("x y", 50, false)
+        );
         assert_eq!(flags.duration("watch-progress-notify-interval").as_secs(), 5);
         assert_eq!((flags.urls("listen-peer-urls").len(), flags.is_set("data-dir")), (2, false));
         assert_eq!(parse("{\"name\": \"j\"}").expect("JSON").text("name"), "j");
@@ -349,7 +453,11 @@ mod tests {
 
     #[test]
     fn a_block_has_only_its_own_keys() {
-        let flags = parse("client-transport-security: {force-new-cluster: true, data-dir: x, allowed-cn: [a, b]}\n").expect("YAML");
+        let flags = parse(
+            "client-transport-security: {force-new-cluster: true, data-dir: x, allowed-cn: [a, \
+             b]}\n",
+        )
+        .expect("YAML");
         assert!(!flags.boolean("force-new-cluster") && !flags.is_set("data-dir"));
         assert_eq!(flags.file_only[CLIENT_NAMES], "a\nb");
         assert!(parse("client-transport-security: {allowed-cn: a}\n").is_err());
@@ -359,38 +467,69 @@ mod tests {
     fn allowed_cn_restricts_clients() {
         use rusd_transport::tls::Allowed;
         let allowed = |names: &str| {
-            let flags = parse(&format!("client-transport-security: {{allowed-cn: {names}}}\n")).expect("YAML");
+            let flags = parse(&format!("client-transport-security: {{allowed-cn: {names}}}\n"))
+                .expect("YAML");
             crate::config::Config::new(&flags).expect("a config").security.clients.settings.allowed
         };
-        assert_eq!(allowed("[apiserver, 'ops,admin']"), Allowed::CommonNames(vec!["apiserver".into(), "ops,admin".into()]));
-        assert_eq!(allowed("['']"), Allowed::CommonNames(vec![String::new()]), "an empty name is not a wildcard");
+        assert_eq!(
+            allowed("[apiserver, 'ops,admin']"),
+            Allowed::CommonNames(vec!["apiserver".into(), "ops,admin".into()])
+        );
+        assert_eq!(
+            allowed("['']"),
+            Allowed::CommonNames(vec![String::new()]),
+            "an empty name is not a wildcard"
+        );
         assert_eq!(allowed("[]"), Allowed::All);
     }
 
     #[test]
     fn block_keys_are_ignored_at_the_top_level() {
         let flags = parse(
-            "client-cert-auth: true\ncert-file: x\npeer-cert-file: x\nsocket-reuse-port: true\nsocket-options: {reuse-address: true}\n\
-             peer-transport-security: {skip-client-san-verification: true}\n",
+            "client-cert-auth: true\ncert-file: x\npeer-cert-file: x\nsocket-reuse-port: true\n\
+             socket-options: {reuse-address: true}\npeer-transport-security: \
+             {skip-client-san-verification: true}\n",
         )
         .expect("YAML");
         for name in ["client-cert-auth", "cert-file", "peer-cert-file", "socket-reuse-port"] {
-            assert!(!flags.is_set(name) && flags.notices.iter().any(|notice| notice.subject == name), "{name}");
+            assert!(
+                !flags.is_set(name) && flags.notices.iter().any(|notice| notice.subject == name),
+                "{name}"
+            );
         }
-        assert!(flags.boolean("socket-reuse-address") && flags.boolean("peer-skip-client-san-verification"));
+        assert!(
+            flags.boolean("socket-reuse-address")
+                && flags.boolean("peer-skip-client-san-verification")
+        );
     }
 
     #[test]
     fn a_registry_has_a_block_of_its_own() {
         let flags = parse(
-            "discovery-token: ignored\ndiscovery-srv-name: x\ndiscovery-config:\n  token: t\n  client:\n    endpoints: [b, a]\n    \
-             request-timeout: 1000000000\n    secure: {cacert: ca, server-name: s, insecure-transport: false}\n    auth: {username: u, token: jwt}\n",
+            "discovery-token: ignored\ndiscovery-srv-name: x\ndiscovery-config:\n  token: t\n  \
+             client:\n    endpoints: [b, a]\n    request-timeout: 1000000000\n    secure: \
+             {cacert: ca, server-name: s, insecure-transport: false}\n    auth: {username: u, \
+             token: jwt}\n",
         )
         .expect("YAML");
-        let texts = ["token", "endpoints", "request-timeout", "cacert", "insecure-transport", "user", "srv-name"];
+        let texts = [
+            "token",
+            "endpoints",
+            "request-timeout",
+            "cacert",
+            "insecure-transport",
+            "user",
+            "srv-name",
+        ];
         let texts = texts.map(|name| flags.text(&format!("discovery-{name}")));
         assert_eq!(texts, ["t", "b,a", "1000000000ns", "ca", "false", "u", "x"]);
-        assert_eq!((&flags.file_only["discovery-server-name"][..], &flags.file_only["discovery-user-token"][..]), ("s", "jwt"));
+        assert_eq!(
+            (
+                &flags.file_only["discovery-server-name"][..],
+                &flags.file_only["discovery-user-token"][..]
+            ),
+            ("s", "jwt")
+        );
         assert!(flags.notices.iter().any(|notice| notice.subject == "discovery-token"));
     }
 
@@ -400,44 +539,103 @@ mod tests {
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
         assert!(diagnostic("name: [").starts_with("error converting YAML to JSON: yaml: "));
         for (text, rest) in [
-            ("heartbeat-interval: soon", "string into Go struct field configYAML.Config.heartbeat-interval of type uint"),
-            ("heartbeat-interval: \"100\"", "string into Go struct field configYAML.Config.heartbeat-interval of type uint"),
+            (
+                "heartbeat-interval: soon",
+                "string into Go struct field configYAML.Config.heartbeat-interval of type uint",
+            ),
+            (
+                "heartbeat-interval: \"100\"",
+                "string into Go struct field configYAML.Config.heartbeat-interval of type uint",
+            ),
             ("name: 5", "number into Go struct field configYAML.Config.name of type string"),
-            ("snapshot-count: 1.5", "number 1.5 into Go struct field configYAML.Config.snapshot-count of type uint64"),
-            ("snapshot-count: -3", "number -3 into Go struct field configYAML.Config.snapshot-count of type uint64"),
-            ("log-outputs: stderr", "string into Go struct field configYAML.Config.log-outputs of type []string"),
-            ("corrupt-check-time: 5s", "string into Go struct field configYAML.Config.corrupt-check-time of type time.Duration"),
-            ("listen-peer-urls: 5", "number into Go struct field configYAML.configJSON.listen-peer-urls of type string"),
+            (
+                "snapshot-count: 1.5",
+                "number 1.5 into Go struct field configYAML.Config.snapshot-count of type uint64",
+            ),
+            (
+                "snapshot-count: -3",
+                "number -3 into Go struct field configYAML.Config.snapshot-count of type uint64",
+            ),
+            (
+                "log-outputs: stderr",
+                "string into Go struct field configYAML.Config.log-outputs of type []string",
+            ),
+            (
+                "corrupt-check-time: 5s",
+                "string into Go struct field configYAML.Config.corrupt-check-time of type \
+                 time.Duration",
+            ),
+            (
+                "listen-peer-urls: 5",
+                "number into Go struct field configYAML.configJSON.listen-peer-urls of type string",
+            ),
             (
                 "client-transport-security: {client-cert-auth: x}",
-                "string into Go struct field securityConfig.configJSON.client-transport-security.client-cert-auth of type bool",
+                "string into Go struct field \
+                 securityConfig.configJSON.client-transport-security.client-cert-auth of type \
+                 bool",
             ),
-            ("socket-options: x", "string into Go struct field configYAML.Config.socket-options of type transport.SocketOpts"),
-            ("socket-options: {reuse-port: x}", "string into Go struct field SocketOpts.Config.socket-options.reuse-port of type bool"),
-            ("discovery-config: x", "string into Go struct field configYAML.Config.discovery-config of type v3discovery.DiscoveryConfig"),
+            (
+                "socket-options: x",
+                "string into Go struct field configYAML.Config.socket-options of type \
+                 transport.SocketOpts",
+            ),
+            (
+                "socket-options: {reuse-port: x}",
+                "string into Go struct field SocketOpts.Config.socket-options.reuse-port of \
+                 type bool",
+            ),
+            (
+                "discovery-config: x",
+                "string into Go struct field configYAML.Config.discovery-config of type \
+                 v3discovery.DiscoveryConfig",
+            ),
             (
                 "discovery-config: {client: {secure: 5}}",
-                "number into Go struct field ConfigSpec.Config.discovery-config.client.secure of type clientv3.SecureConfig",
+                "number into Go struct field ConfigSpec.Config.discovery-config.client.secure \
+                 of type clientv3.SecureConfig",
             ),
             (
                 "discovery-config: {client: {auth: {username: 5}}}",
-                "number into Go struct field AuthConfig.Config.discovery-config.client.auth.username of type string",
+                "number into Go struct field \
+                 AuthConfig.Config.discovery-config.client.auth.username of type string",
             ),
             (
                 "discovery-config: {client: {endpoints: x}}",
-                "string into Go struct field ConfigSpec.Config.discovery-config.client.endpoints of type []string",
+                "string into Go struct field \
+                 ConfigSpec.Config.discovery-config.client.endpoints of type []string",
             ),
-            ("discovery-config: {token: 5}", "number into Go struct field DiscoveryConfig.Config.discovery-config.token of type string"),
+            (
+                "discovery-config: {token: 5}",
+                "number into Go struct field DiscoveryConfig.Config.discovery-config.token of \
+                 type string",
+            ),
             ("- a", "array into Go value of type embed.configYAML"),
         ] {
             assert_eq!(diagnostic(text), format!("{json} {rest}"));
         }
         assert_eq!(diagnostic("initial-cluster-state: foo"), "unexpected clusterState \"foo\"");
-        assert_eq!(diagnostic("feature-gates: LeaseCheckpoin=true"), "unrecognized feature gate: LeaseCheckpoin");
-        let url = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo";
-        let ParseError::Bare(diagnostic) = ParseError::from(parse("listen-peer-urls: foo").expect_err("no URL")) else { panic!("{url}") };
+        assert_eq!(
+            diagnostic("feature-gates: LeaseCheckpoin=true"),
+            "unrecognized feature gate: LeaseCheckpoin"
+        );
+        let url = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, \
+             unix, or unixs: foo";
+        let ParseError::Bare(diagnostic) =
+            ParseError::from(parse("listen-peer-urls: foo").expect_err("no URL"))
+        else {
+            panic!("{url}")
+        };
         assert_eq!(diagnostic.message, url);
-        assert_eq!(parse("peer-transport-security:\n  cert-file: x\n").expect("YAML").text("peer-cert-file"), "x");
-        assert_eq!(parse("quota-backend-bytes: 1e9").expect("a whole number").int("quota-backend-bytes"), 1_000_000_000);
+        assert_eq!(
+            parse("peer-transport-security:\n  cert-file: x\n")
+                .expect("YAML")
+                .text("peer-cert-file"),
+            "x"
+        );
+        assert_eq!(
+            parse("quota-backend-bytes: 1e9").expect("a whole number").int("quota-backend-bytes"),
+            1_000_000_000
+        );
     }
 }

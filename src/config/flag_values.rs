@@ -1,7 +1,7 @@
 //! Flag values from the command line, the environment or a file: validated strings by flag name,
 //! plus notices to log.
 
-use super::flags::{self, Support, FlagKind, LegacyFlag};
+use super::flags::{self, FlagKind, LegacyFlag, Support};
 use super::value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,7 +64,10 @@ impl Flags {
         // Gates that are on by default are etcd's beta ones.
         for (group, is_beta) in [("AllAlpha", false), ("AllBeta", true)] {
             let Some(on) = given.get(group) else { continue };
-            for (name, _) in flags::GATES.iter().filter(|(name, default)| *default == is_beta && *name != "AllBeta") {
+            for (name, _) in flags::GATES
+                .iter()
+                .filter(|(name, default)| *default == is_beta && *name != "AllBeta")
+            {
                 self.gates.entry(name).or_insert(*on);
             }
         }
@@ -79,9 +82,15 @@ impl Flags {
             }
             Some(LegacyFlag::Gate(gate)) => {
                 self.gates.insert(gate, value::boolean(text) == Some(true));
-                self.note(true, &format!("this flag has been replaced by the feature gate {gate}"), name);
+                self.note(
+                    true,
+                    &format!("this flag has been replaced by the feature gate {gate}"),
+                    name,
+                );
             }
-            Some(LegacyFlag::Removed(_)) | None => self.note(true, "flag is no longer supported - ignoring", name),
+            Some(LegacyFlag::Removed(_)) | None => {
+                self.note(true, "flag is no longer supported - ignoring", name)
+            }
         }
         Ok(())
     }
@@ -89,11 +98,17 @@ impl Flags {
     /// Adds a notice for each given flag that is deprecated or has no effect.
     pub(super) fn note_deprecated_and_ignored(&mut self) {
         for flag in flags::all() {
-            if let Some(message) = flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name)) {
+            if let Some(message) =
+                flags::deprecation(flag.name).filter(|_| self.given.contains_key(flag.name))
+            {
                 self.note(true, message, flag.name);
             }
             if flag.support == Support::NoEffect && self.given.contains_key(flag.name) {
-                self.note(false, "this flag tunes etcd's internals and has no effect in rusd", flag.name);
+                self.note(
+                    false,
+                    "this flag tunes etcd's internals and has no effect in rusd",
+                    flag.name,
+                );
             }
         }
     }
@@ -102,8 +117,19 @@ impl Flags {
         self.note_with(warn, message, subject, None);
     }
 
-    pub(super) fn note_with(&mut self, warn: bool, message: &str, subject: &str, advice: Option<String>) {
-        self.notices.push(Notice { warn, message: message.into(), subject: subject.into(), advice });
+    pub(super) fn note_with(
+        &mut self,
+        warn: bool,
+        message: &str,
+        subject: &str,
+        advice: Option<String>,
+    ) {
+        self.notices.push(Notice {
+            warn,
+            message: message.into(),
+            subject: subject.into(),
+            advice,
+        });
     }
 
     /// Whether the flag was given, anywhere.
@@ -144,7 +170,9 @@ impl Flags {
 
     /// Returns a sorted list of URLs. An empty string means the default, as in etcd.
     pub fn urls(&self, name: &str) -> Vec<super::urls::Address> {
-        let text = Some(self.text(name)).filter(|text| !text.is_empty()).or_else(|| flags::find(name).map(|flag| flag.default));
+        let text = Some(self.text(name))
+            .filter(|text| !text.is_empty())
+            .or_else(|| flags::find(name).map(|flag| flag.default));
         super::urls::parse_list(text.unwrap_or_default()).expect("checked when it was set")
     }
 

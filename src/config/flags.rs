@@ -6,8 +6,8 @@
 //! and scripts rely on the behavior of Go's `flag` package, so that is preserved: flag syntax
 //! (`arguments.rs`), accepted values and error messages (`value.rs`).
 
-mod member;
 mod legacy;
+mod member;
 mod operation;
 mod security;
 
@@ -115,7 +115,13 @@ pub fn environment_name(name: &str) -> String {
     format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
-const fn flag(name: &'static str, kind: FlagKind, default: &'static str, support: Support, help: &'static str) -> Flag {
+const fn flag(
+    name: &'static str,
+    kind: FlagKind,
+    default: &'static str,
+    support: Support,
+    help: &'static str,
+) -> Flag {
     Flag { name, kind, default, support, help }
 }
 
@@ -144,14 +150,21 @@ mod tests {
         let mut seen = BTreeSet::new();
         for flag in all() {
             assert!(seen.insert(flag.name), "{} is there twice", flag.name);
-            assert_eq!(crate::config::value::check(flag.kind, flag.default), Ok(()), "{}", flag.name);
+            assert_eq!(
+                crate::config::value::check(flag.kind, flag.default),
+                Ok(()),
+                "{}",
+                flag.name
+            );
         }
         assert_eq!(seen.len(), 122);
         for (name, old) in LEGACY_FLAGS {
             assert!(seen.insert(name), "{name} is there twice");
             match old {
                 LegacyFlag::Renamed(now) => assert!(find(now).is_some(), "{name} points to {now}"),
-                LegacyFlag::Gate(gate) => assert!(GATES.iter().any(|(known, _)| known == gate), "{name} points to {gate}"),
+                LegacyFlag::Gate(gate) => {
+                    assert!(GATES.iter().any(|(known, _)| known == gate), "{name} points to {gate}")
+                }
                 LegacyFlag::Removed(_) => {}
             }
         }

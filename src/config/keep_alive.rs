@@ -20,7 +20,11 @@ pub struct KeepAlive {
 impl Default for KeepAlive {
     /// grpc-go's defaults, which apply where etcd sets no value.
     fn default() -> Self {
-        Self { interval: Duration::from_secs(2 * 60 * 60), timeout: Duration::from_secs(20), min_ping_interval: Duration::from_secs(5 * 60) }
+        Self {
+            interval: Duration::from_secs(2 * 60 * 60),
+            timeout: Duration::from_secs(20),
+            min_ping_interval: Duration::from_secs(5 * 60),
+        }
     }
 }
 
@@ -28,7 +32,8 @@ impl KeepAlive {
     /// Parses the flags. As in etcd, zero selects grpc-go's default rather than disabling anything,
     /// and interval and timeout apply only if both are nonzero.
     pub(super) fn new(flags: &Flags) -> Self {
-        let [interval, timeout, min_time] = ["interval", "timeout", "min-time"].map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
+        let [interval, timeout, min_time] = ["interval", "timeout", "min-time"]
+            .map(|name| flags.duration(&format!("grpc-keepalive-{name}")));
         let mut chosen = Self::default();
         if !interval.is_zero() && !timeout.is_zero() {
             (chosen.interval, chosen.timeout) = (interval.max(MIN_INTERVAL), timeout);
@@ -50,12 +55,26 @@ mod tests {
             (&[][..], (7200.0, 20.0, 5.0)),
             (&["--grpc-keepalive-min-time=0"], (7200.0, 20.0, 300.0)),
             (&["--grpc-keepalive-interval=0", "--grpc-keepalive-timeout=3s"], (7200.0, 20.0, 5.0)),
-            (&["--grpc-keepalive-interval=30s", "--grpc-keepalive-timeout=0s"], (7200.0, 20.0, 5.0)),
-            (&["--grpc-keepalive-interval=10ms", "--grpc-keepalive-timeout=500ms", "--grpc-keepalive-min-time=1ms"], (1.0, 0.5, 0.001)),
+            (
+                &["--grpc-keepalive-interval=30s", "--grpc-keepalive-timeout=0s"],
+                (7200.0, 20.0, 5.0),
+            ),
+            (
+                &[
+                    "--grpc-keepalive-interval=10ms",
+                    "--grpc-keepalive-timeout=500ms",
+                    "--grpc-keepalive-min-time=1ms",
+                ],
+                (1.0, 0.5, 0.001),
+            ),
         ] {
             let given: Vec<String> = arguments.iter().map(ToString::to_string).collect();
             let chosen = KeepAlive::new(&Flags::read(&given, &[]).expect("they parse"));
-            let seconds = (chosen.interval.as_secs_f64(), chosen.timeout.as_secs_f64(), chosen.min_ping_interval.as_secs_f64());
+            let seconds = (
+                chosen.interval.as_secs_f64(),
+                chosen.timeout.as_secs_f64(),
+                chosen.min_ping_interval.as_secs_f64(),
+            );
             assert_eq!(seconds, expected, "{arguments:?}");
         }
     }

@@ -9,16 +9,14 @@
 //! Lower layers never see raw flag strings.
 
 mod addresses;
-mod startup_log;
 pub mod arguments;
 mod backups;
 mod discovery;
 mod error;
 pub mod file;
-pub mod flags;
 pub mod flag_values;
+pub mod flags;
 mod keep_alive;
-pub mod suggestions;
 mod parse;
 pub mod retention;
 mod rotation;
@@ -26,6 +24,8 @@ mod rotation;
 pub(crate) mod rules;
 mod security;
 mod spans;
+mod startup_log;
+pub mod suggestions;
 pub mod text;
 mod timing;
 mod ui;
@@ -35,14 +35,14 @@ mod yaml;
 
 pub use backups::BackupConfig;
 pub use discovery::{Discovery, Domain, Registry};
-pub use error::{ConfigError, ParseError, Diagnostic};
+pub use error::{ConfigError, Diagnostic, ParseError};
 pub use flag_values::{Flags, Notice};
 pub use keep_alive::KeepAlive;
 pub use retention::Retention;
 pub use rotation::{Rotation, RotationError};
 pub use security::{AutoTls, Security, SideTls, pair};
 pub use spans::TracingConfig;
-pub use ui::{UiConfig, UiAccess};
+pub use ui::{UiAccess, UiConfig};
 
 use addresses::Addresses;
 use rusd_network::MAX_REQUEST_BYTES;
@@ -233,7 +233,11 @@ impl Config {
         Addresses::check_given(flags)?;
         check_rest(flags)?;
         let name = flags.text("name").to_owned();
-        let data_dir = if flags.text("data-dir").is_empty() { format!("{name}.etcd") } else { flags.text("data-dir").to_owned() };
+        let data_dir = if flags.text("data-dir").is_empty() {
+            format!("{name}.etcd")
+        } else {
+            flags.text("data-dir").to_owned()
+        };
         let size = |name: &str| usize::try_from(flags.uint(name)).unwrap_or(usize::MAX);
         let count = |name: &str| usize::try_from(flags.int(name)).unwrap_or(0);
         let tracing = TracingConfig::new(flags)?;
@@ -257,9 +261,14 @@ impl Config {
                 origins => urls::texts(&urls::parse_list(origins)?),
             },
             host_whitelist: flags.text("host-whitelist").split(',').map(String::from).collect(),
-            peer_local_address: addresses.peer_address().filter(|_| flags.gate("SetMemberLocalAddr")),
+            peer_local_address: addresses
+                .peer_address()
+                .filter(|_| flags.gate("SetMemberLocalAddr")),
             socket_reuse_port: flags.boolean("socket-reuse-port"),
-            initial_cluster_error: initial_members.as_ref().err().map(|error| Diagnostic::with(error, error.advice())),
+            initial_cluster_error: initial_members
+                .as_ref()
+                .err()
+                .map(|error| Diagnostic::with(error, error.advice())),
             initial_cluster: initial_members.unwrap_or_default(),
             initial_cluster_token: match &discovery {
                 Discovery::Registry(registry) => registry.token.clone(),
@@ -279,36 +288,55 @@ impl Config {
             election_timeout: Duration::from_millis(flags.uint("election-timeout")),
             pre_vote: flags.boolean("pre-vote"),
             early_election: flags.boolean("initial-election-tick-advance"),
-            peer_timeout: flags.duration("raft-read-timeout").max(flags.duration("raft-write-timeout")).max(MIN_PEER_TIMEOUT),
+            peer_timeout: flags
+                .duration("raft-read-timeout")
+                .max(flags.duration("raft-write-timeout"))
+                .max(MIN_PEER_TIMEOUT),
             snapshot_count: or_default(flags.uint("snapshot-count"), DEFAULT_SNAPSHOT_COUNT),
-            snapshot_catchup_entries: or_default(flags.uint("snapshot-catchup-entries"), DEFAULT_CATCHUP_ENTRIES),
+            snapshot_catchup_entries: or_default(
+                flags.uint("snapshot-catchup-entries"),
+                DEFAULT_CATCHUP_ENTRIES,
+            ),
             max_request_bytes: size("max-request-bytes"),
             max_txn_ops: size("max-txn-ops"),
-            max_concurrent_streams: or_default(u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX), u32::MAX),
+            max_concurrent_streams: or_default(
+                u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
+                u32::MAX,
+            ),
             keep_alive: KeepAlive::new(flags),
             tracing,
             max_learners: count("max-learners"),
             strict_reconfig_check: flags.boolean("strict-reconfig-check"),
             quota_bytes: quota(flags.int("quota-backend-bytes")),
-            watch_progress_notify_interval: progress_interval(flags.duration("watch-progress-notify-interval")),
+            watch_progress_notify_interval: progress_interval(
+                flags.duration("watch-progress-notify-interval"),
+            ),
             compaction_batch_limit: match flags.int("compaction-batch-limit") {
                 0 => DEFAULT_COMPACTION_BATCH,
                 keys => usize::try_from(keys).unwrap_or(usize::MAX),
             },
             warning_apply_duration: flags.duration("warning-apply-duration"),
-            warning_unary_request_duration: match rusd_gocompat::parse_duration(flags.text("warning-unary-request-duration")) {
+            warning_unary_request_duration: match rusd_gocompat::parse_duration(
+                flags.text("warning-unary-request-duration"),
+            ) {
                 Ok(0) => DEFAULT_SLOW_REQUEST_THRESHOLD,
                 _ => flags.duration("warning-unary-request-duration"),
             },
             defrag_threshold_megabytes: flags.uint("bootstrap-defrag-threshold-megabytes"),
             downgrade_check_time: flags.duration("downgrade-check-time"),
-            compaction_sleep_interval: or_default(flags.duration("compaction-sleep-interval"), DEFAULT_COMPACTION_SLEEP),
+            compaction_sleep_interval: or_default(
+                flags.duration("compaction-sleep-interval"),
+                DEFAULT_COMPACTION_SLEEP,
+            ),
             auto_compaction: auto_compaction(flags)?,
             wal_dir: Some(flags.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from),
             lock_memory: flags.boolean("memory-mlock"),
             unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
             auth_token: flags.text("auth-token").into(),
-            auth_token_ttl: Duration::from_secs(or_default(flags.uint("auth-token-ttl"), DEFAULT_TOKEN_TTL_SECS)),
+            auth_token_ttl: Duration::from_secs(or_default(
+                flags.uint("auth-token-ttl"),
+                DEFAULT_TOKEN_TTL_SECS,
+            )),
             bcrypt_cost: flags.uint("bcrypt-cost"),
             backups: BackupConfig::new(flags),
             take_over: flags.boolean("rusd-take-over"),
@@ -338,7 +366,12 @@ fn only_urls(addresses: &[Address]) -> Vec<Url> {
 
 /// Returns the members of the initial cluster. `--name X` alone means a cluster of X at its
 /// advertised URLs.
-fn initial_cluster(flags: &Flags, discovery: &Discovery, name: &str, advertised: &[Address]) -> Result<urls::Cluster, ConfigError> {
+fn initial_cluster(
+    flags: &Flags,
+    discovery: &Discovery,
+    name: &str,
+    advertised: &[Address],
+) -> Result<urls::Cluster, ConfigError> {
     if matches!(discovery, Discovery::Registry(_)) {
         return Ok(vec![(name.into(), urls::texts(advertised))]);
     }
@@ -346,7 +379,8 @@ fn initial_cluster(flags: &Flags, discovery: &Discovery, name: &str, advertised:
     let default = flags::find("initial-cluster").map_or("", |flag| flag.default);
     if name != DEFAULT_NAME && text == default {
         let name = if name.is_empty() { DEFAULT_NAME } else { name };
-        let pairs: Vec<String> = advertised.iter().map(|address| format!("{name}={}", address.text)).collect();
+        let pairs: Vec<String> =
+            advertised.iter().map(|address| format!("{name}={}", address.text)).collect();
         // As in etcd, the URLs are joined and parsed again, which rejects a name that contains a
         // comma.
         return Ok(urls::parse_cluster(&pairs.join(","))?);
@@ -359,7 +393,9 @@ fn check_raft_timing(flags: &Flags) -> Result<(), ConfigError> {
     match (heartbeat, election) {
         (0, _) => Err(ConfigError::ZeroTime("heartbeat-interval")),
         (_, 0) => Err(ConfigError::ZeroTime("election-timeout")),
-        _ if heartbeat.saturating_mul(5) > election => Err(ConfigError::ElectionTooShort(election, heartbeat)),
+        _ if heartbeat.saturating_mul(5) > election => {
+            Err(ConfigError::ElectionTooShort(election, heartbeat))
+        }
         _ if election > MAX_ELECTION_TIMEOUT_MS => Err(ConfigError::ElectionTooLong(election)),
         _ => Ok(()),
     }
@@ -390,7 +426,10 @@ fn check_rest(flags: &Flags) -> Result<(), ConfigError> {
 }
 
 fn auto_compaction(flags: &Flags) -> Result<Retention, ConfigError> {
-    Ok(retention::parse(flags.text("auto-compaction-mode") == "revision", flags.text("auto-compaction-retention"))?)
+    Ok(retention::parse(
+        flags.text("auto-compaction-mode") == "revision",
+        flags.text("auto-compaction-retention"),
+    )?)
 }
 
 /// 0 means etcd's default.
@@ -429,18 +468,34 @@ mod tests {
     #[test]
     fn defaults_match_etcd() {
         let config = config(&[]).expect("the defaults");
-        assert_eq!((config.name.as_str(), config.data_dir.as_os_str()), ("default", "default.etcd".as_ref()));
-        assert_eq!(config.initial_cluster, [("default".to_owned(), vec![DEFAULT_PEER_URL.to_owned()])]);
+        assert_eq!(
+            (config.name.as_str(), config.data_dir.as_os_str()),
+            ("default", "default.etcd".as_ref())
+        );
+        assert_eq!(
+            config.initial_cluster,
+            [("default".to_owned(), vec![DEFAULT_PEER_URL.to_owned()])]
+        );
         assert_eq!(config.advertise_client_urls, [DEFAULT_CLIENT_URL]);
-        assert_eq!((config.max_request_bytes, config.max_txn_ops, config.max_concurrent_streams), (1_572_864, 128, u32::MAX));
-        assert_eq!((config.snapshot_count, config.snapshot_catchup_entries, config.quota_bytes), (10_000, 5_000, Some(2 << 30)));
+        assert_eq!(
+            (config.max_request_bytes, config.max_txn_ops, config.max_concurrent_streams),
+            (1_572_864, 128, u32::MAX)
+        );
+        assert_eq!(
+            (config.snapshot_count, config.snapshot_catchup_entries, config.quota_bytes),
+            (10_000, 5_000, Some(2 << 30))
+        );
         assert_eq!(config.request_timeout(), Duration::from_secs(7));
     }
 
     #[test]
     fn a_name_alone_makes_a_cluster_of_one() {
-        let config = config(&["--name", "x", "--initial-advertise-peer-urls=http://127.0.0.1:1"]).expect("a config");
-        assert_eq!(config.initial_cluster, [("x".to_owned(), vec!["http://127.0.0.1:1".to_owned()])]);
+        let config = config(&["--name", "x", "--initial-advertise-peer-urls=http://127.0.0.1:1"])
+            .expect("a config");
+        assert_eq!(
+            config.initial_cluster,
+            [("x".to_owned(), vec!["http://127.0.0.1:1".to_owned()])]
+        );
         assert_eq!(config.data_dir.as_os_str(), "x.etcd");
     }
 
@@ -450,34 +505,62 @@ mod tests {
             error_message(&["--listen-client-urls=http://127.0.0.1:1"]),
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"
         );
-        assert_eq!(error_message(&["--listen-peer-urls=http://foo:1"]), "expected IP in URL for binding (http://foo:1)");
+        assert_eq!(
+            error_message(&["--listen-peer-urls=http://foo:1"]),
+            "expected IP in URL for binding (http://foo:1)"
+        );
         assert_eq!(
             error_message(&["--heartbeat-interval=300"]),
-            "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]"
+            "--election-timeout[1000ms] should be at least as 5 times as \
+             --heartbeat-interval[300ms]"
         );
-        assert_eq!(error_message(&["--election-timeout=50001"]), "--election-timeout[50001ms] is too long, and should be set less than 50000ms");
+        assert_eq!(
+            error_message(&["--election-timeout=50001"]),
+            "--election-timeout[50001ms] is too long, and should be set less than 50000ms"
+        );
         assert!(config(&["--max-request-bytes=33554432"]).is_ok());
         assert_eq!(
             error_message(&["--max-request-bytes=33554433"]),
-            "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger requests can't be replicated"
+            "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger \
+             requests can't be replicated"
         );
-        let initial_members =
-            |argument| config(&[argument]).expect("a restart doesn't need it").initial_cluster_error.expect("refused").message;
-        assert_eq!(initial_members("--name=a,b"), "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ");
-        assert_eq!(error_message(&["--auto-compaction-mode=x"]), "unknown auto-compaction-mode \"x\"");
+        let initial_members = |argument| {
+            config(&[argument])
+                .expect("a restart doesn't need it")
+                .initial_cluster_error
+                .expect("refused")
+                .message
+        };
+        assert_eq!(
+            initial_members("--name=a,b"),
+            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: "
+        );
+        assert_eq!(
+            error_message(&["--auto-compaction-mode=x"]),
+            "unknown auto-compaction-mode \"x\""
+        );
         assert!(initial_members("--initial-cluster=a").contains("URL scheme must be http"));
         let error = config(&["--auto-compaction-retention=1d"]).expect_err("refused");
         assert!(error.is_startup_error());
-        assert_eq!(error.to_string(), "error parsing CompactionRetention: time: unknown unit \"d\" in duration \"1d\"");
+        assert_eq!(
+            error.to_string(),
+            "error parsing CompactionRetention: time: unknown unit \"d\" in duration \"1d\""
+        );
     }
 
     /// The table in README.md lists everything that rusd rejects although etcd accepts it. The
     /// tests in `rules` show that there is nothing else.
     #[test]
     fn what_is_refused_on_purpose_is_in_the_readme() {
-        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
-        let table = readme.split("| refused |").nth(1).and_then(|rest| rest.split("\n\n").next()).expect("it has the table");
-        let flags: Vec<&str> = table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"))
+            .expect("it is there");
+        let table = readme
+            .split("| refused |")
+            .nth(1)
+            .and_then(|rest| rest.split("\n\n").next())
+            .expect("it has the table");
+        let flags: Vec<&str> =
+            table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
         assert!(!flags.is_empty());
         // That flag is rejected only once the data directory has been read.
         for flag in flags.into_iter().filter(|flag| *flag != "--force-new-cluster") {
@@ -487,9 +570,15 @@ mod tests {
 
     #[test]
     fn the_progress_interval_is_never_zero() {
-        for (text, millis) in [("0s", 600_000), ("-1s", 600_000), ("1ms", 100), ("5s", 5000), ("10m", 600_000)] {
+        for (text, millis) in
+            [("0s", 600_000), ("-1s", 600_000), ("1ms", 100), ("5s", 5000), ("10m", 600_000)]
+        {
             let config = config(&["--watch-progress-notify-interval", text]).expect("a config");
-            assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(millis), "{text}");
+            assert_eq!(
+                config.watch_progress_notify_interval,
+                Duration::from_millis(millis),
+                "{text}"
+            );
         }
     }
 }

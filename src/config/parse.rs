@@ -1,33 +1,46 @@
 //! Parses the command line, the environment or a file into [`Flags`] with etcd's precedence: a file
 //! overrides everything else, and setting both a flag and its variable is an error.
 
-use super::error::{ParseError, Diagnostic};
-use super::flags::{self, Flag, LegacyFlag};
+use super::error::{Diagnostic, ParseError};
 use super::flag_values::Flags;
-use rusd_gocompat::quote;
+use super::flags::{self, Flag, LegacyFlag};
 use super::{MIN_PEER_TIMEOUT, arguments, file, suggestions};
+use rusd_gocompat::quote;
 use std::path::Path;
 
 impl Flags {
     /// Parses all sources. `arguments` excludes the binary's name, and `environment` is the
     /// process's.
-    pub fn read(arguments: &[String], environment: &[(String, String)]) -> Result<Self, ParseError> {
+    pub fn read(
+        arguments: &[String],
+        environment: &[(String, String)],
+    ) -> Result<Self, ParseError> {
         let mut flags = Self::default();
         if let Some(extra) = arguments::read(arguments, &mut flags)? {
-            return Err(ParseError::Config(format!("{} is not a valid flag", quote(&extra)).into()));
+            return Err(ParseError::Config(
+                format!("{} is not a valid flag", quote(&extra)).into(),
+            ));
         }
         if flags.boolean("version") {
             return Err(ParseError::Version);
         }
-        let variable = environment.iter().find(|(name, value)| name == "ETCD_CONFIG_FILE" && !value.is_empty());
-        let path = Some(flags.text("config-file")).filter(|path| !path.is_empty()).or_else(|| variable.map(|(_, path)| path.as_str()));
+        let variable = environment
+            .iter()
+            .find(|(name, value)| name == "ETCD_CONFIG_FILE" && !value.is_empty());
+        let path = Some(flags.text("config-file"))
+            .filter(|path| !path.is_empty())
+            .or_else(|| variable.map(|(_, path)| path.as_str()));
         match path {
             Some(path) => flags = file::read(Path::new(path))?,
             None => {
                 read_environment(&mut flags, environment)?;
                 for name in ["raft-read-timeout", "raft-write-timeout"] {
                     if flags.duration(name) < MIN_PEER_TIMEOUT {
-                        flags.note(false, &format!("{name} increased to minimum value: {MIN_PEER_TIMEOUT:?}"), name);
+                        flags.note(
+                            false,
+                            &format!("{name} increased to minimum value: {MIN_PEER_TIMEOUT:?}"),
+                            name,
+                        );
                     }
                 }
             }
@@ -43,11 +56,17 @@ fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Resu
     let ours = environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
     let mut others = Vec::new();
     for (name, text) in ours {
-        let flag = flags::all().find(|flag| flags::environment_name(flag.name) == *name).filter(|flag| flag.name != "version");
+        let flag = flags::all()
+            .find(|flag| flags::environment_name(flag.name) == *name)
+            .filter(|flag| flag.name != "version");
         match flag {
             _ if matches!(name.as_str(), "ETCD_UNSUPPORTED_ARCH") => {}
-            _ if name == "ETCD_VERSION" && !text.is_empty() => flags.note(true, "cannot set special environment variable", name),
-            Some(flag) if flags.is_set(flag.name) => return Err(ParseError::Conflict { variable: name.clone() }),
+            _ if name == "ETCD_VERSION" && !text.is_empty() => {
+                flags.note(true, "cannot set special environment variable", name)
+            }
+            Some(flag) if flags.is_set(flag.name) => {
+                return Err(ParseError::Conflict { variable: name.clone() });
+            }
             Some(_) if text.is_empty() => {}
             Some(flag) => set_variable(flags, flag, name, text)?,
             None => others.push((name, text)),
@@ -57,7 +76,12 @@ fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Resu
     others.into_iter().try_for_each(|(name, text)| set_legacy_variable(flags, name, text))
 }
 
-fn set_variable(flags: &mut Flags, flag: &Flag, variable: &str, text: &str) -> Result<(), ParseError> {
+fn set_variable(
+    flags: &mut Flags,
+    flag: &Flag,
+    variable: &str,
+    text: &str,
+) -> Result<(), ParseError> {
     flags.set(flag.name, text).map_err(|error| invalid(flag.name, variable, text, &error))?;
     flags.note(false, "recognized and used environment variable", variable);
     Ok(())
@@ -81,13 +105,19 @@ fn set_legacy_variable(flags: &mut Flags, variable: &str, text: &str) -> Result<
 
 /// Suggests the intended variable for an unknown one, ignoring the common `ETCD_` prefix.
 fn suggest_variable(flag_name: &str) -> Option<String> {
-    let name = suggestions::nearest(flag_name, flags::all().map(|flag| flag.name).filter(|name| *name != "version"))?;
+    let name = suggestions::nearest(
+        flag_name,
+        flags::all().map(|flag| flag.name).filter(|name| *name != "version"),
+    )?;
     Some(format!("did you mean {}?", flags::environment_name(&name)))
 }
 
 fn invalid(flag: &str, variable: &str, text: &str, error: &str) -> ParseError {
     let advice = flags::kind(flag).map(|kind| suggestions::value(flag, kind, text));
-    ParseError::Config(Diagnostic::with(format!("invalid value {} for {variable}: {error}", quote(text)), advice))
+    ParseError::Config(Diagnostic::with(
+        format!("invalid value {} for {variable}: {error}", quote(text)),
+        advice,
+    ))
 }
 
 #[cfg(test)]
@@ -97,7 +127,10 @@ mod tests {
 
     fn read(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Flags, ParseError> {
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
-        let environment: Vec<_> = environment.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
+        let environment: Vec<_> = environment
+            .iter()
+            .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
+            .collect();
         Flags::read(&arguments, &environment)
     }
 
@@ -110,7 +143,18 @@ mod tests {
 
     #[test]
     fn all_spellings_work_and_the_last_wins() {
-        let flags = read(&["-name", "a b", "--data-dir=x", "--pre-vote=false", "--name=c=d", "--socket-reuse-port"], &[]).expect("flags");
+        let flags = read(
+            &[
+                "-name",
+                "a b",
+                "--data-dir=x",
+                "--pre-vote=false",
+                "--name=c=d",
+                "--socket-reuse-port",
+            ],
+            &[],
+        )
+        .expect("flags");
         assert_eq!((flags.text("name"), flags.text("data-dir")), ("c=d", "x"));
         assert!(!flags.boolean("pre-vote") && flags.boolean("socket-reuse-port"));
         assert_eq!(flags.uint("heartbeat-interval"), 100);
@@ -120,18 +164,31 @@ mod tests {
     #[test]
     fn errors_have_gos_messages() {
         assert_eq!(usage(&["--nope"]), "flag provided but not defined: -nope");
-        assert_eq!(usage(&["--heartbeat-interval=x"]), "invalid value \"x\" for flag -heartbeat-interval: parse error");
+        assert_eq!(
+            usage(&["--heartbeat-interval=x"]),
+            "invalid value \"x\" for flag -heartbeat-interval: parse error"
+        );
         assert_eq!(usage(&["--heartbeat-interval"]), "flag needs an argument: -heartbeat-interval");
-        assert_eq!(usage(&["--pre-vote=maybe"]), "invalid boolean value \"maybe\" for -pre-vote: parse error");
+        assert_eq!(
+            usage(&["--pre-vote=maybe"]),
+            "invalid boolean value \"maybe\" for -pre-vote: parse error"
+        );
         assert_eq!(usage(&["-=3"]), "bad flag syntax: -=3");
         assert_eq!(usage(&["---name"]), "bad flag syntax: ---name");
-        assert_eq!(usage(&["--initial-cluster-state=foo"]), "invalid value \"foo\" for flag -initial-cluster-state: invalid value");
+        assert_eq!(
+            usage(&["--initial-cluster-state=foo"]),
+            "invalid value \"foo\" for flag -initial-cluster-state: invalid value"
+        );
         assert_eq!(
             usage(&["--feature-gates=LeaseCheckpoin=true"]),
-            "invalid value \"LeaseCheckpoin=true\" for flag -feature-gates: unrecognized feature gate: LeaseCheckpoin"
+            "invalid value \"LeaseCheckpoin=true\" for flag -feature-gates: unrecognized \
+             feature gate: LeaseCheckpoin"
         );
         for arguments in [&["extra"][..], &["--pre-vote", "extra"], &["--", "extra"]] {
-            assert_eq!(read(arguments, &[]).expect_err("refused"), ParseError::Config("\"extra\" is not a valid flag".into()));
+            assert_eq!(
+                read(arguments, &[]).expect_err("refused"),
+                ParseError::Config("\"extra\" is not a valid flag".into())
+            );
         }
         assert_eq!(read(&["-h"], &[]).expect_err("help"), ParseError::Help);
         assert_eq!(read(&["--version"], &[]).expect_err("version"), ParseError::Version);
@@ -139,7 +196,11 @@ mod tests {
 
     #[test]
     fn a_variable_applies_but_conflicts_with_its_flag() {
-        let flags = read(&[], &[("ETCD_NAME", "x"), ("ETCD_DATA_DIR", ""), ("ETCD_WHAT", "1"), ("HOME", "/")]).expect("flags");
+        let flags = read(
+            &[],
+            &[("ETCD_NAME", "x"), ("ETCD_DATA_DIR", ""), ("ETCD_WHAT", "1"), ("HOME", "/")],
+        )
+        .expect("flags");
         assert_eq!((flags.text("name"), flags.is_set("data-dir")), ("x", false));
         assert!(flags.notices.iter().any(|notice| notice.warn && notice.subject == "ETCD_WHAT"));
         for text in ["y", ""] {
@@ -147,8 +208,15 @@ mod tests {
             assert_eq!(error, ParseError::Conflict { variable: "ETCD_NAME".into() });
         }
         let error = read(&[], &[("ETCD_HEARTBEAT_INTERVAL", "zz")]).expect_err("no number");
-        assert_eq!(error.to_string(), "invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error");
-        let ParseError::Config(diagnostic) = read(&[], &[("ETCD_ELECTION_TIMEOUT", "5s")]).expect_err("a time") else { panic!("{error:?}") };
+        assert_eq!(
+            error.to_string(),
+            "invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error"
+        );
+        let ParseError::Config(diagnostic) =
+            read(&[], &[("ETCD_ELECTION_TIMEOUT", "5s")]).expect_err("a time")
+        else {
+            panic!("{error:?}")
+        };
         assert_eq!(diagnostic.advice.as_deref(), Some("write 5000"));
     }
 
@@ -163,34 +231,61 @@ mod tests {
             ("ETCD_PORT_2379_TCP_ADDR", None),
         ] {
             let flags = read(&[], &[(variable, "x")]).expect("flags");
-            let notice = flags.notices.iter().find(|notice| notice.subject == variable).expect("a notice");
+            let notice =
+                flags.notices.iter().find(|notice| notice.subject == variable).expect("a notice");
             assert_eq!(notice.advice.as_deref(), advice, "{variable}");
         }
     }
 
     #[test]
     fn current_names_override_legacy_variables() {
-        let (old, new) = ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL");
+        let (old, new) = (
+            "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL",
+            "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL",
+        );
         for environment in [[(old, "10m"), (new, "5s")], [(new, "5s"), (old, "10m")]] {
-            assert_eq!(read(&[], &environment).expect("flags").text("watch-progress-notify-interval"), "5s");
+            assert_eq!(
+                read(&[], &environment).expect("flags").text("watch-progress-notify-interval"),
+                "5s"
+            );
         }
         let flags = read(&["--watch-progress-notify-interval=5s"], &[(old, "10m")]).expect("flags");
         assert_eq!(flags.text("watch-progress-notify-interval"), "5s");
         let gate = [("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "false")];
-        assert!(read(&["--feature-gates=InitialCorruptCheck=true"], &gate).expect("flags").gate("InitialCorruptCheck"));
+        assert!(
+            read(&["--feature-gates=InitialCorruptCheck=true"], &gate)
+                .expect("flags")
+                .gate("InitialCorruptCheck")
+        );
     }
 
     #[test]
     fn old_flags_become_new_ones() {
         let flags = read(
-            &["--experimental-initial-corrupt-check=true", "--experimental-max-learners", "3", "--enable-v2", "--force=what"],
+            &[
+                "--experimental-initial-corrupt-check=true",
+                "--experimental-max-learners",
+                "3",
+                "--enable-v2",
+                "--force=what",
+            ],
             &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s")],
         )
         .expect("flags");
-        assert!(flags.gate("InitialCorruptCheck") && !flags.gate("LeaseCheckpoint") && flags.gate("FastLeaseKeepAlive"));
-        assert_eq!((flags.int("max-learners"), flags.text("watch-progress-notify-interval")), (3, "5s"));
-        let flags = read(&["--feature-gates=AllAlpha=true,LeaseCheckpoint=false"], &[]).expect("flags");
-        let gates = ["InitialCorruptCheck", "LeaseCheckpoint", "AllAlpha", "AllBeta", "FastLeaseKeepAlive"].map(|gate| flags.gate(gate));
+        assert!(
+            flags.gate("InitialCorruptCheck")
+                && !flags.gate("LeaseCheckpoint")
+                && flags.gate("FastLeaseKeepAlive")
+        );
+        assert_eq!(
+            (flags.int("max-learners"), flags.text("watch-progress-notify-interval")),
+            (3, "5s")
+        );
+        let flags =
+            read(&["--feature-gates=AllAlpha=true,LeaseCheckpoint=false"], &[]).expect("flags");
+        let gates =
+            ["InitialCorruptCheck", "LeaseCheckpoint", "AllAlpha", "AllBeta", "FastLeaseKeepAlive"]
+                .map(|gate| flags.gate(gate));
         assert_eq!(gates, [true, false, true, false, true]);
     }
 }

@@ -50,8 +50,13 @@ mod tests {
         ] {
             assert_eq!((parse(false, text), parse(true, text)), (periodic, by_revision), "{text}");
         }
-        for (text, error) in [("soon", "invalid duration \"soon\""), ("-1", "missing unit in duration \"-1\"")] {
-            assert_eq!(parse(true, text).expect_err("no duration").to_string(), format!("time: {error}"));
+        for (text, error) in
+            [("soon", "invalid duration \"soon\""), ("-1", "missing unit in duration \"-1\"")]
+        {
+            assert_eq!(
+                parse(true, text).expect_err("no duration").to_string(),
+                format!("time: {error}")
+            );
         }
     }
 }

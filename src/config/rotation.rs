@@ -30,10 +30,14 @@ const DEFAULT_MAX_MIB: u64 = 100;
 pub enum RotationError {
     #[error("improperly formatted log rotation config: {0}")]
     Syntax(String),
-    #[error("invalid log rotation config: json: cannot unmarshal {found} into Go value of type embed.logRotationConfig")]
+    #[error(
+        "invalid log rotation config: json: cannot unmarshal {found} into Go value of type \
+         embed.logRotationConfig"
+    )]
     NoObject { found: &'static str },
     #[error(
-        "invalid log rotation config: json: cannot unmarshal {found} into Go struct field logRotationConfig.Logger.{key} of type {kind}"
+        "invalid log rotation config: json: cannot unmarshal {found} into Go struct field \
+         logRotationConfig.Logger.{key} of type {kind}"
     )]
     Kind { found: String, key: &'static str, kind: &'static str },
 }
@@ -41,7 +45,8 @@ pub enum RotationError {
 impl Rotation {
     /// Parses the flag. As in Go, keys are case-insensitive and unknown ones are ignored.
     pub fn read(text: &str) -> Result<Self, RotationError> {
-        let read: Value = serde_json::from_str(text).map_err(|error| RotationError::Syntax(to_go_error(&error, text)))?;
+        let read: Value = serde_json::from_str(text)
+            .map_err(|error| RotationError::Syntax(to_go_error(&error, text)))?;
         let object = match read {
             Value::Null => Map::new(),
             Value::Object(object) => object,
@@ -60,7 +65,10 @@ impl Rotation {
 
 fn find<'a>(object: &'a Map<String, Value>, key: &str) -> &'a Value {
     let same = |(name, _): &(&String, &Value)| name.eq_ignore_ascii_case(key);
-    object.get(key).or_else(|| object.iter().find(same).map(|(_, value)| value)).unwrap_or(&Value::Null)
+    object
+        .get(key)
+        .or_else(|| object.iter().find(same).map(|(_, value)| value))
+        .unwrap_or(&Value::Null)
 }
 
 /// A negative number counts as unset. etcd would write no log at all.
@@ -80,7 +88,9 @@ fn boolean(object: &Map<String, Value>, key: &'static str) -> Result<bool, Rotat
     match find(object, key) {
         Value::Null => Ok(false),
         Value::Bool(on) => Ok(*on),
-        other => Err(RotationError::Kind { found: super::file::found(other).into(), key, kind: "bool" }),
+        other => {
+            Err(RotationError::Kind { found: super::file::found(other).into(), key, kind: "bool" })
+        }
     }
 }
 
@@ -99,10 +109,17 @@ fn to_go_error(error: &serde_json::Error, text: &str) -> String {
         ("trailing comma", "looking for beginning of object key string"),
         ("control character", "in string literal"),
     ];
-    let place = place.iter().find(|(ours, _)| message.starts_with(ours)).map_or("looking for beginning of value", |(_, gos)| gos);
+    let place = place
+        .iter()
+        .find(|(ours, _)| message.starts_with(ours))
+        .map_or("looking for beginning of value", |(_, gos)| gos);
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
     // The column is 0 right after a newline.
-    let character = error.column().checked_sub(1).and_then(|at| line.as_bytes().get(at)).map_or('\n', |byte| char::from(*byte));
+    let character = error
+        .column()
+        .checked_sub(1)
+        .and_then(|at| line.as_bytes().get(at))
+        .map_or('\n', |byte| char::from(*byte));
     let character = match character {
         '"' => "'\"'".into(),
         '\'' => r"'\''".into(),
@@ -117,14 +134,29 @@ mod tests {
 
     #[test]
     fn a_configuration_is_read_as_by_etcd() {
-        let plain = Rotation { bytes_max: 100 << 20, days_max: 0, files_max: 0, local_time: false, compress: false };
-        for text in
-            ["{}", "null", r#"{"maxsize": 0, "other": [1]}"#, crate::config::flags::find("log-rotation-config-json").expect("it").default]
-        {
+        let plain = Rotation {
+            bytes_max: 100 << 20,
+            days_max: 0,
+            files_max: 0,
+            local_time: false,
+            compress: false,
+        };
+        for text in [
+            "{}",
+            "null",
+            r#"{"maxsize": 0, "other": [1]}"#,
+            crate::config::flags::find("log-rotation-config-json").expect("it").default,
+        ] {
             assert_eq!(Rotation::read(text), Ok(plain), "{text}");
         }
         let text = r#"{"MaxSize": 1, "maxage": 2, "maxbackups": 3, "localtime": true, "compress": true, "filename": "x"}"#;
-        let all = Rotation { bytes_max: 1 << 20, days_max: 2, files_max: 3, local_time: true, compress: true };
+        let all = Rotation {
+            bytes_max: 1 << 20,
+            days_max: 2,
+            files_max: 3,
+            local_time: true,
+            compress: true,
+        };
         assert_eq!(Rotation::read(text), Ok(all));
     }
 
@@ -144,15 +176,32 @@ mod tests {
             (r#"{"a":1 "b"}"#, "invalid character '\"' after object key:value pair"),
             ("{\"a\":\"x\ny\"}", "invalid character '\\n' in string literal"),
         ] {
-            assert_eq!(error_message(text), format!("improperly formatted log rotation config: {rest}"), "{text}");
+            assert_eq!(
+                error_message(text),
+                format!("improperly formatted log rotation config: {rest}"),
+                "{text}"
+            );
         }
         for (text, rest) in [
             ("[]", "array into Go value of type embed.logRotationConfig"),
-            (r#"{"maxsize": true}"#, "bool into Go struct field logRotationConfig.Logger.maxsize of type int"),
-            (r#"{"maxage": 1.5}"#, "number 1.5 into Go struct field logRotationConfig.Logger.maxage of type int"),
-            (r#"{"compress": 1}"#, "number into Go struct field logRotationConfig.Logger.compress of type bool"),
+            (
+                r#"{"maxsize": true}"#,
+                "bool into Go struct field logRotationConfig.Logger.maxsize of type int",
+            ),
+            (
+                r#"{"maxage": 1.5}"#,
+                "number 1.5 into Go struct field logRotationConfig.Logger.maxage of type int",
+            ),
+            (
+                r#"{"compress": 1}"#,
+                "number into Go struct field logRotationConfig.Logger.compress of type bool",
+            ),
         ] {
-            assert_eq!(error_message(text), format!("invalid log rotation config: json: cannot unmarshal {rest}"), "{text}");
+            assert_eq!(
+                error_message(text),
+                format!("invalid log rotation config: json: cannot unmarshal {rest}"),
+                "{text}"
+            );
         }
     }
 }

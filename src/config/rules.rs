@@ -25,12 +25,20 @@ pub fn check(format: &str, read: impl Fn(&str) -> Result<Value, String>) {
 }
 
 /// The same, except for samples that are deliberately parsed differently.
-pub fn check_except(format: &str, exceptions: &[&str], read: impl Fn(&str) -> Result<Value, String>) {
+pub fn check_except(
+    format: &str,
+    exceptions: &[&str],
+    read: impl Fn(&str) -> Result<Value, String>,
+) {
     let mut wrong = Vec::new();
-    for result in results(format).into_iter().filter(|result| !exceptions.contains(&result.sample.as_str())) {
+    for result in
+        results(format).into_iter().filter(|result| !exceptions.contains(&result.sample.as_str()))
+    {
         let expected = if result.error.is_empty() { Ok(result.value) } else { Err(result.error) };
         let found = read(&result.sample);
-        if found.as_ref().map_err(|error| comparable_prefix(error)) != expected.as_ref().map_err(|error| comparable_prefix(error)) {
+        if found.as_ref().map_err(|error| comparable_prefix(error))
+            != expected.as_ref().map_err(|error| comparable_prefix(error))
+        {
             wrong.push(format!("{:?}\n  we: {found:?}\n  Go: {expected:?}", result.sample));
         }
     }
@@ -48,6 +56,7 @@ fn comparable_prefix(error: &str) -> &str {
 /// Checks that a parser accepts exactly the samples that Go accepts.
 pub fn check_accepted(format: &str, accepts: impl Fn(&str) -> bool) {
     let differs = |result: &GoResult| accepts(&result.sample) != result.error.is_empty();
-    let wrong: Vec<String> = results(format).into_iter().filter(differs).map(|result| result.sample).collect();
+    let wrong: Vec<String> =
+        results(format).into_iter().filter(differs).map(|result| result.sample).collect();
     assert!(wrong.is_empty(), "{format}: {wrong:?}");
 }

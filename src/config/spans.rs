@@ -30,7 +30,13 @@ impl TracingConfig {
             rate => rate,
         };
         let text = |name: &str| flags.text(&format!("distributed-tracing-{name}")).to_owned();
-        let (address, service_name, instance_id) = (text("address"), text("service-name"), text("instance-id"));
-        Ok(Some(Self { address, service_name, instance_id, sampling_ratio: rate as f64 / MILLION as f64 }))
+        let (address, service_name, instance_id) =
+            (text("address"), text("service-name"), text("instance-id"));
+        Ok(Some(Self {
+            address,
+            service_name,
+            instance_id,
+            sampling_ratio: rate as f64 / MILLION as f64,
+        }))
     }
 }

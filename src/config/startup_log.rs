@@ -14,8 +14,14 @@ impl Config {
     /// Logs the configuration. `etcd_version` is the etcd version that this member is compatible
     /// with.
     pub fn log_effective(&self, etcd_version: &str) {
-        let gates = self.gates.iter().map(|(name, on)| format!("{name}={on}")).collect::<Vec<_>>().join(",");
-        let data_dir = std::path::absolute(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
+        let gates = self
+            .gates
+            .iter()
+            .map(|(name, on)| format!("{name}={on}"))
+            .collect::<Vec<_>>()
+            .join(",");
+        let data_dir =
+            std::path::absolute(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
         tracing::info!(
             target: HUMAN_LOG_TARGET,
             "starting rusd {}, compatible with etcd {etcd_version}; member {:?}, data in {}",
@@ -61,7 +67,8 @@ impl Config {
             "starting a member"
         );
         if let Some(wal_dir) = &self.wal_dir {
-            tracing::info!(wal_dir = %wal_dir.display(), "writes wait for fsync in the write-ahead log directory; its contents are also written to the data directory");
+            tracing::info!(wal_dir = %wal_dir.display(), "writes wait for fsync in the write-ahead log directory; its contents are also \
+                 written to the data directory");
         }
         if self.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
             tracing::warn!(
@@ -81,7 +88,9 @@ fn discovery(chosen: &Discovery) -> Option<String> {
     match chosen {
         Discovery::Flags => None,
         Discovery::Domain(domain) => Some(format!("SRV records of {}", domain.name)),
-        Discovery::Registry(registry) => Some(format!("token {} at {}", registry.token, registry.endpoints.join(","))),
+        Discovery::Registry(registry) => {
+            Some(format!("token {} at {}", registry.token, registry.endpoints.join(",")))
+        }
     }
 }
 

@@ -29,7 +29,8 @@ pub fn nearest<T: AsRef<str>>(unknown: &str, known: impl IntoIterator<Item = T>)
             by_prefix.push(name.to_owned());
         }
     }
-    let best = similar.into_iter().max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, name)| name);
+    let best =
+        similar.into_iter().max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, name)| name);
     best.or_else(|| by_prefix.pop().filter(|_| by_prefix.is_empty()))
 }
 
@@ -41,14 +42,20 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
     };
     let suggestion = match kind {
         FlagKind::Bool => lenient_bool(text).map(|on| on.to_string()),
-        FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => Unit::of(flag).number(text).map(|number| number.to_string()),
+        FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => {
+            Unit::of(flag).number(text).map(|number| number.to_string())
+        }
         FlagKind::Duration => duration(text),
         FlagKind::Urls | FlagKind::Origins => addresses(flag, text),
         FlagKind::Gates => gates(text),
-        FlagKind::OneOf(words) | FlagKind::Word(words) | FlagKind::SomeOf(words) => return word(text, words),
+        FlagKind::OneOf(words) | FlagKind::Word(words) | FlagKind::SomeOf(words) => {
+            return word(text, words);
+        }
         FlagKind::Text | FlagKind::File | FlagKind::Dir => None,
     };
-    match suggestion.filter(|suggestion| suggestion != text && value::check(kind, suggestion).is_ok()) {
+    match suggestion
+        .filter(|suggestion| suggestion != text && value::check(kind, suggestion).is_ok())
+    {
         Some(suggestion) => format!("write {suggestion}"),
         None => expected_format(flag, kind).into(),
     }
@@ -56,8 +63,10 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
 
 /// Suggests the closest of the allowed values, or lists them all.
 pub fn word(text: &str, words: &[&str]) -> String {
-    let lowercase = nearest(&unquote(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
-    match lowercase.and_then(|lowercase| words.iter().find(|word| word.to_lowercase() == lowercase)) {
+    let lowercase =
+        nearest(&unquote(text).to_lowercase(), words.iter().map(|word| word.to_lowercase()));
+    match lowercase.and_then(|lowercase| words.iter().find(|word| word.to_lowercase() == lowercase))
+    {
         Some(word) => format!("write {word}"),
         None => format!("write {}", or_list(words)),
     }
@@ -89,10 +98,15 @@ fn expected_format(flag: &str, kind: FlagKind) -> &'static str {
         },
         FlagKind::Duration => "it takes a time with its unit, such as 500ms, 30s, 10m or 24h",
         FlagKind::Gates => "it takes names with true or false, such as InitialCorruptCheck=true",
-        FlagKind::Text | FlagKind::File | FlagKind::Dir | FlagKind::OneOf(_) | FlagKind::Word(_) | FlagKind::SomeOf(_) => {
-            "write another value"
+        FlagKind::Text
+        | FlagKind::File
+        | FlagKind::Dir
+        | FlagKind::OneOf(_)
+        | FlagKind::Word(_)
+        | FlagKind::SomeOf(_) => "write another value",
+        FlagKind::Urls | FlagKind::Origins => {
+            "it takes URLs with an address and a port, such as http://10.0.0.1:2379"
         }
-        FlagKind::Urls | FlagKind::Origins => "it takes URLs with an address and a port, such as http://10.0.0.1:2379",
     }
 }
 
@@ -149,23 +163,41 @@ impl Unit {
 
 /// Strips the quotes and whitespace that shells and unit files leave around a value.
 fn unquote(text: &str) -> &str {
-    text.trim_matches(|character: char| character.is_whitespace() || matches!(character, '"' | '\'' | '`'))
+    text.trim_matches(|character: char| {
+        character.is_whitespace() || matches!(character, '"' | '\'' | '`')
+    })
 }
 
 /// Splits `1.5 GB` into a number and a lowercase suffix. Commas and underscores between digits are
 /// dropped.
 fn amount(text: &str) -> Option<(f64, String)> {
-    let end = text.find(|character: char| !character.is_ascii_digit() && !matches!(character, '.' | ',' | '_' | '-' | '+')).unwrap_or(text.len());
+    let end = text
+        .find(|character: char| {
+            !character.is_ascii_digit() && !matches!(character, '.' | ',' | '_' | '-' | '+')
+        })
+        .unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     let number: f64 = digits.replace([',', '_'], "").parse().ok()?;
     // Read `1e9` as scientific notation, not as exabytes.
-    let scientific = text.parse::<f64>().ok().filter(|number| number.is_finite() && rest.starts_with(['e', 'E']));
-    Some(scientific.map_or_else(|| (number, rest.trim().to_lowercase()), |number| (number, String::new())))
+    let scientific = text
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite() && rest.starts_with(['e', 'E']));
+    Some(
+        scientific
+            .map_or_else(|| (number, rest.trim().to_lowercase()), |number| (number, String::new())),
+    )
 }
 
 /// Returns the bytes in a size unit. GB is read as 2^30, the unit that quotas are counted in.
 fn bytes(unit: &str) -> Option<f64> {
-    let power = match unit.trim_end_matches("bytes").trim_end_matches("byte").trim_end_matches('b').trim_end_matches('i').trim() {
+    let power = match unit
+        .trim_end_matches("bytes")
+        .trim_end_matches("byte")
+        .trim_end_matches('b')
+        .trim_end_matches('i')
+        .trim()
+    {
         "" => 0,
         "k" | "kilo" => 1,
         "m" | "mega" => 2,
@@ -197,7 +229,9 @@ fn duration(text: &str) -> Option<String> {
     let (mut rest, mut sum) = (unquote(text).to_lowercase(), 0.0);
     while !rest.is_empty() {
         let (number, tail) = amount(&rest)?;
-        let end = tail.find(|character: char| character.is_ascii_digit() || character.is_whitespace()).unwrap_or(tail.len());
+        let end = tail
+            .find(|character: char| character.is_ascii_digit() || character.is_whitespace())
+            .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(end);
         if unit.is_empty() && !tail.is_empty() {
             return None;
@@ -249,7 +283,9 @@ pub fn address(flag: &str, text: &str) -> Option<String> {
     let host = match host {
         "" => return None,
         _ if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
-        _ if is_listen_flag(flag) && host.bytes().all(|byte| byte.is_ascii_digit()) => format!("0.0.0.0:{host}"),
+        _ if is_listen_flag(flag) && host.bytes().all(|byte| byte.is_ascii_digit()) => {
+            format!("0.0.0.0:{host}")
+        }
         _ if is_listen_flag(flag) && host.starts_with(':') => format!("0.0.0.0{host}"),
         _ if has_port(host) => host.into(),
         _ => format!("{host}:{port}"),
@@ -265,10 +301,15 @@ fn split_scheme(text: &str) -> (&'static str, &str) {
     }
     let after = |scheme: &str| {
         let (begin, rest) = text.split_at_checked(scheme.len())?;
-        let rest = Some(rest).filter(|rest| begin.eq_ignore_ascii_case(scheme) && rest.starts_with([':', '/']) && rest.contains('/'))?;
+        let rest = Some(rest).filter(|rest| {
+            begin.eq_ignore_ascii_case(scheme) && rest.starts_with([':', '/']) && rest.contains('/')
+        })?;
         Some(rest.trim_start_matches([':', '/']))
     };
-    ["https", "http"].into_iter().find_map(|scheme| Some((scheme, after(scheme)?))).unwrap_or(("http", text))
+    ["https", "http"]
+        .into_iter()
+        .find_map(|scheme| Some((scheme, after(scheme)?)))
+        .unwrap_or(("http", text))
 }
 
 /// Corrects the names of feature gates and gives each a value.
@@ -276,10 +317,16 @@ fn gates(text: &str) -> Option<String> {
     let known = || GATES.iter().map(|(name, _)| *name);
     let gate = |pair: &str| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
-        let found = known().find(|known| known.eq_ignore_ascii_case(name.trim())).map(str::to_owned);
-        Some(format!("{}={}", found.or_else(|| nearest(name.trim(), known()))?, lenient_bool(value)?))
+        let found =
+            known().find(|known| known.eq_ignore_ascii_case(name.trim())).map(str::to_owned);
+        Some(format!(
+            "{}={}",
+            found.or_else(|| nearest(name.trim(), known()))?,
+            lenient_bool(value)?
+        ))
     };
-    let gates: Option<Vec<_>> = unquote(text).split(',').filter(|pair| !pair.is_empty()).map(gate).collect();
+    let gates: Option<Vec<_>> =
+        unquote(text).split(',').filter(|pair| !pair.is_empty()).map(gate).collect();
     gates.filter(|gates| !gates.is_empty()).map(|gates| gates.join(","))
 }
 
@@ -319,7 +366,11 @@ mod tests {
             ("pre-vote", "yes", "true"),
             ("pre-vote", "Off", "false"),
             ("listen-client-urls", "0.0.0.0:2379", "http://0.0.0.0:2379"),
-            ("listen-client-urls", "127.0.0.1:1;10.0.0.1:2", "http://127.0.0.1:1,http://10.0.0.1:2"),
+            (
+                "listen-client-urls",
+                "127.0.0.1:1;10.0.0.1:2",
+                "http://127.0.0.1:1,http://10.0.0.1:2",
+            ),
             ("listen-client-urls", ":2379", "http://0.0.0.0:2379"),
             ("listen-client-urls", "2379", "http://0.0.0.0:2379"),
             ("listen-peer-urls", "https://127.0.0.1:1/", "https://127.0.0.1:1"),
@@ -336,7 +387,11 @@ mod tests {
             ("feature-gates", "initialcorruptcheck", "InitialCorruptCheck=true"),
         ] {
             assert_eq!(advice(flag, text), format!("write {suggestion}"), "--{flag}={text}");
-            assert_eq!(flag_values::check(flag, suggestion), Ok(()), "--{flag}={suggestion}: the suggestion is itself invalid");
+            assert_eq!(
+                flag_values::check(flag, suggestion),
+                Ok(()),
+                "--{flag}={suggestion}: the suggestion is itself invalid"
+            );
             assert!(flag_values::check(flag, text).is_err(), "--{flag}={text} needs no advice");
         }
     }
@@ -348,12 +403,28 @@ mod tests {
             ("log-level", "loud", "write debug, info, warn, error, panic or fatal"),
             ("heartbeat-interval", "soon", "it takes a number of milliseconds, such as 100"),
             ("quota-backend-bytes", "", "it takes a number of bytes, such as 8589934592 for 8 GiB"),
-            ("quota-backend-bytes", "1.3.5", "it takes a number of bytes, such as 8589934592 for 8 GiB"),
-            ("corrupt-check-time", "-", "it takes a time with its unit, such as 500ms, 30s, 10m or 24h"),
+            (
+                "quota-backend-bytes",
+                "1.3.5",
+                "it takes a number of bytes, such as 8589934592 for 8 GiB",
+            ),
+            (
+                "corrupt-check-time",
+                "-",
+                "it takes a time with its unit, such as 500ms, 30s, 10m or 24h",
+            ),
             ("pre-vote", "maybe", "write true or false"),
             // A host name can't be bound and would be rejected next.
-            ("listen-client-urls", "myhost:2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
-            ("advertise-client-urls", ":2379", "it takes URLs with an address and a port, such as http://10.0.0.1:2379"),
+            (
+                "listen-client-urls",
+                "myhost:2379",
+                "it takes URLs with an address and a port, such as http://10.0.0.1:2379",
+            ),
+            (
+                "advertise-client-urls",
+                ":2379",
+                "it takes URLs with an address and a port, such as http://10.0.0.1:2379",
+            ),
         ] {
             assert_eq!(advice(flag, text), output, "--{flag}={text}");
         }

@@ -14,7 +14,13 @@ mod tests {
 
     #[test]
     fn os_errors_match_go() {
-        assert_eq!(os_error_text(&std::io::Error::from_raw_os_error(libc::ENOENT)), "no such file or directory");
-        assert_eq!(os_error_text(&std::io::Error::from_raw_os_error(libc::EADDRINUSE)), "address already in use");
+        assert_eq!(
+            os_error_text(&std::io::Error::from_raw_os_error(libc::ENOENT)),
+            "no such file or directory"
+        );
+        assert_eq!(
+            os_error_text(&std::io::Error::from_raw_os_error(libc::EADDRINUSE)),
+            "address already in use"
+        );
     }
 }

@@ -3,8 +3,8 @@
 
 mod parts;
 
-use rusd_gocompat::quote;
 pub use parts::UrlParts;
+use rusd_gocompat::quote;
 use std::collections::BTreeSet;
 use url::Url;
 
@@ -37,7 +37,10 @@ pub enum UrlError {
 impl UrlError {
     /// The invalid input; `None` if it is empty.
     pub fn text(&self) -> Option<&str> {
-        let (Self::Unreadable(text, _) | Self::Scheme(text) | Self::NoPort(text) | Self::Path(text)) = self;
+        let (Self::Unreadable(text, _)
+        | Self::Scheme(text)
+        | Self::NoPort(text)
+        | Self::Path(text)) = self;
         Some(text.as_str()).filter(|text| !text.is_empty())
     }
 }
@@ -83,7 +86,11 @@ pub fn texts(addresses: &[Address]) -> Vec<String> {
 
 /// Checks that each listening URL has an IP address, because a name might resolve to anything.
 pub fn check_bind(addresses: &[Address]) -> Result<(), String> {
-    let can_bind = |url: &UrlParts| is_unix(url.scheme()) || url.host() == "localhost" || url.host().parse::<std::net::IpAddr>().is_ok();
+    let can_bind = |url: &UrlParts| {
+        is_unix(url.scheme())
+            || url.host() == "localhost"
+            || url.host().parse::<std::net::IpAddr>().is_ok()
+    };
     match addresses.iter().find(|address| !can_bind(&address.url)) {
         Some(address) => Err(format!("expected IP in URL for binding ({})", address.text)),
         None => Ok(()),
@@ -98,15 +105,20 @@ impl Address {
         if !is_unix(scheme) {
             let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
             let port = self.url.port().parse::<u16>().unwrap_or(0);
-            return Url::parse(&format!("{scheme}://{host}:{port}")).expect("an IP address or localhost");
+            return Url::parse(&format!("{scheme}://{host}:{port}"))
+                .expect("an IP address or localhost");
         }
         // Only the `url` crate requires a socket file's name to look like a host.
-        Url::parse(&self.text).unwrap_or_else(|_| Url::parse(&format!("{scheme}:{}", self.url.file())).expect("a name without slashes"))
+        Url::parse(&self.text).unwrap_or_else(|_| {
+            Url::parse(&format!("{scheme}:{}", self.url.file())).expect("a name without slashes")
+        })
     }
 
     /// Returns the port if it is out of range. Go parses such a URL and fails only when it listens.
     pub fn invalid_port(&self) -> Option<&str> {
-        Some(self.url.port()).filter(|port| !is_unix(self.url.scheme()) && !port.is_empty() && port.parse::<u16>().is_err())
+        Some(self.url.port()).filter(|port| {
+            !is_unix(self.url.scheme()) && !port.is_empty() && port.parse::<u16>().is_err()
+        })
     }
 }
 
@@ -151,7 +163,10 @@ pub fn parse_cluster(text: &str) -> Result<Cluster, UrlError> {
 
 /// Returns the cluster as etcd prints it: all pairs, sorted.
 pub fn cluster_text(cluster: &[(String, Vec<String>)]) -> String {
-    let mut pairs: Vec<String> = cluster.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}"))).collect();
+    let mut pairs: Vec<String> = cluster
+        .iter()
+        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
+        .collect();
     pairs.sort();
     pairs.join(",")
 }
@@ -170,8 +185,15 @@ mod tests {
     #[test]
     fn urls_are_read_as_go_does() {
         rules::check("urls", |text| {
-            let urls = text.split(',').map(parse).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-            let mut parts: Vec<_> = urls.iter().map(|one| format!("{} {} {}", one.text, one.url.host(), one.url.port())).collect();
+            let urls = text
+                .split(',')
+                .map(parse)
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| error.to_string())?;
+            let mut parts: Vec<_> = urls
+                .iter()
+                .map(|one| format!("{} {} {}", one.text, one.url.host(), one.url.port()))
+                .collect();
             parts.sort();
             Ok(parts.into())
         });
@@ -179,7 +201,9 @@ mod tests {
 
     #[test]
     fn clusters_are_read_as_etcd_does() {
-        rules::check("clusters", |text| Ok(cluster_text(&parse_cluster(text).map_err(|error| error.to_string())?).into()));
+        rules::check("clusters", |text| {
+            Ok(cluster_text(&parse_cluster(text).map_err(|error| error.to_string())?).into())
+        });
     }
 
     #[test]
@@ -197,7 +221,11 @@ mod tests {
             ("unix://a:1:2/x", "a:1:2/x"),
             ("unix:x", "x"),
         ] {
-            assert_eq!(unix_path(&parse(text).expect("a URL").to_bind()).as_os_str(), file, "{text}");
+            assert_eq!(
+                unix_path(&parse(text).expect("a URL").to_bind()).as_os_str(),
+                file,
+                "{text}"
+            );
         }
     }
 
@@ -213,11 +241,18 @@ mod tests {
     fn listening_needs_an_address() {
         let check = |text: &str| check_bind(&parse_list(text).expect("a list"));
         assert_eq!(check("http://localhost:1,http://[::]:2,http://0.0.0.0:3,unix://x"), Ok(()));
-        for text in ["http://foo:1", "http://LOCALHOST:1", "http://127.1:1", "http://[::1%25lo]:1"] {
+        for text in ["http://foo:1", "http://LOCALHOST:1", "http://127.1:1", "http://[::1%25lo]:1"]
+        {
             assert_eq!(check(text), Err(format!("expected IP in URL for binding ({text})")));
         }
         let bound = |text: &str| parse(text).expect("a URL").to_bind().to_string();
-        assert_eq!((bound("http://[::1]:"), bound("https://127.0.0.1:0443")), ("http://[::1]:0/".into(), "https://127.0.0.1/".into()));
-        assert_eq!(parse("http://[::1]:99999").expect("Go takes it apart").invalid_port(), Some("99999"));
+        assert_eq!(
+            (bound("http://[::1]:"), bound("https://127.0.0.1:0443")),
+            ("http://[::1]:0/".into(), "https://127.0.0.1/".into())
+        );
+        assert_eq!(
+            parse("http://[::1]:99999").expect("Go takes it apart").invalid_port(),
+            Some("99999")
+        );
     }
 }

@@ -2,7 +2,9 @@
 
 use super::flags::{FlagKind, GATES};
 use super::urls;
-use rusd_gocompat::{DurationError, NumErrorKind, parse_bool, parse_duration, parse_int, parse_uint, quote};
+use rusd_gocompat::{
+    DurationError, NumErrorKind, parse_bool, parse_duration, parse_int, parse_uint, quote,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +19,9 @@ pub fn check(kind: FlagKind, text: &str) -> Result<(), String> {
         FlagKind::Uint => uint(text).map(drop).map_err(String::from),
         FlagKind::Uint32 => match uint(text) {
             Ok(number) if u32::try_from(number).is_ok() => Ok(()),
-            Err(SYNTAX) => Err(format!("strconv.ParseUint: parsing {}: invalid syntax", quote(text))),
+            Err(SYNTAX) => {
+                Err(format!("strconv.ParseUint: parsing {}: invalid syntax", quote(text)))
+            }
             _ => Err(format!("strconv.ParseUint: parsing {}: {RANGE}", quote(text))),
         },
         FlagKind::Int => int(text).map(drop).map_err(String::from),
@@ -26,7 +30,9 @@ pub fn check(kind: FlagKind, text: &str) -> Result<(), String> {
         FlagKind::Origins => {
             // `*` is valid only as the whole value, as in etcd.
             let mut origins = text.split(',').filter(|_| text != "*");
-            origins.try_for_each(|origin| urls::parse(origin).map(drop)).map_err(|error| error.to_string())
+            origins
+                .try_for_each(|origin| urls::parse(origin).map(drop))
+                .map_err(|error| error.to_string())
         }
         FlagKind::OneOf(words) => {
             if words.contains(&text) {
@@ -76,9 +82,12 @@ pub fn duration(text: &str) -> Result<Duration, DurationError> {
 pub fn gates(text: &str) -> Result<(BTreeMap<&'static str, bool>, Vec<String>), String> {
     let (mut found, mut unknown) = (BTreeMap::new(), Vec::new());
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').ok_or_else(|| format!("missing bool value for {}", pair.trim()))?;
+        let (name, value) = pair
+            .split_once('=')
+            .ok_or_else(|| format!("missing bool value for {}", pair.trim()))?;
         let (name, value) = (name.trim(), value.trim());
-        let on = parse_bool(value).map_err(|error| format!("invalid value of {name}={value}, err: {error}"))?;
+        let on = parse_bool(value)
+            .map_err(|error| format!("invalid value of {name}={value}, err: {error}"))?;
         match GATES.iter().find(|(known, _)| *known == name) {
             Some((known, _)) => drop(found.insert(*known, on)),
             None if could_be_new(name) => unknown.push(name.into()),
@@ -90,7 +99,8 @@ pub fn gates(text: &str) -> Result<(BTreeMap<&'static str, bool>, Vec<String>), 
 
 /// Whether a newer etcd could plausibly have a gate of this name.
 fn could_be_new(name: &str) -> bool {
-    let is_mistyped = |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &name.to_lowercase()) <= 1;
+    let is_mistyped =
+        |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &name.to_lowercase()) <= 1;
     name.starts_with(|first: char| first.is_ascii_uppercase())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
         && !GATES.iter().any(|(known, _)| is_mistyped(known))
@@ -105,7 +115,10 @@ mod tests {
     fn numbers_are_read_as_go_does() {
         rules::check("unsigned", |text| Ok(uint(text)?.to_string().into()));
         rules::check("signed", |text| Ok(int(text)?.to_string().into()));
-        rules::check("unsigned32", |text| check(FlagKind::Uint32, text).map(|()| uint(text).expect("it passed").to_string().into()));
+        rules::check("unsigned32", |text| {
+            check(FlagKind::Uint32, text)
+                .map(|()| uint(text).expect("it passed").to_string().into())
+        });
     }
 
     #[test]
@@ -117,16 +130,35 @@ mod tests {
     fn gates_are_read_as_etcd_does_but_for_new_ones() {
         // This gate is from etcd 3.8.
         let on = |flags: &Flags| {
-            GATES.iter().map(|(name, _)| *name).filter(|name| flags.gate(name) && *name != "NonBlockingDefrag").collect::<Vec<_>>()
+            GATES
+                .iter()
+                .map(|(name, _)| *name)
+                .filter(|name| flags.gate(name) && *name != "NonBlockingDefrag")
+                .collect::<Vec<_>>()
         };
-        rules::check_except("gates", &["Unheard=true", "LeaseCheckpoint=true,Unheard=false"], |text| {
-            let mut flags = Flags::default();
-            flags.set("feature-gates", text).map(|()| on(&flags).into())
-        });
-        let (known, unknown) = gates("LeaseCheckpoint=true,Unheard=false,NonBlockingDefrag=true").expect("they may be new");
+        rules::check_except(
+            "gates",
+            &["Unheard=true", "LeaseCheckpoint=true,Unheard=false"],
+            |text| {
+                let mut flags = Flags::default();
+                flags.set("feature-gates", text).map(|()| on(&flags).into())
+            },
+        );
+        let (known, unknown) = gates("LeaseCheckpoint=true,Unheard=false,NonBlockingDefrag=true")
+            .expect("they may be new");
         assert_eq!((known.len(), unknown), (2, vec!["Unheard".into()]));
-        for mistyped in ["LeaseCheckpoints", "leaseCheckpoint", "InitialCorruptChekc", "", "x", "Lease-Checkpoint"] {
-            assert_eq!(gates(&format!("{mistyped}=true")), Err(format!("unrecognized feature gate: {mistyped}")));
+        for mistyped in [
+            "LeaseCheckpoints",
+            "leaseCheckpoint",
+            "InitialCorruptChekc",
+            "",
+            "x",
+            "Lease-Checkpoint",
+        ] {
+            assert_eq!(
+                gates(&format!("{mistyped}=true")),
+                Err(format!("unrecognized feature gate: {mistyped}"))
+            );
         }
     }
 }

@@ -45,7 +45,8 @@ pub fn read(bytes: &[u8]) -> Result<Value, String> {
 /// Decodes a file as UTF-8, or as UTF-16 if it starts with that byte order mark.
 fn decode(bytes: &[u8]) -> Option<String> {
     let units = |read: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes[2..].chunks(2).map(|unit| read([unit[0], *unit.get(1).unwrap_or(&0)])).collect();
+        let units: Vec<u16> =
+            bytes[2..].chunks(2).map(|unit| read([unit[0], *unit.get(1).unwrap_or(&0)])).collect();
         String::from_utf16(&units).ok()
     };
     match bytes {
@@ -122,8 +123,12 @@ impl Reader<'_> {
     fn alias(&mut self, anchor: &str) -> Result<Value, String> {
         match self.anchors.get(anchor) {
             None => Err(format!("yaml: unknown anchor '{anchor}' referenced")),
-            Some(None) => Ok(self.defer_error(format!("yaml: anchor '{anchor}' value contains itself"))),
-            Some(Some((_, values))) if self.values + values > MAX_VALUES => Err("yaml: document contains excessive aliasing".into()),
+            Some(None) => {
+                Ok(self.defer_error(format!("yaml: anchor '{anchor}' value contains itself")))
+            }
+            Some(Some((_, values))) if self.values + values > MAX_VALUES => {
+                Err("yaml: document contains excessive aliasing".into())
+            }
             Some(Some((value, values))) => {
                 self.values += values;
                 Ok(value.clone())
@@ -149,7 +154,9 @@ impl Reader<'_> {
                 Value::String(key) => drop(map.insert(key, value)),
                 Value::Number(key) => drop(map.insert(key.to_string(), value)),
                 Value::Bool(key) => drop(map.insert(key.to_string(), value)),
-                Value::Null => drop(self.defer_error(format!("unsupported map key of type: null, value: {value}"))),
+                Value::Null => drop(
+                    self.defer_error(format!("unsupported map key of type: null, value: {value}")),
+                ),
                 other => drop(self.defer_error(format!("yaml: invalid map key: {other}"))),
             }
         }
@@ -165,7 +172,9 @@ impl Reader<'_> {
         for one in all.into_iter().rev() {
             match one {
                 Value::Object(one) => map.extend(one),
-                _ => drop(self.defer_error("yaml: map merge requires map or sequence of maps as the value".into())),
+                _ => drop(self.defer_error(
+                    "yaml: map merge requires map or sequence of maps as the value".into(),
+                )),
             }
         }
     }
@@ -186,7 +195,11 @@ fn to_go_error(error: &Error) -> String {
 /// Resolves a scalar to its value. `is_plain` means that it has neither quotes nor a tag.
 fn resolve(tag: Option<&str>, text: &str, is_plain: bool) -> Result<Value, String> {
     let tag = match tag.map(|tag| tag.strip_prefix(CORE_TAG_PREFIX)) {
-        None if is_plain => return plain(text).1.ok_or_else(|| format!("json: unsupported value: {}", non_finite_name(text))),
+        None if is_plain => {
+            return plain(text)
+                .1
+                .ok_or_else(|| format!("json: unsupported value: {}", non_finite_name(text)));
+        }
         Some(Some(tag @ ("bool" | "int" | "float" | "null" | "timestamp"))) => tag,
         Some(Some("binary")) => {
             let bytes = base64::engine::general_purpose::STANDARD.decode(text);
@@ -197,13 +210,18 @@ fn resolve(tag: Option<&str>, text: &str, is_plain: bool) -> Result<Value, Strin
     };
     match plain(text) {
         (kind, Some(value)) if kind == tag || (kind, tag) == ("int", "float") => Ok(value),
-        (_, value) if tag == "timestamp" && value == Some(text.into()) && is_date(text) => Ok(text.into()),
+        (_, value) if tag == "timestamp" && value == Some(text.into()) && is_date(text) => {
+            Ok(text.into())
+        }
         (kind, _) => Err(format!("yaml: cannot decode !!{kind} `{text}` as a !!{tag}")),
     }
 }
 
 fn is_date(text: &str) -> bool {
-    text.split('-').next().is_some_and(|year| year.len() == 4 && year.bytes().all(|digit| digit.is_ascii_digit())) && text.len() > 5
+    text.split('-')
+        .next()
+        .is_some_and(|year| year.len() == 4 && year.bytes().all(|digit| digit.is_ascii_digit()))
+        && text.len() > 5
 }
 
 /// Go's spelling of a non-finite number, which JSON can't represent.
@@ -218,10 +236,15 @@ fn non_finite_name(text: &str) -> &'static str {
 /// Returns the type of a plain scalar, and its value if JSON can represent it.
 fn plain(text: &str) -> (&'static str, Option<Value>) {
     match text {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => return ("bool", Some(true.into())),
-        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => return ("bool", Some(false.into())),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
+            return ("bool", Some(true.into()));
+        }
+        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
+            return ("bool", Some(false.into()));
+        }
         "" | "~" | "null" | "Null" | "NULL" => return ("null", Some(Value::Null)),
-        ".nan" | ".NaN" | ".NAN" | ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf" | "-.Inf" | "-.INF" => {
+        ".nan" | ".NaN" | ".NAN" | ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF"
+        | "-.inf" | "-.Inf" | "-.INF" => {
             return ("float", None);
         }
         _ => {}
@@ -229,8 +252,13 @@ fn plain(text: &str) -> (&'static str, Option<Value>) {
     let bare = text.replace('_', "");
     let number = match text.as_bytes() {
         [b'0'..=b'9' | b'+' | b'-', ..] => {
-            let whole = value::int(&bare).map(Number::from).or_else(|_| value::uint(&bare).map(Number::from));
-            whole.map(|number| ("int", number)).ok().or_else(|| float(&bare).map(|number| ("float", number)))
+            let whole = value::int(&bare)
+                .map(Number::from)
+                .or_else(|_| value::uint(&bare).map(Number::from));
+            whole
+                .map(|number| ("int", number))
+                .ok()
+                .or_else(|| float(&bare).map(|number| ("float", number)))
         }
         [b'.', ..] => float(&bare).map(|number| ("float", number)),
         _ => None,
@@ -242,8 +270,11 @@ fn plain(text: &str) -> (&'static str, Option<Value>) {
 fn float(text: &str) -> Option<Number> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
     let number = text.parse::<f64>().ok().filter(|number| is_number && number.is_finite())?;
-    let whole =
-        Some(number).filter(|number| number.fract() == 0.0 && number.abs() < 9e18 && !(*number == 0.0 && number.is_sign_negative()));
+    let whole = Some(number).filter(|number| {
+        number.fract() == 0.0
+            && number.abs() < 9e18
+            && !(*number == 0.0 && number.is_sign_negative())
+    });
     whole.map_or_else(|| Number::from_f64(number), |whole| Some((whole as i64).into()))
 }
 
@@ -256,7 +287,11 @@ mod tests {
     fn documents_are_read_as_etcd_does() {
         // Go's port of libyaml is older and supports neither this version nor an escaped slash. The
         // third sample has an interior byte order mark, which Go treats as part of an unknown key.
-        let others = ["%YAML 1.2\n---\na: 1\n", r#"a: "\x41\u00fc\U0001F600\n\t\0\e\_\N\L\P\\\/""#, "a: 1\n\u{feff}b: 2\n"];
+        let others = [
+            "%YAML 1.2\n---\na: 1\n",
+            r#"a: "\x41\u00fc\U0001F600\n\t\0\e\_\N\L\P\\\/""#,
+            "a: 1\n\u{feff}b: 2\n",
+        ];
         rules::check_except("yaml", &others, |text| read(text.as_bytes()));
     }
 
@@ -277,9 +312,18 @@ mod tests {
 
     #[test]
     fn a_small_file_never_becomes_a_large_value() {
-        let lists: String =
-            (1..30).map(|level| format!("a{level}: &a{level} [{}]\n", vec![format!("*a{}", level - 1); 9].join(", "))).collect();
-        assert_eq!(read(format!("a0: &a0 x\n{lists}").as_bytes()), Err("yaml: document contains excessive aliasing".into()));
+        let lists: String = (1..30)
+            .map(|level| {
+                format!(
+                    "a{level}: &a{level} [{}]\n",
+                    vec![format!("*a{}", level - 1); 9].join(", ")
+                )
+            })
+            .collect();
+        assert_eq!(
+            read(format!("a0: &a0 x\n{lists}").as_bytes()),
+            Err("yaml: document contains excessive aliasing".into())
+        );
         assert!(read("[".repeat(100_000).as_bytes()).is_err());
         assert!(read("- ".repeat(100_000).as_bytes()).is_err());
     }

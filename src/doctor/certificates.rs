@@ -26,10 +26,25 @@ struct SideCheck<'a> {
 /// Checks the client-side and peer-side certificates.
 pub async fn check(target: &Target) -> Vec<Finding> {
     let (config, security) = (&target.config, &target.config.security);
-    let listen = config.listen_client_urls.iter().chain(&config.listen_client_http_urls).chain(&config.listen_metrics_urls).collect();
-    let clients = SideCheck { prefix: "", side: &security.clients, advertised: config.advertise_client_urls.clone(), listen };
+    let listen = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls)
+        .chain(&config.listen_metrics_urls)
+        .collect();
+    let clients = SideCheck {
+        prefix: "",
+        side: &security.clients,
+        advertised: config.advertise_client_urls.clone(),
+        listen,
+    };
     let listen = config.listen_peer_urls.iter().collect();
-    let peers = SideCheck { prefix: "peer-", side: &security.peers, advertised: target.own_peer_urls(), listen };
+    let peers = SideCheck {
+        prefix: "peer-",
+        side: &security.peers,
+        advertised: target.own_peer_urls(),
+        listen,
+    };
     let mut findings = clients.check().await;
     findings.extend(peers.check().await);
     findings
@@ -42,19 +57,28 @@ impl SideCheck<'_> {
         let flag = if prefix.is_empty() { "listen-client-urls" } else { "listen-peer-urls" };
         if !uses_tls {
             let Some(pair) = &settings.pair else { return Vec::new() };
-            let urls = self.listen.iter().map(|url| url.as_str().trim_end_matches('/').replacen("http:", "https:", 1)).collect::<Vec<_>>();
-            let text = format!("traffic is not encrypted: --{flag} has no https URL, so {} is unused", pair.certificate.display());
+            let urls = self
+                .listen
+                .iter()
+                .map(|url| url.as_str().trim_end_matches('/').replacen("http:", "https:", 1))
+                .collect::<Vec<_>>();
+            let text = format!(
+                "traffic is not encrypted: --{flag} has no https URL, so {} is unused",
+                pair.certificate.display()
+            );
             return vec![Finding::look(text, format!("--{flag}={}", urls.join(",")))];
         }
         let mut findings = self.check_schemes(flag);
         findings.extend(self.check_validity());
-        let generated = self
-            .side
-            .generated
-            .as_ref()
-            .map(|generated| PairFiles { certificate: generated.directory.join("cert.pem"), key: generated.directory.join("key.pem") });
+        let generated = self.side.generated.as_ref().map(|generated| PairFiles {
+            certificate: generated.directory.join("cert.pem"),
+            key: generated.directory.join("key.pem"),
+        });
         if generated.as_ref().is_some_and(|pair| !pair.certificate.exists()) {
-            findings.push(Finding::ok(format!("--{prefix}auto-tls generates a self-signed certificate at startup; it does not authenticate the member")));
+            findings.push(Finding::ok(format!(
+                "--{prefix}auto-tls generates a self-signed certificate at startup; it does not \
+                 authenticate the member"
+            )));
             return findings;
         }
         let settings = &Settings { pair: settings.pair.clone().or(generated), ..settings.clone() };
@@ -65,9 +89,12 @@ impl SideCheck<'_> {
         }
         if findings.is_empty() {
             let side = if prefix.is_empty() { "clients" } else { "peers" };
-            let expiry = Certificate::of_file(&pair.certificate)
-                .map_or_else(|_| String::new(), |one| format!(", valid until {}", date(one.valid_secs.1)));
-            findings.push(Finding::ok(format!("{} serves {side}{expiry}", pair.certificate.display())));
+            let expiry = Certificate::of_file(&pair.certificate).map_or_else(
+                |_| String::new(),
+                |one| format!(", valid until {}", date(one.valid_secs.1)),
+            );
+            findings
+                .push(Finding::ok(format!("{} serves {side}{expiry}", pair.certificate.display())));
         }
         findings
     }
@@ -76,9 +103,15 @@ impl SideCheck<'_> {
     fn check_schemes(&self, flag: &str) -> Vec<Finding> {
         let has_plain = self.listen.iter().any(|url| url.scheme() == "http");
         let plain = self.advertised.iter().filter(|url| !has_plain && url.starts_with("http://"));
-        let advertise = if self.prefix.is_empty() { "advertise-client-urls" } else { "initial-advertise-peer-urls" };
+        let advertise = if self.prefix.is_empty() {
+            "advertise-client-urls"
+        } else {
+            "initial-advertise-peer-urls"
+        };
         let finding = |url: &String| {
-            let text = format!("scheme mismatch: --{advertise}={url} is plain HTTP, but --{flag} has only https");
+            let text = format!(
+                "scheme mismatch: --{advertise}={url} is plain HTTP, but --{flag} has only https"
+            );
             Finding::wrong(text, format!("--{advertise}={}", url.replacen("http:", "https:", 1)))
         };
         plain.map(finding).collect()
@@ -88,16 +121,26 @@ impl SideCheck<'_> {
     fn check_validity(&self) -> Vec<Finding> {
         let settings = &self.side.settings;
         let pairs = [("cert-file", &settings.pair), ("client-cert-file", &settings.client_pair)];
-        let files = pairs.iter().filter_map(|(flag, pair)| Some((*flag, pair.as_ref()?.certificate.as_path())));
-        let files = files.chain(settings.trusted_ca.as_deref().map(|path| ("trusted-ca-file", path)));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
+        let files = pairs
+            .iter()
+            .filter_map(|(flag, pair)| Some((*flag, pair.as_ref()?.certificate.as_path())));
+        let files =
+            files.chain(settings.trusted_ca.as_deref().map(|path| ("trusted-ca-file", path)));
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |since| since.as_secs().cast_signed());
         let each = files.flat_map(|(flag, path)| {
             let found = Certificate::all_of_file(path).unwrap_or_default();
-            found.into_iter().filter_map(move |one| check_dates(&format!("--{}{flag}", self.prefix), path, &one, now))
+            found.into_iter().filter_map(move |one| {
+                check_dates(&format!("--{}{flag}", self.prefix), path, &one, now)
+            })
         });
         // A CA bundle may contain expired certificates. The handshakes show whether a valid one is
         // missing.
-        let downgrade = |finding: Finding| match finding.text.starts_with(&format!("--{}trusted-ca-file", self.prefix)) {
+        let downgrade = |finding: Finding| match finding
+            .text
+            .starts_with(&format!("--{}trusted-ca-file", self.prefix))
+        {
             true => Finding { level: Level::Look, ..finding },
             false => finding,
         };
@@ -113,15 +156,22 @@ impl SideCheck<'_> {
             suites: settings.suites.clone(),
             ..Settings::default()
         };
-        let server_only =
-            Settings { pair: Some(pair.clone()), versions: settings.versions, suites: settings.suites.clone(), ..Settings::default() };
+        let server_only = Settings {
+            pair: Some(pair.clone()),
+            versions: settings.versions,
+            suites: settings.suites.clone(),
+            ..Settings::default()
+        };
         let secure = self.advertised.iter().filter(|url| url.starts_with("https:"));
-        let hosts: Vec<String> = secure.filter_map(|url| urls::host_and_port(url)).map(|(host, _)| host).collect();
+        let hosts: Vec<String> =
+            secure.filter_map(|url| urls::host_and_port(url)).map(|(host, _)| host).collect();
         for host in &hosts {
             if settings.insecure_skip_verify {
                 break;
             }
-            let Err(failure) = handshake(&server_only, &self_trusting, host).await else { continue };
+            let Err(failure) = handshake(&server_only, &self_trusting, host).await else {
+                continue;
+            };
             return Some(self.handshake_finding(&failure, pair, host));
         }
         let host = hosts.first().map_or("localhost", String::as_str);
@@ -134,38 +184,81 @@ impl SideCheck<'_> {
 
     fn handshake_finding(&self, failure: &HandshakeError, pair: &PairFiles, host: &str) -> Finding {
         let (prefix, certificate) = (self.prefix, shell_quote(pair.certificate.display()));
-        let dates = format!("`openssl x509 -noout -subject -issuer -dates -ext subjectAltName,extendedKeyUsage -in {certificate}`");
+        let dates = format!(
+            "`openssl x509 -noout -subject -issuer -dates -ext subjectAltName,extendedKeyUsage \
+             -in {certificate}`"
+        );
         match failure {
-            HandshakeError::Settings(error) => Finding::wrong(error.to_string(), remedy_for(error, &dates)),
-            HandshakeError::System(error) => Finding::look(format!("failed to test {certificate}: {error}"), dates),
-            HandshakeError::ServerCertificate(why) | HandshakeError::ClientCertificate(why) if why.contains("unknown authority") => {
+            HandshakeError::Settings(error) => {
+                Finding::wrong(error.to_string(), remedy_for(error, &dates))
+            }
+            HandshakeError::System(error) => {
+                Finding::look(format!("failed to test {certificate}: {error}"), dates)
+            }
+            HandshakeError::ServerCertificate(why) | HandshakeError::ClientCertificate(why)
+                if why.contains("unknown authority") =>
+            {
                 let trust_problem = match &self.side.settings.trusted_ca {
                     Some(_) => format!("--{prefix}trusted-ca-file has no CA"),
-                    None => format!("--{prefix}trusted-ca-file is not set, and the system trust store has no CA"),
+                    None => format!(
+                        "--{prefix}trusted-ca-file is not set, and the system trust store has \
+                         no CA"
+                    ),
                 };
-                let text = format!("untrusted certificate: {trust_problem} for {certificate}, so peers with the same CAs reject this member ({why})");
-                Finding::wrong(text, format!("{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"))
+                let text = format!(
+                    "untrusted certificate: {trust_problem} for {certificate}, so peers with \
+                     the same CAs reject this member ({why})"
+                );
+                Finding::wrong(
+                    text,
+                    format!(
+                        "{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"
+                    ),
+                )
             }
             HandshakeError::ServerCertificate(why) if why.contains("key usage") => {
                 let text = format!("{certificate} is not valid for server authentication ({why})");
-                Finding::wrong(text, format!("reissue it with extendedKeyUsage=serverAuth,clientAuth; {dates} shows its current usages"))
+                Finding::wrong(
+                    text,
+                    format!(
+                        "reissue it with extendedKeyUsage=serverAuth,clientAuth; {dates} shows its \
+                     current usages"
+                    ),
+                )
             }
             HandshakeError::ClientCertificate(why) if why.contains("key usage") => {
-                let text = format!("{certificate} is not valid for client authentication, which mutual TLS between members needs ({why})");
+                let text = format!(
+                    "{certificate} is not valid for client authentication, which mutual TLS \
+                     between members needs ({why})"
+                );
                 let next = format!(
-                    "reissue it with extendedKeyUsage=serverAuth,clientAuth, or set a separate --{prefix}client-cert-file"
+                    "reissue it with extendedKeyUsage=serverAuth,clientAuth, or set a separate \
+                     --{prefix}client-cert-file"
                 );
                 Finding::wrong(text, next)
             }
             HandshakeError::ServerCertificate(why) => {
-                let text = format!("{certificate} fails verification for the advertised host {host}: {why}");
-                Finding::wrong(text, format!("reissue it with subjectAltName={}; {dates} shows its current names", subject_alt_name(host)))
-            }
-            HandshakeError::ClientCertificate(why) => {
-                let text = format!("peers with the same flags reject {certificate} as a client certificate: {why}");
+                let text = format!(
+                    "{certificate} fails verification for the advertised host {host}: {why}"
+                );
                 Finding::wrong(
                     text,
-                    format!("{dates}, and compare with --{prefix}cert-allowed-cn, --{prefix}cert-allowed-hostname and --{prefix}crl-file"),
+                    format!(
+                        "reissue it with subjectAltName={}; {dates} shows its current names",
+                        subject_alt_name(host)
+                    ),
+                )
+            }
+            HandshakeError::ClientCertificate(why) => {
+                let text = format!(
+                    "peers with the same flags reject {certificate} as a client certificate: {why}"
+                );
+                Finding::wrong(
+                    text,
+                    format!(
+                        "{dates}, and compare with --{prefix}cert-allowed-cn, \
+                         --{prefix}cert-allowed-hostname and --{prefix}crl-file"
+                    ),
                 )
             }
         }
@@ -178,7 +271,11 @@ fn load_server_settings(settings: &Settings) -> Result<(), HandshakeError> {
 }
 
 fn subject_alt_name(host: &str) -> String {
-    if host.parse::<std::net::IpAddr>().is_ok() { format!("IP:{host}") } else { format!("DNS:{host}") }
+    if host.parse::<std::net::IpAddr>().is_ok() {
+        format!("IP:{host}")
+    } else {
+        format!("DNS:{host}")
+    }
 }
 
 /// Returns the remedy for unusable TLS files.
@@ -186,12 +283,17 @@ fn remedy_for(error: &TlsError, dates: &str) -> String {
     match error {
         TlsError::Open { path, .. } => format!("`ls -l {}`", shell_quote(path.display())),
         TlsError::WrongKey { certificate, key } => format!(
-            "`openssl x509 -noout -pubkey -in {}` and `openssl pkey -pubout -in {}` must print the same",
+            "`openssl x509 -noout -pubkey -in {}` and `openssl pkey -pubout -in {}` must print \
+             the same",
             shell_quote(certificate.display()),
             shell_quote(key.display())
         ),
         TlsError::EncryptedKey { path } => {
-            format!("`openssl pkey -in {} -out NEW` prompts for the passphrase and writes the key unencrypted", shell_quote(path.display()))
+            format!(
+                "`openssl pkey -in {} -out NEW` prompts for the passphrase and writes the key \
+                 unencrypted",
+                shell_quote(path.display())
+            )
         }
         TlsError::NoTrustedCa => "--trusted-ca-file=FILE with the CA of your clients".into(),
         _ => dates.to_owned(),
@@ -212,11 +314,14 @@ fn check_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Opt
         ));
     }
     let days = (end - now_secs) / DAY_SECS;
-    (days < EXPIRY_WARNING_DAYS).then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
+    (days < EXPIRY_WARNING_DAYS)
+        .then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
 }
 
 /// Formats a Unix timestamp as a UTC date and time.
 fn date(secs: i64) -> String {
-    chrono::DateTime::from_timestamp(secs, 0)
-        .map_or_else(|| "an out-of-range date".into(), |time| time.format("%Y-%m-%d %H:%M UTC").to_string())
+    chrono::DateTime::from_timestamp(secs, 0).map_or_else(
+        || "an out-of-range date".into(),
+        |time| time.format("%Y-%m-%d %H:%M UTC").to_string(),
+    )
 }

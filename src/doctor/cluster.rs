@@ -2,9 +2,9 @@
 //! this is a dry run of the real bootstrap code, which queries the peers but writes nothing.
 
 use super::Finding;
+use super::peers::{PeerProbe, responses};
 use super::probe::ProbeResponse;
 use super::target::Target;
-use super::peers::{PeerProbe, responses};
 use crate::config::{Config, Discovery, urls};
 use crate::identity::StoredIdentity;
 use crate::identity::bootstrap::{self, BootstrapError};
@@ -32,18 +32,34 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
     if let Err(error) = bootstrap::reject_other_member(config, &target.member_dir, stored) {
         let own = stored.founders.iter().find(|founder| founder.id == own);
         let next = own.map_or_else(String::new, |own| {
-            format!("; to start that member, --name={} --initial-advertise-peer-urls={}", own.name, own.peer_urls.join(","))
+            format!(
+                "; to start that member, --name={} --initial-advertise-peer-urls={}",
+                own.name,
+                own.peer_urls.join(",")
+            )
         });
-        return vec![Finding::wrong(error.to_string(), format!("use the --data-dir of {:?}{next}", config.name))];
+        return vec![Finding::wrong(
+            error.to_string(),
+            format!("use the --data-dir of {:?}{next}", config.name),
+        )];
     }
     let mut findings = Vec::new();
-    for (one, reply) in responses(probes).filter(|(_, reply)| reply.cluster_id != stored.cluster_id) {
-        let text = format!("cluster ID mismatch: {} belongs to cluster {:x}, the data directory to cluster {:x}", one.url, reply.cluster_id, stored.cluster_id);
-        let next =
-            format!("use the --data-dir that belongs to that cluster; `etcdctl member list -w json` on {:?} shows its ID", one.name);
+    for (one, reply) in responses(probes).filter(|(_, reply)| reply.cluster_id != stored.cluster_id)
+    {
+        let text = format!(
+            "cluster ID mismatch: {} belongs to cluster {:x}, the data directory to cluster {:x}",
+            one.url, reply.cluster_id, stored.cluster_id
+        );
+        let next = format!(
+            "use the --data-dir that belongs to that cluster; `etcdctl member list -w json` \
+                 on {:?} shows its ID",
+            one.name
+        );
         findings.push(Finding::wrong(text, next));
     }
-    let lists = responses(probes).filter(|(_, reply)| reply.cluster_id == stored.cluster_id).map(|(_, reply)| &reply.members);
+    let lists = responses(probes)
+        .filter(|(_, reply)| reply.cluster_id == stored.cluster_id)
+        .map(|(_, reply)| &reply.members);
     // A bootstrapping peer that is waiting for a quorum has an empty member list, which says
     // nothing about this member.
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
@@ -51,24 +67,36 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
         None if !lists.is_empty() => {
             let urls = config.advertise_peer_urls.join(",");
             let text = format!("member {own:x} was removed from the cluster: no peer lists it");
-            let next = format!("`rusd add {} --peer-urls={urls}`, then start it with an empty data directory", config.name);
+            let next = format!(
+                "`rusd add {} --peer-urls={urls}`, then start it with an empty data directory",
+                config.name
+            );
             findings.push(Finding::wrong(text, next));
         }
         Some(known) => {
-            let differ = known.peer_urls != config.advertise_peer_urls && flags.is_set("initial-advertise-peer-urls");
+            let differ = known.peer_urls != config.advertise_peer_urls
+                && flags.is_set("initial-advertise-peer-urls");
             if differ {
-                let (theirs, ours) = (known.peer_urls.join(","), config.advertise_peer_urls.join(","));
-                let text =
-                    format!("peer URL mismatch: the cluster has {theirs} for this member; --initial-advertise-peer-urls={ours} applies only to a first start");
+                let (theirs, ours) =
+                    (known.peer_urls.join(","), config.advertise_peer_urls.join(","));
+                let text = format!(
+                    "peer URL mismatch: the cluster has {theirs} for this member; \
+                         --initial-advertise-peer-urls={ours} applies only to a first start"
+                );
                 findings.push(Finding::look(
                     text,
                     format!(
-                        "`etcdctl member update {own:x} --peer-urls={ours}` if it has moved, otherwise --initial-advertise-peer-urls={theirs}"
+                        "`etcdctl member update {own:x} --peer-urls={ours}` if it has moved, \
+                         otherwise --initial-advertise-peer-urls={theirs}"
                     ),
                 ));
             }
             if !known.name.is_empty() && known.name != config.name && flags.is_set("name") {
-                let text = format!("name mismatch: the cluster knows this member as {:?}, and starting it would rename it to {:?}", known.name, config.name);
+                let text = format!(
+                    "name mismatch: the cluster knows this member as {:?}, and starting it \
+                     would rename it to {:?}",
+                    known.name, config.name
+                );
                 findings.push(Finding::look(text, format!("--name={}", known.name)));
             }
         }
@@ -84,10 +112,15 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
 async fn check_first_start(target: &Target, probes: &[PeerProbe]) -> Finding {
     let config = &target.config;
     if let Discovery::Registry(registry) = &config.discovery {
-        let text = "peers not checked: they are unknown until this member starts and registers with the discovery service";
+        let text = "peers not checked: they are unknown until this member starts and registers with \
+             the discovery service";
         return Finding::look(
             text,
-            format!("`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`", registry.endpoints.join(","), registry.token),
+            format!(
+                "`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`",
+                registry.endpoints.join(","),
+                registry.token
+            ),
         );
     }
     let found = match tokio::time::timeout(BOOTSTRAP_TIMEOUT, dry_run_bootstrap(target)).await {
@@ -95,11 +128,17 @@ async fn check_first_start(target: &Target, probes: &[PeerProbe]) -> Finding {
         Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, probes)),
         Err(_) => {
             let error = BootstrapError::NoPeerResponds;
-            return Finding::look(format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()), remedy(&error, config, probes));
+            return Finding::look(
+                format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()),
+                remedy(&error, config, probes),
+            );
         }
     };
     if found.joins {
-        return Finding::ok(format!("will join the running cluster {:x} as member {:x}", found.cluster_id, found.member_id));
+        return Finding::ok(format!(
+            "will join the running cluster {:x} as member {:x}",
+            found.cluster_id, found.member_id
+        ));
     }
     let other = responses(probes).find(|(_, reply)| reply.cluster_id != found.cluster_id);
     match other {
@@ -126,7 +165,11 @@ async fn dry_run_bootstrap(target: &Target) -> Result<StoredIdentity, BootstrapE
     match &config.discovery {
         Discovery::Domain(domain) => {
             let srv::Discovered { cluster, server_name } = srv::cluster(config, domain).await?;
-            bootstrap::identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer.with_server_name(server_name.as_deref())).await
+            bootstrap::identify_empty(
+                &Config { initial_cluster: cluster, ..config.clone() },
+                &dialer.with_server_name(server_name.as_deref()),
+            )
+            .await
         }
         _ => bootstrap::identify_empty(config, &dialer).await,
     }
@@ -135,14 +178,22 @@ async fn dry_run_bootstrap(target: &Target) -> Result<StoredIdentity, BootstrapE
 /// Reports a peer that is bootstrapping with different flags, so that the two would never form a
 /// cluster.
 fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -> Finding {
-    let (theirs, ours) = (as_initial_cluster(config, &reply.members), urls::cluster_text(&config.initial_cluster));
+    let (theirs, ours) =
+        (as_initial_cluster(config, &reply.members), urls::cluster_text(&config.initial_cluster));
     if theirs.is_empty() {
         let text = format!(
-            "{:?} at {} is bootstrapping a different cluster: its --initial-cluster or --initial-cluster-token differs from this member's",
+            "{:?} at {} is bootstrapping a different cluster: its --initial-cluster or \
+             --initial-cluster-token differs from this member's",
             one.name, one.url
         );
         let token = &config.initial_cluster_token;
-        return Finding::wrong(text, format!("--initial-cluster={ours} --initial-cluster-token={token} on all members, exactly as shown"));
+        return Finding::wrong(
+            text,
+            format!(
+                "--initial-cluster={ours} --initial-cluster-token={token} on all members, exactly \
+             as shown"
+            ),
+        );
     }
     let urls = |cluster: &[(String, Vec<String>)]| {
         let mut urls: Vec<String> = cluster.iter().flat_map(|(_, urls)| urls.clone()).collect();
@@ -150,14 +201,24 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
         urls
     };
     if urls(&theirs) == urls(&config.initial_cluster) {
-        let text = format!("{:?} at {} has the same members but a different --initial-cluster-token, so the two can't form a cluster", one.name, one.url);
+        let text = format!(
+            "{:?} at {} has the same members but a different --initial-cluster-token, so the \
+             two can't form a cluster",
+            one.name, one.url
+        );
         return Finding::wrong(
             text,
-            format!("--initial-cluster-token={} on all new members, with empty data directories", config.initial_cluster_token),
+            format!(
+                "--initial-cluster-token={} on all new members, with empty data directories",
+                config.initial_cluster_token
+            ),
         );
     }
     let theirs = urls::cluster_text(&theirs);
-    let text = format!("{:?} at {} has --initial-cluster={theirs}, but this member has {ours}", one.name, one.url);
+    let text = format!(
+        "{:?} at {} has --initial-cluster={theirs}, but this member has {ours}",
+        one.name, one.url
+    );
     let next = match reply.members.iter().any(|member| !member.client_urls.is_empty()) {
         true => format!(
             "`rusd add {} --peer-urls={}` there, then --initial-cluster-state=existing",
@@ -173,8 +234,15 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
 /// the flags may supply one.
 fn as_initial_cluster(config: &Config, members: &[RemoteMember]) -> urls::Cluster {
     let name = |member: &RemoteMember| {
-        let by_flags = config.initial_cluster.iter().find(|(_, urls)| *urls == member.peer_urls).map(|(name, _)| name.clone());
-        Some(member.name.clone()).filter(|name| !name.is_empty()).or(by_flags).unwrap_or_else(|| format!("{:x}", member.id))
+        let by_flags = config
+            .initial_cluster
+            .iter()
+            .find(|(_, urls)| *urls == member.peer_urls)
+            .map(|(name, _)| name.clone());
+        Some(member.name.clone())
+            .filter(|name| !name.is_empty())
+            .or(by_flags)
+            .unwrap_or_else(|| format!("{:x}", member.id))
     };
     members.iter().map(|member| (name(member), member.peer_urls.clone())).collect()
 }
@@ -185,42 +253,86 @@ fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> Stri
     let add = format!("`rusd add {name} --peer-urls={advertised}` on a running member");
     match error {
         BootstrapError::NoLocalName(_) => {
-            let mine = config.initial_cluster.iter().find(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
+            let mine = config
+                .initial_cluster
+                .iter()
+                .find(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             match mine {
-                Some((right, _)) => format!("--name={right}, which has this member's URL in --initial-cluster"),
+                Some((right, _)) => {
+                    format!("--name={right}, which has this member's URL in --initial-cluster")
+                }
                 None => {
-                    let own = config.advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",");
-                    format!("--initial-cluster={},{own} on all members", urls::cluster_text(&config.initial_cluster))
+                    let own = config
+                        .advertise_peer_urls
+                        .iter()
+                        .map(|url| format!("{name}={url}"))
+                        .collect::<Vec<_>>()
+                        .join(",");
+                    format!(
+                        "--initial-cluster={},{own} on all members",
+                        urls::cluster_text(&config.initial_cluster)
+                    )
                 }
             }
         }
         BootstrapError::NotAdvertised { .. } | BootstrapError::NotInCluster { .. } => {
-            let listed: Vec<String> =
-                config.initial_cluster.iter().filter(|(known, _)| known == name).flat_map(|(_, urls)| urls.clone()).collect();
-            format!("--initial-advertise-peer-urls={}, or {name}={advertised} in --initial-cluster on all members", listed.join(","))
-        }
-        BootstrapError::DuplicateUrl(_) => "give each member a unique URL in --initial-cluster".into(),
-        BootstrapError::InitialCluster(_) => format!("--initial-cluster={name}={advertised},OTHER=http://HOST:2380"),
-        BootstrapError::AlreadyBootstrapped(id) => {
+            let listed: Vec<String> = config
+                .initial_cluster
+                .iter()
+                .filter(|(known, _)| known == name)
+                .flat_map(|(_, urls)| urls.clone())
+                .collect();
             format!(
-                "`findmnt` shows whether its disk is mounted. If its data is lost: `rusd replace {id:x}` on a running member, then start this one"
+                "--initial-advertise-peer-urls={}, or {name}={advertised} in --initial-cluster \
+                 on all members",
+                listed.join(",")
             )
         }
-        BootstrapError::NoPeerResponds => "start one of the peers first; use --initial-cluster-state=new only if the cluster is new".into(),
+        BootstrapError::DuplicateUrl(_) => {
+            "give each member a unique URL in --initial-cluster".into()
+        }
+        BootstrapError::InitialCluster(_) => {
+            format!("--initial-cluster={name}={advertised},OTHER=http://HOST:2380")
+        }
+        BootstrapError::AlreadyBootstrapped(id) => {
+            format!(
+                "`findmnt` shows whether its disk is mounted. If its data is lost: `rusd \
+                 replace {id:x}` on a running member, then start this one"
+            )
+        }
+        BootstrapError::NoPeerResponds => {
+            "start one of the peers first; use --initial-cluster-state=new only if the cluster \
+             is new"
+                .into()
+        }
         BootstrapError::CountUnequal(_) | BootstrapError::Unmatched { .. } => {
-            let list = responses(probes).map(|(_, reply)| as_initial_cluster(config, &reply.members)).max_by_key(Vec::len).unwrap_or_default();
-            let is_in = list.iter().any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
+            let list = responses(probes)
+                .map(|(_, reply)| as_initial_cluster(config, &reply.members))
+                .max_by_key(Vec::len)
+                .unwrap_or_default();
+            let is_in = list
+                .iter()
+                .any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             if is_in {
                 format!("--initial-cluster={}", urls::cluster_text(&list))
             } else {
                 format!("{add}, then use the --initial-cluster that it prints")
             }
         }
-        BootstrapError::Incompatible => "`etcdctl endpoint status -w table` shows the version of the peers; install the same one here".into(),
+        BootstrapError::Incompatible => {
+            "`etcdctl endpoint status -w table` shows the version of the peers; install the \
+             same one here"
+                .into()
+        }
         BootstrapError::NotRusd => "migrate the etcd members first; see docs/migration.md".into(),
         BootstrapError::NothingToForce(_) => "remove --force-new-cluster".into(),
-        BootstrapError::Domain(_) => "`dig +short SRV _etcd-server._tcp.DOMAIN` (or _etcd-server-ssl) must list this member".into(),
-        BootstrapError::DiscoveryWhenJoining => "remove --discovery-token and --discovery-endpoints".into(),
+        BootstrapError::Domain(_) => {
+            "`dig +short SRV _etcd-server._tcp.DOMAIN` (or _etcd-server-ssl) must list this member"
+                .into()
+        }
+        BootstrapError::DiscoveryWhenJoining => {
+            "remove --discovery-token and --discovery-endpoints".into()
+        }
         _ => "see docs/membership.md for adding and replacing members".into(),
     }
 }
@@ -234,7 +346,8 @@ mod tests {
     async fn found(arguments: &[&str], probes: &[PeerProbe]) -> (Level, String) {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = format!("--data-dir={}", directory.path().join("data").display());
-        let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
+        let arguments: Vec<String> =
+            arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
         let mut findings = check(&Target::new(flags, config), probes).await;
@@ -252,34 +365,57 @@ mod tests {
             (["--name=c", of_a], "--name=a, which has this member's URL in --initial-cluster"),
             (
                 ["--name=c", "--initial-advertise-peer-urls=http://127.0.0.1:3"],
-                "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3 on all members",
+                "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3 \
+                 on all members",
             ),
             (
                 ["--name=b", of_a],
-                "--initial-advertise-peer-urls=http://127.0.0.1:2, or b=http://127.0.0.1:1 in --initial-cluster on all members",
+                "--initial-advertise-peer-urls=http://127.0.0.1:2, or b=http://127.0.0.1:1 in \
+                 --initial-cluster on all members",
             ),
         ] {
-            assert_eq!(found(&[arguments[0], arguments[1], CLUSTER], &[]).await, (Level::Wrong, String::from(next)));
+            assert_eq!(
+                found(&[arguments[0], arguments[1], CLUSTER], &[]).await,
+                (Level::Wrong, String::from(next))
+            );
         }
     }
 
     #[tokio::test]
     async fn a_peer_with_another_initial_cluster_is_detected() {
-        let member =
-            |id, name: &str, url: &str| RemoteMember { id, name: name.into(), peer_urls: vec![url.into()], ..RemoteMember::default() };
+        let member = |id, name: &str, url: &str| RemoteMember {
+            id,
+            name: name.into(),
+            peer_urls: vec![url.into()],
+            ..RemoteMember::default()
+        };
         let probes = |members| {
-            let result = Ok(ProbeResponse { cluster_id: 7, members, is_rusd: true, ..ProbeResponse::default() });
+            let result = Ok(ProbeResponse {
+                cluster_id: 7,
+                members,
+                is_rusd: true,
+                ..ProbeResponse::default()
+            });
             [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result }]
         };
         let flags = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER];
         let same = [member(1, "", "http://127.0.0.1:1"), member(2, "b", "http://127.0.0.1:2")];
-        let token = "--initial-cluster-token=etcd-cluster on all new members, with empty data directories";
-        assert_eq!(found(&flags, &probes(same.to_vec())).await, (Level::Wrong, String::from(token)));
-        let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-token=etcd-cluster on all members, exactly as shown";
+        let token =
+            "--initial-cluster-token=etcd-cluster on all new members, with empty data directories";
+        assert_eq!(
+            found(&flags, &probes(same.to_vec())).await,
+            (Level::Wrong, String::from(token))
+        );
+        let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 \
+             --initial-cluster-token=etcd-cluster on all members, exactly as shown";
         assert_eq!(found(&flags, &probes(Vec::new())).await, (Level::Wrong, String::from(waiting)));
         let other = [member(2, "b", "http://127.0.0.1:2"), member(3, "c", "http://127.0.0.1:3")];
-        let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or this member's list there";
-        assert_eq!(found(&flags, &probes(other.to_vec())).await, (Level::Wrong, String::from(list)));
+        let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or this member's \
+             list there";
+        assert_eq!(
+            found(&flags, &probes(other.to_vec())).await,
+            (Level::Wrong, String::from(list))
+        );
     }
 
     /// Until a quorum is up, no member has a member list.
@@ -287,14 +423,29 @@ mod tests {
     async fn a_bootstrapping_peer_does_not_imply_removal() {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = format!("--data-dir={}", directory.path().display());
-        let arguments = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER, &data_dir].map(String::from);
+        let arguments =
+            ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", CLUSTER, &data_dir]
+                .map(String::from);
         let flags = Flags::read(&arguments, &[]).expect("they parse");
         let config = Config::new(&flags).expect("a config");
-        let stored = StoredIdentity::of_new_cluster("a", &config.initial_cluster, &config.initial_cluster_token).expect("a is in it");
+        let stored = StoredIdentity::of_new_cluster(
+            "a",
+            &config.initial_cluster,
+            &config.initial_cluster_token,
+        )
+        .expect("a is in it");
         crate::identity::create(&directory.path().join("member"), &stored).expect("it saves");
-        let result = Ok(ProbeResponse { cluster_id: stored.cluster_id, is_rusd: true, ..ProbeResponse::default() });
+        let result = Ok(ProbeResponse {
+            cluster_id: stored.cluster_id,
+            is_rusd: true,
+            ..ProbeResponse::default()
+        });
         let probes = [PeerProbe { name: "b".into(), url: "http://127.0.0.1:2".into(), result }];
         let found = check(&Target::new(flags, config), &probes).await;
-        assert_eq!(found.iter().map(|finding| finding.level).collect::<Vec<_>>(), [Level::Ok], "{found:?}");
+        assert_eq!(
+            found.iter().map(|finding| finding.level).collect::<Vec<_>>(),
+            [Level::Ok],
+            "{found:?}"
+        );
     }
 }

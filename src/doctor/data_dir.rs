@@ -21,14 +21,19 @@ pub fn check(target: &Target) -> Vec<Finding> {
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
         if let Some(point) = mounts::missing(&mounts, &absolute) {
             let text = format!(
-                "{} is in /etc/fstab but not mounted: --{flag}={} would be on a different disk, and the member's data may be on the missing one",
+                "{} is in /etc/fstab but not mounted: --{flag}={} would be on a different disk, \
+                 and the member's data may be on the missing one",
                 point.display(),
                 directory.display()
             );
-            findings.push(Finding::wrong(text, format!("`mount {}`", shell_quote(point.display()))));
+            findings
+                .push(Finding::wrong(text, format!("`mount {}`", shell_quote(point.display()))));
         }
         findings.extend(check_access(flag, directory, &existing));
-        findings.extend(mounts::of(&mounts, &existing).and_then(|mount| check_file_system(flag, directory, mount)));
+        findings.extend(
+            mounts::of(&mounts, &existing)
+                .and_then(|mount| check_file_system(flag, directory, mount)),
+        );
     }
     findings.extend(check_content(target));
     if findings.is_empty() {
@@ -47,8 +52,13 @@ pub fn directories(target: &Target) -> Vec<(&'static str, &Path)> {
 fn describe_owner(target: &Target) -> String {
     let directory = target.config.data_dir.display();
     match (target.stored(), &target.running) {
-        (Some(stored), Some(process)) => format!("{directory} belongs to member {:x}, running as {process}", stored.member_id),
-        (Some(stored), None) => format!("{directory} belongs to member {:x} of cluster {:x}", stored.member_id, stored.cluster_id),
+        (Some(stored), Some(process)) => {
+            format!("{directory} belongs to member {:x}, running as {process}", stored.member_id)
+        }
+        (Some(stored), None) => format!(
+            "{directory} belongs to member {:x} of cluster {:x}",
+            stored.member_id, stored.cluster_id
+        ),
         (None, _) => format!("{directory} is available for a new member"),
     }
 }
@@ -59,21 +69,34 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     let user = user_name(effective_user());
     if !existing.is_dir() {
         let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
-        return vec![Finding::wrong(text, format!("`mv {above} {above}.old`, or choose another --{flag}"))];
+        return vec![Finding::wrong(
+            text,
+            format!("`mv {above} {above}.old`, or choose another --{flag}"),
+        )];
     }
     if let Err(error) = may_write(existing) {
         let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
-        return vec![Finding::wrong(text, format!("`chown -R {user} {above}`, or run this as the member's user"))];
+        return vec![Finding::wrong(
+            text,
+            format!("`chown -R {user} {above}`, or run this as the member's user"),
+        )];
     }
     let Ok(own) = fs::metadata(directory) else { return Vec::new() };
     let mut findings = Vec::new();
     if let Some((path, owner)) = find_foreign_file(directory, own.uid()) {
         let (owner, right) = (user_name(owner), user_name(own.uid()));
-        let text = format!("mixed ownership: {shown} is owned by {right}, but {} by {owner}; the member was started as {owner}", path.display());
+        let text = format!(
+            "mixed ownership: {shown} is owned by {right}, but {} by {owner}; the member was \
+             started as {owner}",
+            path.display()
+        );
         findings.push(Finding::wrong(text, format!("`chown -R {right} {shown}`")));
     }
     if flag == "data-dir" && own.mode() & 0o777 != 0o700 {
-        let text = format!("{shown} is accessible to users other than its owner (mode {:03o})", own.mode() & 0o777);
+        let text = format!(
+            "{shown} is accessible to users other than its owner (mode {:03o})",
+            own.mode() & 0o777
+        );
         findings.push(Finding::look(text, format!("`chmod 700 {shown}`")));
     }
     findings
@@ -117,7 +140,9 @@ fn may_write(directory: &Path) -> std::io::Result<()> {
     let path = CString::new(directory.as_os_str().as_encoded_bytes())?;
     // SAFETY: the path is a valid C string, and nothing keeps it.
     #[allow(unsafe_code)]
-    let result = unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) };
+    let result = unsafe {
+        libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS)
+    };
     if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
@@ -137,20 +162,38 @@ fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Opt
     let (shown, kind) = (shell_quote(directory.display()), mount.kind.as_str());
     let (why, next) = match kind {
         _ if mount.is_read_only => {
-            let text = format!("--{flag}={shown} is on {}, which is mounted read-only", mount.point.display());
-            let next =
-                format!("`dmesg | tail` shows whether the disk has failed; if not, `mount -o remount,rw {}`", shell_quote(mount.point.display()));
+            let text = format!(
+                "--{flag}={shown} is on {}, which is mounted read-only",
+                mount.point.display()
+            );
+            let next = format!(
+                "`dmesg | tail` shows whether the disk has failed; if not, `mount -o \
+                     remount,rw {}`",
+                shell_quote(mount.point.display())
+            );
             return Some(Finding::wrong(text, next));
         }
-        "tmpfs" | "ramfs" => ("in memory: all data is lost on reboot", "choose a directory on a disk"),
-        "overlay" | "aufs" => ("a container's writable layer: all data is lost with the container", "mount a volume there"),
-        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "glusterfs" => {
-            ("a network file system: it adds write latency, and locks and fsync may be unreliable", "choose a local disk")
+        "tmpfs" | "ramfs" => {
+            ("in memory: all data is lost on reboot", "choose a directory on a disk")
         }
-        _ if kind.starts_with("fuse") => ("a user-space file system: it may ignore fsync", "choose a local disk"),
+        "overlay" | "aufs" => (
+            "a container's writable layer: all data is lost with the container",
+            "mount a volume there",
+        ),
+        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "glusterfs" => (
+            "a network file system: it adds write latency, and locks and fsync may be \
+                 unreliable",
+            "choose a local disk",
+        ),
+        _ if kind.starts_with("fuse") => {
+            ("a user-space file system: it may ignore fsync", "choose a local disk")
+        }
         _ => return None,
     };
-    Some(Finding::look(format!("--{flag}={shown} is on {kind}, which is {why}"), format!("{next}, and set --{flag} to it")))
+    Some(Finding::look(
+        format!("--{flag}={shown} is on {kind}, which is {why}"),
+        format!("{next}, and set --{flag} to it"),
+    ))
 }
 
 /// Reports unexpected contents of the data directory.
@@ -159,30 +202,50 @@ fn check_content(target: &Target) -> Option<Finding> {
     let shown = shell_quote(data_dir.display());
     match &target.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
-            return Some(Finding::wrong(error.to_string(), "`rusd version` shows the installed version; install the newer one"));
+            return Some(Finding::wrong(
+                error.to_string(),
+                "`rusd version` shows the installed version; install the newer one",
+            ));
         }
         Err(error @ IdentityError::Damaged { .. }) => {
             let next = format!(
-                "`findmnt -T {shown}` shows whether the right disk is mounted; `etcdctl member list` on a peer shows this member's ID"
+                "`findmnt -T {shown}` shows whether the right disk is mounted; `etcdctl member \
+                 list` on a peer shows this member's ID"
             );
             return Some(Finding::wrong(error.to_string(), next));
         }
         Err(error) => {
-            return Some(Finding::wrong(error.to_string(), format!("`ls -la {}` shows its permissions", shell_quote(member.display()))));
+            return Some(Finding::wrong(
+                error.to_string(),
+                format!("`ls -la {}` shows its permissions", shell_quote(member.display())),
+            ));
         }
         Ok(Some(_)) => return check_markers(target),
         Ok(None) => {}
     }
     let database = member.join("snap/db");
     if data_dir.join("proxy").is_dir() {
-        return Some(Finding::wrong(format!("{shown} was used by an etcd v2 proxy"), "choose another --data-dir"));
+        return Some(Finding::wrong(
+            format!("{shown} was used by an etcd v2 proxy"),
+            "choose another --data-dir",
+        ));
     }
     if !database.is_file() {
         let wal = target.config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        let is_log = |entry: fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
+        let is_log = |entry: fs::DirEntry| {
+            entry.path().extension().is_some_and(|extension| extension == "wal")
+        };
         let has_log = fs::read_dir(&wal).into_iter().flatten().flatten().any(is_log);
-        let text = format!("{} has an etcd write-ahead log without its database, so it can't be migrated", wal.display());
-        return has_log.then(|| Finding::wrong(text, "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir"));
+        let text = format!(
+            "{} has an etcd write-ahead log without its database, so it can't be migrated",
+            wal.display()
+        );
+        return has_log.then(|| {
+            Finding::wrong(
+                text,
+                "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir",
+            )
+        });
     }
     Some(match processes::lock_holder(&database) {
         Some(process) if !target.config.take_over => Finding::wrong(
@@ -193,10 +256,12 @@ fn check_content(target: &Target) -> Option<Finding> {
             let now = running.map_or_else(String::new, |process| format!(", in use by {process}"));
             Finding::look(
                 format!(
-                    "{shown} holds etcd data{now}: the member migrates it at startup and keeps the old files as member.etcd"
+                    "{shown} holds etcd data{now}: the member migrates it at startup and keeps \
+                     the old files as member.etcd"
                 ),
                 format!(
-                    "to keep your own backup: `etcdutl snapshot status {}`, then `cp -a {shown} {shown}.copy`",
+                    "to keep your own backup: `etcdutl snapshot status {}`, then `cp -a {shown} \
+                     {shown}.copy`",
                     shell_quote(database.display())
                 ),
             )

@@ -5,8 +5,8 @@
 //! sync is followed by an equally long sleep, so a running member loses at most half of the disk's
 //! time. The file never exceeds [`MAX_FILE_BYTES`].
 
-use super::target::Target;
 use super::data_dir::directories;
+use super::target::Target;
 use super::{Finding, millis, mounts, shell_quote};
 use crate::config::Config;
 use rusd_storage::engine::disk_space;
@@ -58,7 +58,10 @@ impl Latencies {
 /// Measures each of the member's disks.
 pub fn check(target: &Target) -> Vec<Finding> {
     let (config, is_single_member) = (&target.config, target.peers().is_empty());
-    let paths: Vec<_> = directories(target).into_iter().map(|(flag, directory)| (flag, mounts::nearest_existing(directory))).collect();
+    let paths: Vec<_> = directories(target)
+        .into_iter()
+        .map(|(flag, directory)| (flag, mounts::nearest_existing(directory)))
+        .collect();
     let mut measured = Vec::new();
     let each: Vec<_> = paths
         .iter()
@@ -70,7 +73,12 @@ pub fn check(target: &Target) -> Vec<Finding> {
         })
         .collect();
     std::thread::scope(|scope| {
-        let measuring: Vec<_> = each.iter().map(|(flag, path)| scope.spawn(move || check_one(flag, path, config, is_single_member))).collect();
+        let measuring: Vec<_> = each
+            .iter()
+            .map(|(flag, path)| {
+                scope.spawn(move || check_one(flag, path, config, is_single_member))
+            })
+            .collect();
         measuring.into_iter().filter_map(|measuring| measuring.join().ok()).collect()
     })
 }
@@ -78,14 +86,23 @@ pub fn check(target: &Target) -> Vec<Finding> {
 fn check_one(flag: &str, path: &Path, config: &Config, is_single_member: bool) -> Finding {
     let shown = shell_quote(path.display());
     if let Some(space) = disk_space(path).filter(|space| space.free < 16 * MAX_FILE_BYTES as u64) {
-        let text = format!("fsync latency not measured: the disk of {shown} has only {} free", super::size(space.free));
+        let text = format!(
+            "fsync latency not measured: the disk of {shown} has only {} free",
+            super::size(space.free)
+        );
         return Finding::look(text, format!("`df -h {shown}`, then free up space on that disk"));
     }
     match measure(path, MEASUREMENT_DURATION) {
         Ok(latencies) => evaluate(flag, path, &latencies, config, is_single_member),
         Err(error) => {
             let text = format!("failed to write and fsync a file in {shown}: {error}");
-            Finding::wrong(text, format!("`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or failing"))
+            Finding::wrong(
+                text,
+                format!(
+                    "`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or \
+                 failing"
+                ),
+            )
         }
     }
 }
@@ -99,16 +116,22 @@ struct ScratchFile {
 impl ScratchFile {
     fn new(directory: &Path) -> io::Result<Self> {
         let mounts = mounts::all();
-        if mounts::of(&mounts, directory).is_some_and(|mount| TMPFILE_FILE_SYSTEMS.contains(&mount.kind.as_str()))
-            && let Ok(file) = OpenOptions::new().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(directory)
+        if mounts::of(&mounts, directory)
+            .is_some_and(|mount| TMPFILE_FILE_SYSTEMS.contains(&mount.kind.as_str()))
+            && let Ok(file) = OpenOptions::new()
+                .write(true)
+                .mode(0o600)
+                .custom_flags(libc::O_TMPFILE)
+                .open(directory)
         {
             return Ok(Self { file, name: None });
         }
         // Keep a named file out of the data directory, unless that is the root of its file system.
         let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let above = directory.join("..");
-        let outside =
-            (directory.join("member").exists() && device(&above) == device(directory)).then(|| Self::named(&above).ok()).flatten();
+        let outside = (directory.join("member").exists() && device(&above) == device(directory))
+            .then(|| Self::named(&above).ok())
+            .flatten();
         outside.map_or_else(|| Self::named(directory), Ok)
     }
 
@@ -127,7 +150,10 @@ impl Drop for ScratchFile {
         if let Some(name) = &self.name {
             // If this fails, the next measurement deletes it.
             let _ = fs::remove_file(name);
-            NAMED_FILES.lock().unwrap_or_else(std::sync::PoisonError::into_inner).retain(|path| path != name);
+            NAMED_FILES
+                .lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner)
+                .retain(|path| path != name);
         }
     }
 }
@@ -160,36 +186,69 @@ fn measure(directory: &Path, time: Duration) -> io::Result<Latencies> {
 }
 
 /// Compares the latencies with the heartbeat interval and the election timeout.
-fn evaluate(flag: &str, path: &Path, latencies: &Latencies, config: &Config, is_single_member: bool) -> Finding {
-    let (p50, p99, worst) = (latencies.percentile(50), latencies.percentile(99), latencies.percentile(100));
+fn evaluate(
+    flag: &str,
+    path: &Path,
+    latencies: &Latencies,
+    config: &Config,
+    is_single_member: bool,
+) -> Finding {
+    let (p50, p99, worst) =
+        (latencies.percentile(50), latencies.percentile(99), latencies.percentile(100));
     let (heartbeat, election) = (config.heartbeat_interval, config.election_timeout);
-    let measured = format!("fdatasync latency in {} is {} (p50), {} (p99)", path.display(), millis(p50), millis(p99));
+    let measured = format!(
+        "fdatasync latency in {} is {} (p50), {} (p99)",
+        path.display(),
+        millis(p50),
+        millis(p99)
+    );
     let (wanted_heartbeat, wanted_election) = suggested_timing(p99);
     let faster = format!("put --{flag} on a dedicated SSD");
-    let slower =
-        format!("{faster}; until then --heartbeat-interval={wanted_heartbeat} --election-timeout={wanted_election} on all members");
+    let slower = format!(
+        "{faster}; until then --heartbeat-interval={wanted_heartbeat} \
+             --election-timeout={wanted_election} on all members"
+    );
     let finding = if p99 <= RECOMMENDED_P99 {
         Finding::ok(format!("{measured}: fast enough for a leader"))
     } else if is_single_member || (p99 <= heartbeat && worst < election / 2) {
-        Finding::look(format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"), faster)
+        Finding::look(
+            format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"),
+            faster,
+        )
     } else if worst < election / 2 {
         Finding::look(
-            format!("{measured}: above the heartbeat interval ({}), so a leader on this disk would be slow", millis(heartbeat)),
+            format!(
+                "{measured}: above the heartbeat interval ({}), so a leader on this disk would \
+                 be slow",
+                millis(heartbeat)
+            ),
             slower,
         )
     } else {
-        let text =
-            format!("{measured}, {} (max): with --election-timeout={} a leader on this disk would lose leadership", millis(worst), election.as_millis());
+        let text = format!(
+            "{measured}, {} (max): with --election-timeout={} a leader on this disk would \
+                 lose leadership",
+            millis(worst),
+            election.as_millis()
+        );
         Finding::wrong(text, slower)
     };
     let value = |time: Duration| time.as_secs_f64() * 1000.0;
-    finding.with("p50_ms", value(p50)).with("p99_ms", value(p99)).with("max_ms", value(worst)).with("syncs", latencies.0.len())
+    finding
+        .with("p50_ms", value(p50))
+        .with("p99_ms", value(p99))
+        .with("max_ms", value(worst))
+        .with("syncs", latencies.0.len())
 }
 
 /// Suggests a heartbeat interval and an election timeout, in ms, that tolerate this latency: one
 /// sync and ten times that, as etcd's authors recommend.
 fn suggested_timing(sync: Duration) -> (u64, u64) {
-    let heartbeat = u64::try_from(sync.as_millis()).unwrap_or(u64::MAX).saturating_add(1).next_multiple_of(50).clamp(100, 4900);
+    let heartbeat = u64::try_from(sync.as_millis())
+        .unwrap_or(u64::MAX)
+        .saturating_add(1)
+        .next_multiple_of(50)
+        .clamp(100, 4900);
     (heartbeat, heartbeat * 10)
 }
 
@@ -201,7 +260,8 @@ mod tests {
 
     fn evaluated(millis: &[u64], is_single_member: bool) -> Finding {
         let config = Config::new(&Flags::read(&[], &[]).expect("no flags")).expect("the defaults");
-        let latencies = Latencies(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
+        let latencies =
+            Latencies(millis.iter().map(|millis| Duration::from_millis(*millis)).collect());
         evaluate("data-dir", Path::new("/d"), &latencies, &config, is_single_member)
     }
 
@@ -212,7 +272,12 @@ mod tests {
         assert_eq!(judged(&[1, 2, 60]).next.as_deref(), Some("put --data-dir on a dedicated SSD"));
         let slow = judged(&[100, 120, 230]);
         assert_eq!(slow.level, Level::Look);
-        assert!(slow.next.as_ref().is_some_and(|next| next.contains("--heartbeat-interval=250 --election-timeout=2500")), "{slow:?}");
+        assert!(
+            slow.next.as_ref().is_some_and(
+                |next| next.contains("--heartbeat-interval=250 --election-timeout=2500")
+            ),
+            "{slow:?}"
+        );
         assert_eq!(judged(&[100, 120, 900]).level, Level::Wrong);
         assert_eq!(judged(&[100, 120, 900]).values["p99_ms"], 900.0);
     }
@@ -225,7 +290,8 @@ mod tests {
     #[test]
     fn a_measurement_leaves_nothing() {
         let directory = tempfile::tempdir().expect("a directory");
-        std::fs::write(directory.path().join(SCRATCH_FILE_NAME), "left by one that was killed").expect("it writes");
+        std::fs::write(directory.path().join(SCRATCH_FILE_NAME), "left by one that was killed")
+            .expect("it writes");
         drop(ScratchFile::named(directory.path()).expect("it takes that name"));
         let latencies = measure(directory.path(), Duration::from_millis(1)).expect("it measures");
         assert!(!latencies.0.is_empty());

@@ -25,7 +25,11 @@ pub enum HandshakeError {
 const REMOTE_ALERT_PREFIX: &str = "remote error: ";
 
 /// Performs a handshake between the settings `client` and `server`, verifying the server as `host`.
-pub async fn handshake(server: &Settings, client: &Settings, host: &str) -> Result<(), HandshakeError> {
+pub async fn handshake(
+    server: &Settings,
+    client: &Settings,
+    host: &str,
+) -> Result<(), HandshakeError> {
     let acceptor = Acceptor::new(&Settings { check_addresses: false, ..server.clone() })?;
     let connector = Connector::new(client)?;
     let loopback = Url::parse("http://127.0.0.1:0").expect("it is one");
@@ -34,9 +38,12 @@ pub async fn handshake(server: &Settings, client: &Settings, host: &str) -> Resu
     let listening = port.listen()?;
     let dialer = Dialer::new(Arc::new(connector)).with_server_name(Some(host));
     let urls = [url];
-    let (client, server) = tokio::join!(dialer.dial(&urls), async { listening.accept().await.open().await });
+    let (client, server) =
+        tokio::join!(dialer.dial(&urls), async { listening.accept().await.open().await });
     match (client.map_err(|error| error.to_string()), server.map_err(|error| error.error)) {
-        (Err(error), _) if !error.starts_with(REMOTE_ALERT_PREFIX) => Err(HandshakeError::ServerCertificate(error)),
+        (Err(error), _) if !error.starts_with(REMOTE_ALERT_PREFIX) => {
+            Err(HandshakeError::ServerCertificate(error))
+        }
         (_, Err(error)) => Err(HandshakeError::ClientCertificate(error)),
         (Err(error), _) => Err(HandshakeError::ClientCertificate(error)),
         (Ok(_), Ok(_)) => Ok(()),

@@ -17,13 +17,24 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(4);
 pub async fn check(target: &Target) -> Vec<Finding> {
     let config = &target.config;
     let others = target.peers();
-    let remote_url = others.iter().flat_map(|other| &other.urls).find(|url| !is_local_only(url)).cloned();
+    let remote_url =
+        others.iter().flat_map(|other| &other.urls).find(|url| !is_local_only(url)).cloned();
     let own_peer_urls = target.own_peer_urls();
-    let member = target.stored().filter(|_| !target.flags.is_set("initial-advertise-peer-urls")).map(|stored| stored.member_id);
-    let own = own_peer_urls.iter().map(|url| (UrlSource { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls));
+    let member = target
+        .stored()
+        .filter(|_| !target.flags.is_set("initial-advertise-peer-urls"))
+        .map(|stored| stored.member_id);
+    let own = own_peer_urls.iter().map(|url| {
+        (UrlSource { flag: "initial-advertise-peer-urls", member }, url, &config.listen_peer_urls)
+    });
     let clients = config.advertise_client_urls.iter();
-    let clients = clients.map(|url| (UrlSource { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls));
-    let own = join_all(own.chain(clients).map(|(source, url, listen)| check_own(source, url, listen, remote_url.as_deref())));
+    let clients = clients.map(|url| {
+        (UrlSource { flag: "advertise-client-urls", member: None }, url, &config.listen_client_urls)
+    });
+    let own = join_all(
+        own.chain(clients)
+            .map(|(source, url, listen)| check_own(source, url, listen, remote_url.as_deref())),
+    );
     let theirs = others.iter().flat_map(|other| other.urls.iter().map(move |url| (other, url)));
     let theirs = join_all(theirs.map(|(other, url)| check_other(other, url)));
     let (own, theirs) = tokio::join!(own, theirs);
@@ -41,7 +52,8 @@ pub async fn check(target: &Target) -> Vec<Finding> {
 /// Whether a URL is reachable only from this host.
 pub fn is_local_only(url: &str) -> bool {
     let Some((host, _)) = urls::host_and_port(url) else { return true };
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+    host == "localhost"
+        || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 /// Where one of this member's advertised URLs comes from.
@@ -70,26 +82,53 @@ impl UrlSource {
     }
 }
 
-async fn check_own(source: UrlSource, url: &str, listen: &[Url], remote_url: Option<&str>) -> Option<Finding> {
+async fn check_own(
+    source: UrlSource,
+    url: &str,
+    listen: &[Url],
+    remote_url: Option<&str>,
+) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     let given = source.given(url);
-    let reachable =
-        || source.remedy(&url.replacen(&host, &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()), 1));
+    let reachable = || {
+        source.remedy(&url.replacen(
+            &host,
+            &own_address().map_or_else(|| "ADDRESS".into(), |address| address.to_string()),
+            1,
+        ))
+    };
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
-        return Some(Finding::wrong(format!("{given} is a wildcard address, which other hosts can't connect to"), reachable()));
+        return Some(Finding::wrong(
+            format!("{given} is a wildcard address, which other hosts can't connect to"),
+            reachable(),
+        ));
     }
     if let Some(remote_url) = remote_url.filter(|_| is_local_only(url)) {
-        let text = format!("{given} is a loopback address, unreachable from other hosts such as {remote_url}");
-        return Some(if source.flag.contains("peer") { Finding::wrong(text, reachable()) } else { Finding::look(text, reachable()) });
+        let text = format!(
+            "{given} is a loopback address, unreachable from other hosts such as {remote_url}"
+        );
+        return Some(if source.flag.contains("peer") {
+            Finding::wrong(text, reachable())
+        } else {
+            Finding::look(text, reachable())
+        });
     }
     let found = match resolve(&host, port).await {
         Ok(found) => found,
-        Err(error) => return Some(Finding::wrong(format!("{given} is unreachable: {host} does not resolve ({error})"), dns_remedy(&host))),
+        Err(error) => {
+            return Some(Finding::wrong(
+                format!("{given} is unreachable: {host} does not resolve ({error})"),
+                dns_remedy(&host),
+            ));
+        }
     };
     if !found.iter().any(|at| is_local_address(at.ip())) {
         let addresses = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
         let text = format!("{given} resolves to {addresses}, which is not this host");
-        return Some(Finding::look(text, format!("fine if that address forwards connections here; otherwise {}", reachable())));
+        return Some(Finding::look(
+            text,
+            format!("fine if that address forwards connections here; otherwise {}", reachable()),
+        ));
     }
     let ports: Vec<u16> = listen.iter().filter_map(Url::port_or_known_default).collect();
     let first = ports.first().filter(|_| !ports.contains(&port) && !ports.contains(&0))?;
@@ -101,15 +140,29 @@ async fn check_own(source: UrlSource, url: &str, listen: &[Url], remote_url: Opt
 async fn check_other(other: &PeerInfo, url: &str) -> Option<Finding> {
     let (host, port) = urls::host_and_port(url)?;
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
-        let text = format!("{:?} has the URL {url}: {host} is a wildcard address, which other hosts can't connect to", other.name);
-        return Some(Finding::wrong(text, "use its real address in --initial-cluster, and in its own --initial-advertise-peer-urls"));
+        let text = format!(
+            "{:?} has the URL {url}: {host} is a wildcard address, which other hosts can't \
+             connect to",
+            other.name
+        );
+        return Some(Finding::wrong(
+            text,
+            "use its real address in --initial-cluster, and in its own \
+             --initial-advertise-peer-urls",
+        ));
     }
     let error = resolve(&host, port).await.err()?;
-    Some(Finding::wrong(format!("host {host} of member {:?} does not resolve: {error}", other.name), dns_remedy(&host)))
+    Some(Finding::wrong(
+        format!("host {host} of member {:?} does not resolve: {error}", other.name),
+        dns_remedy(&host),
+    ))
 }
 
 fn dns_remedy(host: &str) -> String {
-    format!("`getent hosts {host}` must print its address: add it to DNS or /etc/hosts, or correct the name")
+    format!(
+        "`getent hosts {host}` must print its address: add it to DNS or /etc/hosts, or correct \
+         the name"
+    )
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
@@ -130,7 +183,8 @@ fn is_local_address(address: IpAddr) -> bool {
 fn own_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_unspecified() && !address.is_loopback())
+    Some(socket.local_addr().ok()?.ip())
+        .filter(|address| !address.is_unspecified() && !address.is_loopback())
 }
 
 #[cfg(test)]

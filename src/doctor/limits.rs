@@ -18,13 +18,22 @@ pub fn check(target: &Target) -> Vec<Finding> {
     let memory = memory_limit::memory_bytes();
     let mut findings = Vec::new();
     if files < RECOMMENDED_OPEN_FILES {
-        let text = format!("the open file limit is only {files}, and each client connection uses one");
+        let text =
+            format!("the open file limit is only {files}, and each client connection uses one");
         let next = "`ulimit -Hn 65536` before starting, or LimitNOFILE=65536 in the systemd unit";
-        findings.push(if files < MIN_OPEN_FILES { Finding::wrong(text, next) } else { Finding::look(text, next) });
+        findings.push(if files < MIN_OPEN_FILES {
+            Finding::wrong(text, next)
+        } else {
+            Finding::look(text, next)
+        });
     }
     if memory < RECOMMENDED_MEMORY_BYTES {
-        let text = format!("the memory limit is only {}; large responses will be rejected", size(memory));
-        findings.push(Finding::look(text, format!("give the host or container at least {}", size(RECOMMENDED_MEMORY_BYTES))));
+        let text =
+            format!("the memory limit is only {}; large responses will be rejected", size(memory));
+        findings.push(Finding::look(
+            text,
+            format!("give the host or container at least {}", size(RECOMMENDED_MEMORY_BYTES)),
+        ));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(format!("{files} open files and {} of memory", size(memory))));

@@ -23,32 +23,32 @@
 //! | `probe.rs`, `peers.rs` | peer reachability and clock skew |
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
 
-mod probe;
 mod certificates;
 mod cluster;
+mod data_dir;
+mod fsync_latency;
 mod handshake;
 mod hosts;
 mod limits;
 mod mounts;
-mod target;
 mod peers;
-mod data_dir;
 mod ports;
+mod probe;
 mod processes;
 mod space;
-mod fsync_latency;
+mod target;
 mod timing;
 
 use crate::config::{Config, Flags};
-use futures::future::join_all;
-use target::Target;
-pub use target::flags_of_running;
-use serde::Serialize;
 pub use fsync_latency::clean_up;
+use futures::future::join_all;
+use serde::Serialize;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use target::Target;
+pub use target::flags_of_running;
 
 /// Timeout for the checks, which run concurrently. Any longer and the command would seem hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
@@ -140,7 +140,9 @@ pub enum Scope {
 /// Runs the checks for a member.
 pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check> {
     let data_dir = config.data_dir.clone();
-    let Some(target) = blocking(DATA_DIR_TIMEOUT, move || Target::new(flags, config)).await else { return vec![disk_hang("data", &data_dir)] };
+    let Some(target) = blocking(DATA_DIR_TIMEOUT, move || Target::new(flags, config)).await else {
+        return vec![disk_hang("data", &data_dir)];
+    };
     let target = Arc::new(target);
     let blocking_check = |name, look: fn(&Target) -> Vec<Finding>| {
         let (target, data_dir) = (target.clone(), &data_dir);
@@ -170,16 +172,27 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
     let flags = Check { name: "flags", findings: target.check_flags() };
     let mut all = match scope {
         Scope::Machine => host_checks.await,
-        Scope::All if target.lacks_flags() => [flags].into_iter().chain(host_checks.await).collect(),
+        Scope::All if target.lacks_flags() => {
+            [flags].into_iter().chain(host_checks.await).collect()
+        }
         Scope::All => {
             let (machine, ports, certificates, hosts, others) = tokio::join!(
                 host_checks,
                 blocking_check("ports", ports::check),
                 with_timeout("certificates", certificates::check(&target)),
                 with_timeout("names", hosts::check(&target)),
-                async { tokio::time::timeout(CHECK_TIMEOUT, peer_checks).await.unwrap_or_else(|_| vec![timed_out("others")]) },
+                async {
+                    tokio::time::timeout(CHECK_TIMEOUT, peer_checks)
+                        .await
+                        .unwrap_or_else(|_| vec![timed_out("others")])
+                },
             );
-            [flags].into_iter().chain(machine).chain([ports, certificates, hosts]).chain(others).collect()
+            [flags]
+                .into_iter()
+                .chain(machine)
+                .chain([ports, certificates, hosts])
+                .chain(others)
+                .collect()
         }
     };
     all.retain(|check: &Check| !check.findings.is_empty());
@@ -187,7 +200,9 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
 }
 
 async fn with_timeout(name: &'static str, look: impl Future<Output = Vec<Finding>>) -> Check {
-    tokio::time::timeout(CHECK_TIMEOUT, look).await.map_or_else(|_| timed_out(name), |findings| Check { name, findings })
+    tokio::time::timeout(CHECK_TIMEOUT, look)
+        .await
+        .map_or_else(|_| timed_out(name), |findings| Check { name, findings })
 }
 
 fn timed_out(name: &'static str) -> Check {
@@ -205,14 +220,20 @@ fn disk_hang(name: &'static str, directory: &Path) -> Check {
 }
 
 /// Runs `work` on a blocking thread that is abandoned if it hangs; `None` if it exceeds `limit`.
-async fn blocking<T: Send + 'static>(limit: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+async fn blocking<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await.ok()?.ok()
 }
 
 /// Quotes a path for a command that may be pasted into a shell.
 fn shell_quote(path: impl Display) -> String {
     let text = path.to_string();
-    let is_plain = !text.is_empty() && text.chars().all(|character| character.is_alphanumeric() || "/._-+=:,@%".contains(character));
+    let is_plain = !text.is_empty()
+        && text
+            .chars()
+            .all(|character| character.is_alphanumeric() || "/._-+=:,@%".contains(character));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
@@ -238,12 +259,21 @@ mod tests {
 
     #[test]
     fn paths_are_shell_quoted() {
-        assert_eq!(["/var/lib/a.etcd", "a b", "it's", ""].map(shell_quote), ["/var/lib/a.etcd", "'a b'", r"'it'\''s'", "''"]);
+        assert_eq!(
+            ["/var/lib/a.etcd", "a b", "it's", ""].map(shell_quote),
+            ["/var/lib/a.etcd", "'a b'", r"'it'\''s'", "''"]
+        );
     }
 
     #[test]
     fn numbers_are_short() {
-        assert_eq!([5_000_000, 2_147_483_648, 52_000_000_000].map(size), ["5 MiB", "2.0 GiB", "48 GiB"]);
-        assert_eq!([40, 1234, 56_789].map(|micros| millis(Duration::from_micros(micros))), ["0.0 ms", "1.2 ms", "57 ms"]);
+        assert_eq!(
+            [5_000_000, 2_147_483_648, 52_000_000_000].map(size),
+            ["5 MiB", "2.0 GiB", "48 GiB"]
+        );
+        assert_eq!(
+            [40, 1234, 56_789].map(|micros| millis(Duration::from_micros(micros))),
+            ["0.0 ms", "1.2 ms", "57 ms"]
+        );
     }
 }

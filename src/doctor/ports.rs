@@ -1,8 +1,8 @@
 //! Port availability checks. Each port is bound briefly, as a member binds it, but never listened
 //! on, so a member that starts concurrently still gets it.
 
-use super::target::Target;
 use super::processes::{self, Process};
+use super::target::Target;
 use super::{Finding, shell_quote};
 use crate::config::urls;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -22,10 +22,17 @@ pub fn check(target: &Target) -> Vec<Finding> {
     ];
     let mut taken: Vec<(SocketAddr, &str)> = Vec::new();
     let (mut findings, mut served, mut free) = (Vec::new(), Vec::new(), Vec::new());
-    for (flag, url) in flags.iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (*flag, url))) {
+    for (flag, url) in
+        flags.iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (*flag, url)))
+    {
         let at = address(url).filter(|at| at.port() != 0);
-        if let Some((at, other)) = at.and_then(|at| taken.iter().find(|(known, other)| *known == at && *other != flag)) {
-            findings.push(Finding::wrong(format!("port conflict: --{other} and --{flag} both bind {at}"), format!("give --{flag} another port")));
+        if let Some((at, other)) =
+            at.and_then(|at| taken.iter().find(|(known, other)| *known == at && *other != flag))
+        {
+            findings.push(Finding::wrong(
+                format!("port conflict: --{other} and --{flag} both bind {at}"),
+                format!("give --{flag} another port"),
+            ));
             continue;
         }
         taken.extend(at.map(|at| (at, flag)));
@@ -37,10 +44,14 @@ pub fn check(target: &Target) -> Vec<Finding> {
         match outcome {
             Ok(()) => free.push(display_url(url)),
             Err(error) => {
-                let owner = at.filter(|_| error.kind() == ErrorKind::AddrInUse).and_then(processes::port_owner);
+                let owner = at
+                    .filter(|_| error.kind() == ErrorKind::AddrInUse)
+                    .and_then(processes::port_owner);
                 // The owner may be hidden by permissions, but the lock shows that the member is
                 // running.
-                let is_own = error.kind() == ErrorKind::AddrInUse && target.running.is_some() && (owner.is_none() || owner == target.running);
+                let is_own = error.kind() == ErrorKind::AddrInUse
+                    && target.running.is_some()
+                    && (owner.is_none() || owner == target.running);
                 match is_own {
                     true => served.push(display_url(url)),
                     false => findings.push(bind_finding(flag, url, &error, owner.as_ref())),
@@ -49,7 +60,10 @@ pub fn check(target: &Target) -> Vec<Finding> {
         }
     }
     if let Some(process) = target.running.as_ref().filter(|_| !served.is_empty()) {
-        findings.push(Finding::ok(format!("{} served by the running member, {process}", list_with_verb(&served))));
+        findings.push(Finding::ok(format!(
+            "{} served by the running member, {process}",
+            list_with_verb(&served)
+        )));
     } else if findings.is_empty() && !free.is_empty() {
         findings.push(Finding::ok(format!("{} free", list_with_verb(&free))));
     }
@@ -67,7 +81,8 @@ fn display_url(url: &Url) -> String {
 /// Returns the address that a member would bind, preferring the first IPv4 address.
 fn address(url: &Url) -> Option<SocketAddr> {
     let host = url.host_str()?.trim_matches(['[', ']']);
-    let all: Vec<SocketAddr> = (host, url.port_or_known_default()?).to_socket_addrs().ok()?.collect();
+    let all: Vec<SocketAddr> =
+        (host, url.port_or_known_default()?).to_socket_addrs().ok()?.collect();
     all.iter().find(|at| at.is_ipv4()).or(all.first()).copied()
 }
 
@@ -84,7 +99,11 @@ fn try_port(at: SocketAddr, reuse_port: bool) -> io::Result<()> {
 fn try_unix_socket(url: &Url) -> io::Result<()> {
     match UnixStream::connect(urls::unix_path(url)) {
         Ok(_) => Err(ErrorKind::AddrInUse.into()),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => Ok(()),
+        Err(error)
+            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
+        {
+            Ok(())
+        }
         Err(error) => Err(error),
     }
 }
@@ -102,21 +121,47 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
         ErrorKind::AddrInUse => {
             let by = owner.map_or_else(|| "another process".into(), ToString::to_string);
             let next = match owner.filter(|process| process.pid != 0) {
-                Some(process) => format!("`kill {}` if it isn't needed, or give --{flag} another port", process.pid),
-                None => format!("`ss -ltnp sport = :{port}`, run as root, shows the process; stop it, or give --{flag} another port"),
+                Some(process) => format!(
+                    "`kill {}` if it isn't needed, or give --{flag} another port",
+                    process.pid
+                ),
+                None => format!(
+                    "`ss -ltnp sport = :{port}`, run as root, shows the process; stop it, or \
+                     give --{flag} another port"
+                ),
             };
             Finding::wrong(format!("--{flag}={url_text}: port {port} is in use by {by}"), next)
         }
         ErrorKind::AddrNotAvailable => {
-            let any = if url.host_str().is_some_and(|host| host.starts_with('[')) { "[::]" } else { "0.0.0.0" };
+            let any = if url.host_str().is_some_and(|host| host.starts_with('[')) {
+                "[::]"
+            } else {
+                "0.0.0.0"
+            };
             let text = format!("--{flag}={url_text}: not an address of this host");
-            Finding::wrong(text, format!("`ip -brief address` lists its addresses; --{flag}={}://{any}:{port} binds all of them", url.scheme()))
+            Finding::wrong(
+                text,
+                format!(
+                    "`ip -brief address` lists its addresses; --{flag}={}://{any}:{port} binds all \
+                 of them",
+                    url.scheme()
+                ),
+            )
         }
         ErrorKind::PermissionDenied => {
             let text = format!("--{flag}={url_text}: permission denied for port {port}");
-            Finding::wrong(text, format!("give --{flag} a port above 1023, or `setcap cap_net_bind_service=+ep $(command -v rusd)`"))
+            Finding::wrong(
+                text,
+                format!(
+                    "give --{flag} a port above 1023, or `setcap cap_net_bind_service=+ep \
+                     $(command -v rusd)`"
+                ),
+            )
         }
-        _ => Finding::wrong(format!("failed to bind --{flag}={url_text}: {error}"), format!("give --{flag} another address")),
+        _ => Finding::wrong(
+            format!("failed to bind --{flag}={url_text}: {error}"),
+            format!("give --{flag} another address"),
+        ),
     }
 }
 
@@ -132,6 +177,9 @@ mod tests {
         assert_eq!(try_port(at, false).map_err(|error| error.kind()), Err(ErrorKind::AddrInUse));
         drop(listener);
         assert!(try_port(at, false).is_ok());
-        assert_eq!(try_port(([192, 0, 2, 1], 1).into(), false).map_err(|error| error.kind()), Err(ErrorKind::AddrNotAvailable));
+        assert_eq!(
+            try_port(([192, 0, 2, 1], 1).into(), false).map_err(|error| error.kind()),
+            Err(ErrorKind::AddrNotAvailable)
+        );
     }
 }

@@ -64,19 +64,31 @@ pub async fn probe(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeErr
         Ok(Err(failure)) => failure,
         Err(_) => ProbeError::TimedOut,
     };
-    let may_be_scheme_mismatch = matches!(failure, ProbeError::Tls(_) | ProbeError::NotAMember(_) | ProbeError::TimedOut);
+    let may_be_scheme_mismatch =
+        matches!(failure, ProbeError::Tls(_) | ProbeError::NotAMember(_) | ProbeError::TimedOut);
     let other_scheme = async {
         match url.strip_prefix("http://") {
-            Some(rest) => accepts_tls(&format!("https://{rest}")).await.then_some(ProbeError::UnexpectedTls),
-            None => accepts_plaintext(&url.replacen("https://", "http://", 1)).await.then_some(ProbeError::UnexpectedPlaintext),
+            Some(rest) => {
+                accepts_tls(&format!("https://{rest}")).await.then_some(ProbeError::UnexpectedTls)
+            }
+            None => accepts_plaintext(&url.replacen("https://", "http://", 1))
+                .await
+                .then_some(ProbeError::UnexpectedPlaintext),
         }
     };
-    let other = tokio::time::timeout(SCHEME_PROBE_TIMEOUT, async { if may_be_scheme_mismatch { other_scheme.await } else { None } }).await;
+    let other = tokio::time::timeout(SCHEME_PROBE_TIMEOUT, async {
+        if may_be_scheme_mismatch { other_scheme.await } else { None }
+    })
+    .await;
     Err(other.ok().flatten().unwrap_or(failure))
 }
 
 async fn accepts_tls(url: &str) -> bool {
-    let Ok(connector) = Connector::new(&Settings { insecure_skip_verify: true, ..Settings::default() }) else { return false };
+    let Ok(connector) =
+        Connector::new(&Settings { insecure_skip_verify: true, ..Settings::default() })
+    else {
+        return false;
+    };
     match Dialer::new(Arc::new(connector)).dial(&[url.to_owned()]).await {
         Ok(_) => true,
         // A TLS alert that rejects this client still proves that the server uses TLS.
@@ -92,11 +104,16 @@ async fn accepts_plaintext(url: &str) -> bool {
 
 async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
     let is_tls = url.starts_with("https:");
-    let stream = dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_tls))?;
-    let certificate_expiry = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
+    let stream =
+        dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_tls))?;
+    let certificate_expiry =
+        stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
     // In TLS 1.3 the server rejects a client only after the client has completed its handshake.
     let failed = |error: Box<dyn Error + Send + Sync>| match is_tls {
-        true => ProbeError::Tls(format!("connection closed after the TLS handshake: {}", root_cause(&*error))),
+        true => ProbeError::Tls(format!(
+            "connection closed after the TLS handshake: {}",
+            root_cause(&*error)
+        )),
         false => ProbeError::NotAMember(root_cause(&*error)),
     };
     let mut sender = open(stream).await.map_err(|error| failed(error.into()))?;
@@ -109,14 +126,19 @@ async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> 
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok());
     let pair = |name: &str| {
-        text(name).and_then(|pair| pair.split_once('-')).and_then(|(one, other)| Some((one.parse().ok()?, other.parse().ok()?)))
+        text(name)
+            .and_then(|pair| pair.split_once('-'))
+            .and_then(|(one, other)| Some((one.parse().ok()?, other.parse().ok()?)))
     };
-    let (is_rusd, timing_ms) = (text(remote::PROTOCOL_HEADER).is_some(), pair(remote::TIMING_HEADER));
-    let members = serde_json::from_slice(response.body()).map_err(|_| ProbeError::NotAMember("invalid member list".into()))?;
+    let (is_rusd, timing_ms) =
+        (text(remote::PROTOCOL_HEADER).is_some(), pair(remote::TIMING_HEADER));
+    let members = serde_json::from_slice(response.body())
+        .map_err(|_| ProbeError::NotAMember("invalid member list".into()))?;
     let started = Instant::now();
     let second = get(&mut sender, url, "/version").await.map_or(first, |_| started.elapsed());
     Ok(ProbeResponse {
-        cluster_id: cluster_id.ok_or_else(|| ProbeError::NotAMember("no cluster ID in the response".into()))?,
+        cluster_id: cluster_id
+            .ok_or_else(|| ProbeError::NotAMember("no cluster ID in the response".into()))?,
         members,
         is_rusd,
         round_trip: first.min(second),
@@ -130,10 +152,13 @@ fn dial_error(error: &io::Error, is_tls: bool) -> ProbeError {
     match error.kind() {
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => ProbeError::ConnectionRefused,
         ErrorKind::TimedOut => ProbeError::TimedOut,
-        ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => {
-            ProbeError::Unreachable(error.to_string())
+        ErrorKind::HostUnreachable
+        | ErrorKind::NetworkUnreachable
+        | ErrorKind::NetworkDown
+        | ErrorKind::AddrNotAvailable => ProbeError::Unreachable(error.to_string()),
+        _ if error.to_string().contains("lookup") => {
+            ProbeError::Unreachable("host name does not resolve".into())
         }
-        _ if error.to_string().contains("lookup") => ProbeError::Unreachable("host name does not resolve".into()),
         _ if is_tls => ProbeError::Tls(error.to_string()),
         _ => ProbeError::Unreachable(error.to_string()),
     }
@@ -146,13 +171,20 @@ async fn open(stream: Stream) -> hyper::Result<SendRequest<Empty<Bytes>>> {
     Ok(sender)
 }
 
-async fn get(sender: &mut SendRequest<Empty<Bytes>>, url: &str, path: &str) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+async fn get(
+    sender: &mut SendRequest<Empty<Bytes>>,
+    url: &str,
+    path: &str,
+) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
     let host = url.split_once("://").map_or("", |(_, host)| host);
     let host = if url.starts_with("unix") || host.is_empty() { "localhost" } else { host };
     let request = http::Request::get(path).header(header::HOST, host).body(Empty::new())?;
     sender.ready().await?;
     let (parts, body) = sender.send_request(request).await?.into_parts();
-    Ok(Response::from_parts(parts, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
+    Ok(Response::from_parts(
+        parts,
+        Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes(),
+    ))
 }
 
 /// Estimates clock skew from the `Date` header, which has whole seconds and is cached for up to
@@ -188,19 +220,36 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_reports_cluster_clock_and_timing() {
-        let response = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nX-Rusd-Protocol: 1-2\r\nX-Rusd-Timing: 100-1000\r\n\
-                      Date: Thu, 01 Jan 1970 00:00:10 GMT\r\nContent-Length: 2\r\nConnection: close\r\n\r\n[]";
+        let response = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nX-Rusd-Protocol: 1-2\r\nX-Rusd-Timing: \
+             100-1000\r\nDate: Thu, 01 Jan 1970 00:00:10 GMT\r\nContent-Length: 2\r\nConnection: \
+             close\r\n\r\n[]";
         let reply = probe(&Dialer::default(), &server(response).await).await.expect("an answer");
-        assert_eq!((reply.cluster_id, reply.is_rusd, reply.timing_ms), (0xab, true, Some((100, 1000))));
+        assert_eq!(
+            (reply.cluster_id, reply.is_rusd, reply.timing_ms),
+            (0xab, true, Some((100, 1000)))
+        );
         assert!(reply.clock_ahead_secs.is_some_and(|secs| secs < -1_000_000), "{reply:?}");
     }
 
     #[tokio::test]
     async fn a_failed_probe_reports_its_cause() {
         let web = server("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
-        assert_eq!(probe(&Dialer::default(), &web).await.err(), Some(ProbeError::NotAMember("/members returned 404 Not Found".into())));
-        assert_eq!(probe(&Dialer::default(), &web.replacen("http:", "https:", 1)).await.err(), Some(ProbeError::UnexpectedPlaintext));
-        let closed = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("it is bound");
-        assert_eq!(probe(&Dialer::default(), &format!("http://{closed}")).await.err(), Some(ProbeError::ConnectionRefused));
+        assert_eq!(
+            probe(&Dialer::default(), &web).await.err(),
+            Some(ProbeError::NotAMember("/members returned 404 Not Found".into()))
+        );
+        assert_eq!(
+            probe(&Dialer::default(), &web.replacen("http:", "https:", 1)).await.err(),
+            Some(ProbeError::UnexpectedPlaintext)
+        );
+        let closed = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a free port")
+            .local_addr()
+            .expect("it is bound");
+        assert_eq!(
+            probe(&Dialer::default(), &format!("http://{closed}")).await.err(),
+            Some(ProbeError::ConnectionRefused)
+        );
     }
 }

@@ -38,7 +38,11 @@ impl Process {
     /// Its initial environment, if readable.
     pub fn environment(&self) -> Vec<(String, String)> {
         let fields = fs::read(self.file("environ")).unwrap_or_default();
-        split_nul(&fields).filter_map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
+        split_nul(&fields)
+            .filter_map(|pair| {
+                pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+            })
+            .collect()
     }
 
     /// Its working directory.
@@ -92,10 +96,14 @@ fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> 
 
 /// Returns the process listening on an address, if it is visible.
 pub fn port_owner(at: SocketAddr) -> Option<Process> {
-    let lists = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
+    let lists = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .map(|path| fs::read_to_string(path).unwrap_or_default());
     let socket = lists.iter().find_map(|list| listener(list, at))?;
     let link = PathBuf::from(format!("socket:[{socket}]"));
-    let processes = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let processes = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut processes = processes.map(|pid| Process { pid });
     processes.find(|process| process.has_open(&link))
 }
@@ -108,7 +116,8 @@ fn listener(list: &str, at: SocketAddr) -> Option<u64> {
         let (address, port) = fields.get(1)?.split_once(':')?;
         let (address, port) = (ip(address)?, u16::from_str_radix(port, 16).ok()?);
         let (address, wanted) = (address.to_canonical(), at.ip().to_canonical());
-        let is_match = port == at.port() && (address == wanted || address.is_unspecified() || wanted.is_unspecified());
+        let is_match = port == at.port()
+            && (address == wanted || address.is_unspecified() || wanted.is_unspecified());
         (is_match && fields.get(3) == Some(&"0A")).then(|| fields.get(9)?.parse().ok())?
     })
 }
@@ -132,8 +141,9 @@ mod tests {
 
     #[test]
     fn a_lock_is_found_by_its_file() {
-        let locks = "1: POSIX  ADVISORY  WRITE 7 fe:00:12 0 EOF\n1: -> FLOCK ADVISORY WRITE 8 fe:00:13 0 EOF\n\
-                     2: FLOCK  ADVISORY  WRITE 9 fe:00:13 0 EOF\n3: FLOCK  ADVISORY  WRITE -1 fe:0a:14 0 EOF\nrubbish\n";
+        let locks = "1: POSIX  ADVISORY  WRITE 7 fe:00:12 0 EOF\n1: -> FLOCK ADVISORY WRITE 8 fe:00:13 \
+             0 EOF\n2: FLOCK  ADVISORY  WRITE 9 fe:00:13 0 EOF\n3: FLOCK  ADVISORY  WRITE -1 \
+             fe:0a:14 0 EOF\nrubbish\n";
         let find = |inode| locks_of(locks, inode).collect::<Vec<_>>();
         assert_eq!((find(13), find(99)), (vec![(9, (0xfe, 0))], vec![]));
         assert_eq!(find(14), [(0, (0xfe, 10))], "its process can't be seen");
@@ -148,7 +158,10 @@ mod tests {
         assert_eq!(lock_holder(file.path()), me);
         let port = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let at = port.local_addr().expect("it is bound");
-        assert_eq!((port_owner(at), port_owner(([0, 0, 0, 0], at.port()).into())), (me.clone(), me));
+        assert_eq!(
+            (port_owner(at), port_owner(([0, 0, 0, 0], at.port()).into())),
+            (me.clone(), me)
+        );
         drop(port);
         assert_eq!(port_owner(at), None);
     }

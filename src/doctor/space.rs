@@ -17,7 +17,8 @@ const MAX_DEPTH: usize = 4;
 pub fn check(target: &Target) -> Vec<Finding> {
     let path = mounts::nearest_existing(&target.config.data_dir);
     let Some(space) = disk_space(&path) else { return Vec::new() };
-    let finding = evaluate(space, used(&target.member_dir, MAX_DEPTH), target.config.quota_bytes, &path);
+    let finding =
+        evaluate(space, used(&target.member_dir, MAX_DEPTH), target.config.quota_bytes, &path);
     vec![finding.with("free_bytes", space.free).with("total_bytes", space.total)]
 }
 
@@ -26,7 +27,11 @@ fn used(directory: &Path, depth: usize) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() && depth > 0 { used(&entry.path(), depth - 1) } else { metadata.blocks() * 512 })
+        Some(if metadata.is_dir() && depth > 0 {
+            used(&entry.path(), depth - 1)
+        } else {
+            metadata.blocks() * 512
+        })
     });
     bytes.sum()
 }
@@ -34,32 +39,50 @@ fn used(directory: &Path, depth: usize) -> u64 {
 fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Finding {
     let (free, path) = (size(space.free), super::shell_quote(path.display()));
     if space.is_low() {
-        let text = format!("low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs at least {}", size(space.low()));
-        return Finding::wrong(text, format!("`df -h {path}`, then free up space on that disk or enlarge it"));
+        let text = format!(
+            "low disk space: only {free} free, so the member rejects writes (NOSPACE); it needs \
+             at least {}",
+            size(space.low())
+        );
+        return Finding::wrong(
+            text,
+            format!("`df -h {path}`, then free up space on that disk or enlarge it"),
+        );
     }
     // The old files remain while the store is copied.
     let copy = store + space.copy_overhead();
     if space.free < copy {
         let text = format!(
-            "{free} free: not enough for a copy of the {} store, which defragmentation or a snapshot from the leader needs",
+            "{free} free: not enough for a copy of the {} store, which defragmentation or a \
+             snapshot from the leader needs",
             size(store)
         );
-        return Finding::look(text, format!("`df -h {path}`, then free up space on that disk or enlarge it"));
+        return Finding::look(
+            text,
+            format!("`df -h {path}`, then free up space on that disk or enlarge it"),
+        );
     }
     let Some(quota) = quota else { return Finding::ok(format!("{free} free; no quota is set")) };
     let own = store + space.free;
     let wanted = 2 * quota + space.low();
     if own >= wanted {
-        return Finding::ok(format!("{free} free, enough for the {} quota and a copy", size(quota)));
+        return Finding::ok(format!(
+            "{free} free, enough for the {} quota and a copy",
+            size(quota)
+        ));
     }
     let fits = own.saturating_sub(space.low()) / 2 / QUOTA_STEP_BYTES * QUOTA_STEP_BYTES;
     let text = format!(
-        "{free} free; the quota lets the store grow to {}, and defragmentation or a snapshot needs as much again: {} in total",
+        "{free} free; the quota lets the store grow to {}, and defragmentation or a snapshot \
+         needs as much again: {} in total",
         size(quota),
         size(wanted)
     );
-    let next =
-        if fits == 0 { "use a larger disk".into() } else { format!("--quota-backend-bytes={fits} on all members, or a larger disk") };
+    let next = if fits == 0 {
+        "use a larger disk".into()
+    } else {
+        format!("--quota-backend-bytes={fits} on all members, or a larger disk")
+    };
     Finding::look(text, next)
 }
 
@@ -70,7 +93,9 @@ mod tests {
 
     #[test]
     fn a_disk_must_hold_the_quota_twice() {
-        let judge = |free: u64, store: u64, quota| evaluate(Space { total: 10 << 30, free }, store, quota, Path::new("/d"));
+        let judge = |free: u64, store: u64, quota| {
+            evaluate(Space { total: 10 << 30, free }, store, quota, Path::new("/d"))
+        };
         let next = |finding: Finding| finding.next.unwrap_or_default();
         assert_eq!(judge(5 << 30, 0, Some(2 << 30)).level, Level::Ok);
         assert_eq!(judge(1 << 30, 0, None).level, Level::Ok);

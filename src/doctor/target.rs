@@ -52,11 +52,22 @@ impl Target {
         match self.stored() {
             Some(stored) => {
                 let peers = stored.founders.iter().filter(|founder| founder.id != stored.member_id);
-                peers.map(|founder| PeerInfo { name: founder.name.clone(), urls: founder.peer_urls.clone() }).collect()
+                peers
+                    .map(|founder| PeerInfo {
+                        name: founder.name.clone(),
+                        urls: founder.peer_urls.clone(),
+                    })
+                    .collect()
             }
             None => {
-                let peers = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-                peers.map(|(name, urls)| PeerInfo { name: name.clone(), urls: urls.clone() }).collect()
+                let peers = self
+                    .config
+                    .initial_cluster
+                    .iter()
+                    .filter(|(name, _)| *name != self.config.name);
+                peers
+                    .map(|(name, urls)| PeerInfo { name: name.clone(), urls: urls.clone() })
+                    .collect()
             }
         }
     }
@@ -64,7 +75,9 @@ impl Target {
     /// Whether only `--data-dir` was given for a member that was started with more flags, so that
     /// the defaults don't describe it.
     pub fn lacks_flags(&self) -> bool {
-        self.stored().is_some() && only_data_dir(&self.flags) && self.own_peer_urls() != self.config.advertise_peer_urls
+        self.stored().is_some()
+            && only_data_dir(&self.flags)
+            && self.own_peer_urls() != self.config.advertise_peer_urls
     }
 
     /// This member's peer URLs: from the flag if it is set, otherwise those recorded at the first
@@ -73,7 +86,9 @@ impl Target {
         if self.flags.is_set("initial-advertise-peer-urls") {
             return self.config.advertise_peer_urls.clone();
         }
-        let known = self.stored().and_then(|stored| stored.founders.iter().find(|founder| founder.id == stored.member_id));
+        let known = self.stored().and_then(|stored| {
+            stored.founders.iter().find(|founder| founder.id == stored.member_id)
+        });
         known.map_or_else(|| self.config.advertise_peer_urls.clone(), |own| own.peer_urls.clone())
     }
 
@@ -83,7 +98,8 @@ impl Target {
     /// # Errors
     /// A certificate or key file is unusable.
     pub fn dialer(&self) -> Result<Dialer, TlsError> {
-        let settings = Settings { check_addresses: false, ..self.config.security.peers.settings.clone() };
+        let settings =
+            Settings { check_addresses: false, ..self.config.security.peers.settings.clone() };
         let dialer = match settings == Settings::default() {
             true => Dialer::default(),
             false => Dialer::new(Arc::new(Connector::new(&settings)?)),
@@ -106,19 +122,32 @@ impl Target {
         findings.extend(self.check_tokens());
         findings.extend(self.check_logging());
         if self.lacks_flags() {
-            let text = "only --data-dir was given, so ports, names, certificates and peers were not checked";
-            findings.push(Finding::look(text, "run `rusd doctor` with all the flags that this member is started with"));
+            let text = "only --data-dir was given, so ports, names, certificates and peers were not \
+                 checked";
+            findings.push(Finding::look(
+                text,
+                "run `rusd doctor` with all the flags that this member is started with",
+            ));
         }
         if self.config.force_new_cluster && self.stored().is_some() {
             let text = "--force-new-cluster permanently removes all other members";
-            findings.push(Finding::look(text, "remove --force-new-cluster, unless the quorum is permanently lost"));
+            findings.push(Finding::look(
+                text,
+                "remove --force-new-cluster, unless the quorum is permanently lost",
+            ));
         }
         if self.config.unsafe_no_fsync {
             let text = "with --unsafe-no-fsync, a power loss loses acknowledged writes";
-            findings.push(Finding::look(text, "remove --unsafe-no-fsync, unless the data is disposable"));
+            findings.push(Finding::look(
+                text,
+                "remove --unsafe-no-fsync, unless the data is disposable",
+            ));
         }
         if findings.is_empty() {
-            findings.push(Finding::ok(format!("the flags of member {:?} are consistent", self.config.name)));
+            findings.push(Finding::ok(format!(
+                "the flags of member {:?} are consistent",
+                self.config.name
+            )));
         }
         findings
     }
@@ -130,15 +159,21 @@ impl Target {
         let text = format!("--auth-token={}: {error}", self.config.auth_token);
         Some(Finding::wrong(
             text,
-            "--auth-token=jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256 with files that the member can read, or --auth-token=simple",
+            "--auth-token=jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256 with files that the \
+             member can read, or --auth-token=simple",
         ))
     }
 
     /// Validates the logging flags without opening any log file.
     fn check_logging(&self) -> Option<Finding> {
-        let arguments = ["logger", "log-level", "log-format"].map(|name| format!("--{name}={}", self.flags.text(name)));
+        let arguments = ["logger", "log-level", "log-format"]
+            .map(|name| format!("--{name}={}", self.flags.text(name)));
         let error = Logging::new(&Flags::read(&arguments, &[]).ok()?).err()?;
-        Some(Finding::wrong(error.to_string(), "remove --logger, --log-level and --log-format, or use the values listed by `rusd --help`"))
+        Some(Finding::wrong(
+            error.to_string(),
+            "remove --logger, --log-level and --log-format, or use the values listed by `rusd \
+             --help`",
+        ))
     }
 }
 
@@ -170,9 +205,16 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
     let (directory, stored, config) = (&target.member_dir, target.stored()?, &target.config);
     let then = "then start it with an empty data directory";
     if directory.join("REMOVED").exists() {
-        let text =
-            format!("member {:x} was removed from its cluster, and can't start on {} again", stored.member_id, config.data_dir.display());
-        let add = format!("`rusd add {} --peer-urls={}`, {then}", config.name, config.advertise_peer_urls.join(","));
+        let text = format!(
+            "member {:x} was removed from its cluster, and can't start on {} again",
+            stored.member_id,
+            config.data_dir.display()
+        );
+        let add = format!(
+            "`rusd add {} --peer-urls={}`, {then}",
+            config.name,
+            config.advertise_peer_urls.join(",")
+        );
         return Some(Finding::wrong(text, add));
     }
     let is_rolled_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;

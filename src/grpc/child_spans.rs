@@ -15,7 +15,11 @@ pub fn parent_span<T>(request: &Request<T>) -> Option<ParentSpan> {
 }
 
 /// Starts a child span, if the RPC is traced.
-fn begin<T>(request: &Request<T>, name: &'static str, attributes: impl FnOnce(&T) -> Vec<KeyValue>) -> Option<Span> {
+fn begin<T>(
+    request: &Request<T>,
+    name: &'static str,
+    attributes: impl FnOnce(&T) -> Vec<KeyValue>,
+) -> Option<Span> {
     let parent_span = request.extensions().get::<ParentSpan>()?;
     Some(parent_span.begin(name, attributes(request.get_ref())))
 }
@@ -48,7 +52,10 @@ pub fn put(request: &Request<pb::PutRequest>) -> Option<Span> {
 
 pub fn delete_range(request: &Request<pb::DeleteRangeRequest>) -> Option<Span> {
     begin(request, "delete_range", |delete| {
-        vec![KeyValue::new("range_begin", text(&delete.key)), KeyValue::new("range_end", text(&delete.range_end))]
+        vec![
+            KeyValue::new("range_begin", text(&delete.key)),
+            KeyValue::new("range_end", text(&delete.range_end)),
+        ]
     })
 }
 
@@ -60,14 +67,25 @@ pub fn txn(request: &Request<pb::TxnRequest>) -> Option<Span> {
             Operation::RequestPut(put) => Some(put.lease),
             _ => None,
         });
-        let reads = |operation: &pb::RequestOp| matches!(operation.request, Some(Operation::RequestRange(_)));
+        let reads = |operation: &pb::RequestOp| {
+            matches!(operation.request, Some(Operation::RequestRange(_)))
+        };
         let length = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
         vec![
             KeyValue::new(
                 "compare_first_key",
-                text(txn.compare.iter().map(|compare| &compare.key[..]).find(|key| !key.is_empty()).unwrap_or(&[])),
+                text(
+                    txn.compare
+                        .iter()
+                        .map(|compare| &compare.key[..])
+                        .find(|key| !key.is_empty())
+                        .unwrap_or(&[]),
+                ),
             ),
-            KeyValue::new("success_first_key", text(operations().filter_map(key_of).find(|key| !key.is_empty()).unwrap_or(&[]))),
+            KeyValue::new(
+                "success_first_key",
+                text(operations().filter_map(key_of).find(|key| !key.is_empty()).unwrap_or(&[])),
+            ),
             KeyValue::new("success_first_type", operations().next().map_or("", kind_of)),
             KeyValue::new("success_first_lease", first_lease.unwrap_or(-1)),
             KeyValue::new("compare_len", length(txn.compare.len())),
@@ -97,7 +115,9 @@ fn kind_of(operation: &Operation) -> &'static str {
 }
 
 pub fn compact(request: &Request<pb::CompactionRequest>) -> Option<Span> {
-    begin(request, "compact", |compact| vec![KeyValue::new("is_physical", compact.physical), KeyValue::new("rev", compact.revision)])
+    begin(request, "compact", |compact| {
+        vec![KeyValue::new("is_physical", compact.physical), KeyValue::new("rev", compact.revision)]
+    })
 }
 
 /// Starts the span of a lease grant, which [`granted`] completes.

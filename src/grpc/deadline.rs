@@ -10,7 +10,11 @@ use tonic::Status;
 /// # Errors
 /// The header is malformed.
 pub fn of(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
-    let Some(text) = headers.get("grpc-timeout").map(HeaderValue::as_bytes).filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) =
+        headers.get("grpc-timeout").map(HeaderValue::as_bytes).filter(|text| !text.is_empty())
+    else {
+        return Ok(None);
+    };
     let text = String::from_utf8_lossy(text);
     match duration(&text) {
         Some(Duration::ZERO) => Ok(None),

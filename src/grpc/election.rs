@@ -2,7 +2,9 @@
 //! and its value is the leader's proclamation.
 
 use super::Api;
-use super::recipe::{self, Recipe, CleanupGuard, delete, first_created, get, client_error, member_key, prefix, put};
+use super::recipe::{
+    self, CleanupGuard, Recipe, client_error, delete, first_created, get, member_key, prefix, put,
+};
 use crate::pb::v3electionpb as pb;
 use crate::watch::WatchStream;
 use bytes::Bytes;
@@ -19,12 +21,25 @@ fn not_leader() -> Status {
 fn leader_required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
     // etcd's in-process client would get this error.
-    if leader.key.is_empty() { Err(Status::unknown("etcdserver: key is not provided")) } else { Ok(leader) }
+    if leader.key.is_empty() {
+        Err(Status::unknown("etcdserver: key is not provided"))
+    } else {
+        Ok(leader)
+    }
 }
 
 /// Sets the value of the leader's or a candidate's key.
-async fn set(recipe: &Recipe, key: &Bytes, created: i64, lease: i64, value: Bytes) -> Result<i64, Status> {
-    let done = recipe.if_created(key, created, vec![put(key, value, lease)], Vec::new()).await.map_err(client_error)?;
+async fn set(
+    recipe: &Recipe,
+    key: &Bytes,
+    created: i64,
+    lease: i64,
+    value: Bytes,
+) -> Result<i64, Status> {
+    let done = recipe
+        .if_created(key, created, vec![put(key, value, lease)], Vec::new())
+        .await
+        .map_err(client_error)?;
     if done.succeeded { Ok(done.revision) } else { Err(not_leader()) }
 }
 
@@ -32,13 +47,17 @@ type LeaderStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>
 
 #[tonic::async_trait]
 impl pb::election_server::Election for Api {
-    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
+    async fn campaign(
+        &self,
+        request: Request<pb::CampaignRequest>,
+    ) -> Result<Response<pb::CampaignResponse>, Status> {
         let (recipe, pb::CampaignRequest { name, lease, value }) = Recipe::of(self, request);
         let recipe = &recipe;
         let lease = recipe.session(lease).await.map_err(client_error)?;
         let key = member_key(&name, lease);
         let success = vec![put(&key, value.clone(), lease)];
-        let done = recipe.if_created(&key, 0, success, vec![get(&key)]).await.map_err(client_error)?;
+        let done =
+            recipe.if_created(&key, 0, success, vec![get(&key)]).await.map_err(client_error)?;
         let own = done.found.first().and_then(Option::as_ref);
         let created = own.map_or(done.revision, |kv| kv.create_revision);
         let waiting = CleanupGuard::new(recipe, &key, created);
@@ -51,26 +70,45 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(pb::CampaignResponse { header: self.header(done.revision), leader }))
     }
 
-    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
+    async fn proclaim(
+        &self,
+        request: Request<pb::ProclaimRequest>,
+    ) -> Result<Response<pb::ProclaimResponse>, Status> {
         let (recipe, pb::ProclaimRequest { leader, value }) = Recipe::of(self, request);
         let leader = leader_required(leader)?;
         let revision = set(&recipe, &leader.key, leader.rev, leader.lease, value).await?;
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 
-    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
+    async fn leader(
+        &self,
+        request: Request<pb::LeaderRequest>,
+    ) -> Result<Response<pb::LeaderResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let prefix = prefix(&request.name);
         let found = recipe.read(&first_created(&prefix)).await.map_err(client_error)?;
-        let Some(kv) = found.kvs.first() else { return Err(Status::unknown("election: no leader")) };
-        Ok(Response::new(pb::LeaderResponse { header: self.header(found.revision), kv: Some(kv.clone().into()) }))
+        let Some(kv) = found.kvs.first() else {
+            return Err(Status::unknown("election: no leader"));
+        };
+        Ok(Response::new(pb::LeaderResponse {
+            header: self.header(found.revision),
+            kv: Some(kv.clone().into()),
+        }))
     }
 
     type ObserveStream = LeaderStream;
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<LeaderStream>, Status> {
+    async fn observe(
+        &self,
+        request: Request<pb::LeaderRequest>,
+    ) -> Result<Response<LeaderStream>, Status> {
         let (recipe, request) = Recipe::of(self, request);
-        let observer = Observer { recipe, prefix: prefix(&request.name), leader_watch: None, ready: VecDeque::new() };
+        let observer = Observer {
+            recipe,
+            prefix: prefix(&request.name),
+            leader_watch: None,
+            ready: VecDeque::new(),
+        };
         let leaders = futures::stream::unfold(Some(observer), |observer| async move {
             let mut observer = observer?;
             match observer.next().await {
@@ -81,10 +119,16 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(Box::pin(leaders)))
     }
 
-    async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
+    async fn resign(
+        &self,
+        request: Request<pb::ResignRequest>,
+    ) -> Result<Response<pb::ResignResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let leader = leader_required(request.leader)?;
-        let done = recipe.if_created(&leader.key, leader.rev, vec![delete(&leader.key)], Vec::new()).await.map_err(client_error)?;
+        let done = recipe
+            .if_created(&leader.key, leader.rev, vec![delete(&leader.key)], Vec::new())
+            .await
+            .map_err(client_error)?;
         Ok(Response::new(pb::ResignResponse { header: self.header(done.revision) }))
     }
 }
@@ -102,7 +146,10 @@ impl Observer {
     async fn next(&mut self) -> Result<pb::LeaderResponse, Status> {
         loop {
             if let Some((revision, kv)) = self.ready.pop_front() {
-                return Ok(pb::LeaderResponse { header: self.recipe.api.header(revision), kv: Some(kv.into()) });
+                return Ok(pb::LeaderResponse {
+                    header: self.recipe.api.header(revision),
+                    kv: Some(kv.into()),
+                });
             }
             match &mut self.leader_watch {
                 None => self.find_leader().await?,

@@ -30,7 +30,11 @@ impl ServingState {
 
     /// Logs the status with etcd's message.
     fn log_status(&self) {
-        tracing::info!(service = "", status = status(*self.0.borrow()).as_str_name(), "grpc service status changed");
+        tracing::info!(
+            service = "",
+            status = status(*self.0.borrow()).as_str_name(),
+            "grpc service status changed"
+        );
     }
 }
 
@@ -51,15 +55,22 @@ fn health_response(status: ServingStatus) -> pb::HealthCheckResponse {
 
 #[tonic::async_trait]
 impl Health for Api {
-    async fn check(&self, request: Request<pb::HealthCheckRequest>) -> Result<Response<pb::HealthCheckResponse>, Status> {
+    async fn check(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<pb::HealthCheckResponse>, Status> {
         match request.into_inner().service.as_str() {
             "" => Ok(Response::new(health_response(status(*self.serving_state.0.borrow())))),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
-    async fn list(&self, _: Request<pb::HealthListRequest>) -> Result<Response<pb::HealthListResponse>, Status> {
-        let statuses = [(String::new(), health_response(status(*self.serving_state.0.borrow())))].into();
+    async fn list(
+        &self,
+        _: Request<pb::HealthListRequest>,
+    ) -> Result<Response<pb::HealthListResponse>, Status> {
+        let statuses =
+            [(String::new(), health_response(status(*self.serving_state.0.borrow())))].into();
         Ok(Response::new(pb::HealthListResponse { statuses }))
     }
 
@@ -67,9 +78,14 @@ impl Health for Api {
 
     /// Streams the current status and each change, until the client disconnects or the member
     /// stops.
-    async fn watch(&self, request: Request<pb::HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
         if !request.into_inner().service.is_empty() {
-            return Ok(Response::new(Box::pin(once(ready(Ok(health_response(ServingStatus::ServiceUnknown)))).chain(pending()))));
+            return Ok(Response::new(Box::pin(
+                once(ready(Ok(health_response(ServingStatus::ServiceUnknown)))).chain(pending()),
+            )));
         }
         let mut last = None;
         let changes = WatchStream::new(self.serving_state.0.subscribe()).map(status);

@@ -3,12 +3,12 @@
 
 use super::recipe::prefix_range;
 use super::{Api, blocking_read, search, unpack};
-use crate::client_stats::{RequestGroup, Client, ClientCounter};
+use crate::client_stats::{Client, ClientCounter, RequestGroup};
 use crate::metrics::recent;
 use crate::names::alarm_name;
 use crate::pb::inspect as pb;
-use crate::server::prefix_stats::{self, PartitionStats};
 use crate::server::overview;
+use crate::server::prefix_stats::{self, PartitionStats};
 use pb::inspect_server::Inspect;
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::AlarmMember;
@@ -19,13 +19,18 @@ use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
 impl Inspect for Api {
-    async fn prefixes(&self, request: Request<pb::PrefixesRequest>) -> Result<Response<pb::PrefixesResponse>, Status> {
+    async fn prefixes(
+        &self,
+        request: Request<pb::PrefixesRequest>,
+    ) -> Result<Response<pb::PrefixesResponse>, Status> {
         let (credentials, pb::PrefixesRequest { prefix }) = unpack(request);
         // Require read permission for the whole prefix, so that counts of hidden keys do not leak.
         let (key, end) = prefix_range(&prefix);
-        let permit = self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
+        let permit =
+            self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
-        let stats = blocking_read(move || Ok(prefix_stats::collect(&server, &hub, &prefix))).await?;
+        let stats =
+            blocking_read(move || Ok(prefix_stats::collect(&server, &hub, &prefix))).await?;
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
             revision: stats.revision,
@@ -35,10 +40,17 @@ impl Inspect for Api {
         }))
     }
 
-    async fn clients(&self, request: Request<pb::ClientsRequest>) -> Result<Response<pb::ClientsResponse>, Status> {
+    async fn clients(
+        &self,
+        request: Request<pb::ClientsRequest>,
+    ) -> Result<Response<pb::ClientsResponse>, Status> {
         let (credentials, pb::ClientsRequest { prefix }) = unpack(request);
         self.access.require_root(&credentials).await?;
-        let ask = |RequestGroup { method, prefix, may_write }| pb::Ask { method: method.into(), prefix: prefix.into(), may_write };
+        let ask = |RequestGroup { method, prefix, may_write }| pb::Ask {
+            method: method.into(),
+            prefix: prefix.into(),
+            may_write,
+        };
         let callers = &self.metrics.callers;
         let mut watchers: HashMap<*const Client, u64> = HashMap::new();
         // Hold the clients until their pointers have been compared, so that no address is reused.
@@ -67,20 +79,35 @@ impl Inspect for Api {
             code: call.code,
             request_bytes: call.request_bytes,
         });
-        let clients = callers.all().into_iter().map(client).filter(|client| client.calls + client.watchers > 0).collect();
+        let clients = callers
+            .all()
+            .into_iter()
+            .map(client)
+            .filter(|client| client.calls + client.watchers > 0)
+            .collect();
         Ok(Response::new(pb::ClientsResponse { clients, slow: slow.collect() }))
     }
 
-    async fn recent(&self, request: Request<pb::RecentRequest>) -> Result<Response<pb::RecentResponse>, Status> {
+    async fn recent(
+        &self,
+        request: Request<pb::RecentRequest>,
+    ) -> Result<Response<pb::RecentResponse>, Status> {
         self.access.require_authenticated(&unpack(request).0).await?;
-        Ok(Response::new(pb::RecentResponse { step_millis: millis(recent::SAMPLE_INTERVAL), samples: self.metrics.recent.samples() }))
+        Ok(Response::new(pb::RecentResponse {
+            step_millis: millis(recent::SAMPLE_INTERVAL),
+            samples: self.metrics.recent.samples(),
+        }))
     }
 
-    async fn overview(&self, request: Request<pb::OverviewRequest>) -> Result<Response<pb::OverviewResponse>, Status> {
+    async fn overview(
+        &self,
+        request: Request<pb::OverviewRequest>,
+    ) -> Result<Response<pb::OverviewResponse>, Status> {
         self.access.require_authenticated(&unpack(request).0).await?;
         let (server, mut reports) = (&self.server, overview::describe_members(&self.server).await);
         let members = server.state.members();
-        let alarms = server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
+        let alarms =
+            server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
             let figures = reports.remove(&member.id);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());
@@ -103,14 +130,20 @@ impl Inspect for Api {
             leader_id: server.consensus.status().leader,
             members: members.into_iter().map(member).collect(),
             alarms,
-            quota_bytes: server.config.quota_bytes.map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+            quota_bytes: server
+                .config
+                .quota_bytes
+                .map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
             revision: server.state.store().revision(),
         }))
     }
 
     type SearchStream = search::SearchResponses;
 
-    async fn search(&self, request: Request<pb::SearchRequest>) -> Result<Response<Self::SearchStream>, Status> {
+    async fn search(
+        &self,
+        request: Request<pb::SearchRequest>,
+    ) -> Result<Response<Self::SearchStream>, Status> {
         let (credentials, request) = unpack(request);
         Ok(Response::new(search::begin(self, &credentials, request).await?))
     }

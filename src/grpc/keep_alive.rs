@@ -19,30 +19,43 @@ use tonic::{Request, Response, Status, Streaming};
 const BATCH_MAX: usize = 1024;
 
 /// The response stream.
-pub type KeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
+pub type KeepAliveStream =
+    Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
 /// Serves a keep-alive stream until the client closes it or an error occurs.
-pub async fn keep_alive(api: &Api, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+pub async fn keep_alive(
+    api: &Api,
+    request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+) -> Result<Response<KeepAliveStream>, Status> {
     let parent_span = child_spans::parent_span(&request);
     let (credentials, requests) = unpack(request);
     let (pending, responses) = Default::default();
-    let mut session = KeepAliveSession { api: api.clone(), credentials, requests: RequestReader::new(requests), pending, failed: None, responses, parent_span };
+    let mut session = KeepAliveSession {
+        api: api.clone(),
+        credentials,
+        requests: RequestReader::new(requests),
+        pending,
+        failed: None,
+        responses,
+        parent_span,
+    };
     // As in etcd, the headers are sent with the first response. That saves a packet for a single
     // keep-alive.
     let first = session.next().await?;
     // Backpressure: the transport polls this stream, so a client that does not read gets no new
     // responses.
-    let responses = futures::stream::unfold((first, Some(session)), |(first, session)| async move {
-        let mut session = session?;
-        if let Some(first) = first {
-            return Some((Ok(first), (None, Some(session))));
-        }
-        match session.next().await {
-            Ok(Some(response)) => Some((Ok(response), (None, Some(session)))),
-            Ok(None) => None,
-            Err(status) => Some((Err(status), (None, None))),
-        }
-    });
+    let responses =
+        futures::stream::unfold((first, Some(session)), |(first, session)| async move {
+            let mut session = session?;
+            if let Some(first) = first {
+                return Some((Ok(first), (None, Some(session))));
+            }
+            match session.next().await {
+                Ok(Some(response)) => Some((Ok(response), (None, Some(session)))),
+                Ok(None) => None,
+                Err(status) => Some((Err(status), (None, None))),
+            }
+        });
     Ok(Response::new(Box::pin(responses)))
 }
 
@@ -71,7 +84,9 @@ impl RenewedBatch {
     /// Returns the next TTL, unless it is stale: a client counts the TTL from receipt, so the
     /// renewal must be recent.
     fn next(&mut self) -> Option<i64> {
-        self.ttls.pop_front().filter(|_| self.renewed.is_some_and(|renewed| renewed.elapsed() <= MAX_RENEWAL_AGE))
+        self.ttls
+            .pop_front()
+            .filter(|_| self.renewed.is_some_and(|renewed| renewed.elapsed() <= MAX_RENEWAL_AGE))
     }
 }
 
@@ -101,7 +116,9 @@ impl KeepAliveSession {
 
     fn map_decode_error(&self, status: Status) -> Status {
         let malformed = transport::decode_error(&status, MessageKind::Stream);
-        malformed.inspect(|_| self.api.metrics.count_stream_failure("lease-keepalive")).unwrap_or(status)
+        malformed
+            .inspect(|_| self.api.metrics.count_stream_failure("lease-keepalive"))
+            .unwrap_or(status)
     }
 
     /// Renews the pending leases and any newly buffered ones. At least the first has a result
@@ -115,7 +132,13 @@ impl KeepAliveSession {
             }
         }
         let ids = self.permitted().await?;
-        let _steps: Vec<_> = self.parent_span.iter().flat_map(|parent_span| ids.iter().map(|id| child_spans::lease_renew(Some(parent_span), *id))).collect();
+        let _steps: Vec<_> = self
+            .parent_span
+            .iter()
+            .flat_map(|parent_span| {
+                ids.iter().map(|id| child_spans::lease_renew(Some(parent_span), *id))
+            })
+            .collect();
         // As in etcd, fill the header before renewing: it must not name a revision at which the
         // lease had already expired.
         self.responses.header = self.api.header(0);
@@ -127,7 +150,12 @@ impl KeepAliveSession {
                 self.requests.read_ahead();
                 // An expired lease gets no response until it is revoked. Later responses wait for
                 // that, but their leases are still renewed.
-                leader.renew(ids, RenewWait::First).await?.into_iter().map_while(|ttl| ttl).collect()
+                leader
+                    .renew(ids, RenewWait::First)
+                    .await?
+                    .into_iter()
+                    .map_while(|ttl| ttl)
+                    .collect()
             }
         };
         self.responses.renewed = Some(Instant::now());
@@ -140,7 +168,11 @@ impl KeepAliveSession {
     async fn permitted(&self) -> Result<Vec<i64>, Status> {
         let (api, mut ids) = (&self.api, Vec::with_capacity(self.pending.len()));
         for id in &self.pending {
-            match api.access.leases(&self.credentials, |may| api.server.state.may_write_lease(may, *id)).await {
+            match api
+                .access
+                .leases(&self.credentials, |may| api.server.state.may_write_lease(may, *id))
+                .await
+            {
                 Ok(_) => ids.push(*id),
                 // Respond for the earlier leases first.
                 Err(_) if !ids.is_empty() => break,

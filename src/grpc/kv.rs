@@ -3,9 +3,12 @@
 // Every RPC allocates and copies its whole future. `clippy.toml` sets the size limit.
 #![warn(clippy::large_futures)]
 
-use super::response_budget::{LARGE_BYTES, Reservation};
 use super::large_range::{self, RangeOutput};
-use super::{Api, blocking, with_reservation, range_stream, blocking_read, status, child_spans, unpack, response_size};
+use super::response_budget::{LARGE_BYTES, Reservation};
+use super::{
+    Api, blocking, blocking_read, child_spans, range_stream, response_size, status, unpack,
+    with_reservation,
+};
 use crate::access::Credentials;
 use crate::memory_limit;
 use crate::pb::etcdserverpb as pb;
@@ -33,13 +36,17 @@ const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
 /// proposing, because applying an entry must not depend on a member's memory.
-static REWRITTEN_MAX: LazyLock<usize> = LazyLock::new(|| (memory_limit::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
+static REWRITTEN_MAX: LazyLock<usize> =
+    LazyLock::new(|| (memory_limit::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
 
 #[tonic::async_trait]
 impl Kv for Api {
     /// Always buffers the whole response. Ranges over gRPC go through `range.rs` instead, which
     /// streams large responses as they are read.
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
         match self.serve_range(request, false).await? {
             RangeOutput::Whole(response) => Ok(response),
             RangeOutput::Chunked(_) => Err(Status::internal("unexpected chunked response")),
@@ -48,44 +55,71 @@ impl Kv for Api {
 
     type RangeStreamStream = range_stream::Chunks;
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let step = child_spans::range_stream(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
         range_stream::check(&range)?;
         self.read_barrier(serializable).await?;
-        let permit = self.access.read(&credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
+        let permit = self
+            .access
+            .read(&credentials, |may| may.may_read(&range.key, &range.range_end))
+            .await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);
-        Ok(Response::new(if step.is_some() { Box::pin(child_spans::during(step, chunks)) } else { chunks }))
+        Ok(Response::new(if step.is_some() {
+            Box::pin(child_spans::during(step, chunks))
+        } else {
+            chunks
+        }))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Response<pb::PutResponse>, Status> {
         let _step = child_spans::put(&request);
         let (credentials, request) = unpack(request);
         match self.propose_reserving(Command::Put(Put::try_from(request)?), &credentials).await? {
-            (command::Response::Put { revision, prev_kv }, reserved) => {
-                Ok(with_reservation(crate::pb::put_response(self.header(revision), prev_kv), reserved))
-            }
+            (command::Response::Put { revision, prev_kv }, reserved) => Ok(with_reservation(
+                crate::pb::put_response(self.header(revision), prev_kv),
+                reserved,
+            )),
             (other, _) => Err(status::unexpected(&other)),
         }
     }
 
-    async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let _step = child_spans::delete_range(&request);
         let (credentials, request) = unpack(request);
-        match self.propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials).await? {
+        match self
+            .propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials)
+            .await?
+        {
             (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
                 let convert = || prev_kvs.into_iter().map(Into::into).collect();
-                let prev_kvs = if deleted > LARGE_TXN_OPS as i64 { run_blocking(convert) } else { convert() };
-                Ok(with_reservation(pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs }, reserved))
+                let prev_kvs =
+                    if deleted > LARGE_TXN_OPS as i64 { run_blocking(convert) } else { convert() };
+                Ok(with_reservation(
+                    pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs },
+                    reserved,
+                ))
             }
             (other, _) => Err(status::unexpected(&other)),
         }
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
         let _step = child_spans::txn(&request);
         let (credentials, request) = unpack(request);
         if !is_large_txn(&request) {
@@ -95,11 +129,16 @@ impl Kv for Api {
         std::future::poll_fn(|cx| run_blocking(|| outcome.as_mut().poll(cx))).await
     }
 
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
         let _step = child_spans::compact(&request);
         let (credentials, request) = unpack(request);
         self.access.require_root(&credentials).await?;
-        let outcome = self.propose(Command::Compact(Compact { revision: request.revision }), &credentials).await;
+        let outcome = self
+            .propose(Command::Compact(Compact { revision: request.revision }), &credentials)
+            .await;
         if request.physical {
             // Wait even if this compaction was rejected: an earlier one may still be running.
             self.compact_physically().await?;
@@ -120,7 +159,9 @@ fn is_large_txn(txn: &pb::TxnRequest) -> bool {
         let operations = txn.success.iter().chain(&txn.failure);
         let counted = counted + txn.compare.len() + txn.success.len() + txn.failure.len();
         operations.fold(counted, |counted, op| match &op.request {
-            Some(pb::request_op::Request::RequestTxn(nested)) if counted <= LARGE_TXN_OPS => count(&nested.0, counted),
+            Some(pb::request_op::Request::RequestTxn(nested)) if counted <= LARGE_TXN_OPS => {
+                count(&nested.0, counted)
+            }
             _ => counted,
         })
     }
@@ -136,12 +177,17 @@ impl Api {
         credentials: &Credentials,
     ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
         let principal = self.access.principal(credentials).await?;
-        match self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command) {
+        match self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command)
+        {
             AuthPrecheck::Allowed => {}
             // A request that will be rejected must not cost an index scan, nor leak the size of
             // data that its user cannot read.
-            AuthPrecheck::LikelyDenied => return Ok((self.server.propose.submit(command, &principal).await?, None)),
-            AuthPrecheck::Forbidden(rejection) => return Err(Error::from(Rejection::from(rejection)).into()),
+            AuthPrecheck::LikelyDenied => {
+                return Ok((self.server.propose.submit(command, &principal).await?, None));
+            }
+            AuthPrecheck::Forbidden(rejection) => {
+                return Err(Error::from(Rejection::from(rejection)).into());
+            }
         }
         self.server.limits.admit(&command).map_err(Error::from)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
@@ -164,13 +210,20 @@ impl Api {
         Ok((self.server.propose.submit(command, &principal).await?, reserved))
     }
 
-    async fn serve_txn(&self, request: pb::TxnRequest, credentials: &Credentials) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn serve_txn(
+        &self,
+        request: pb::TxnRequest,
+        credentials: &Credentials,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
         let reads = reads_only(&request);
         let txn = crate::pb::txn(request, self.server.config.max_txn_ops)?;
         let (response, reserved) = match reads {
             Some(ReadOnlyTxn { serializable }) => {
                 self.read_barrier(serializable).await?;
-                self.server.requests.read_only_txn().ended(self.local_txn(txn, credentials).await)?
+                self.server
+                    .requests
+                    .read_only_txn()
+                    .ended(self.local_txn(txn, credentials).await)?
             }
             None => self.propose_reserving(Command::Txn(txn), credentials).await?,
         };
@@ -179,14 +232,21 @@ impl Api {
                 let convert = || responses.into_iter().map(crate::pb::txn_op).collect();
                 // Only a response with a reservation can have many keys.
                 let responses = if reserved.is_some() { run_blocking(convert) } else { convert() };
-                Ok(with_reservation(pb::TxnResponse { header: self.header(revision), succeeded, responses }, reserved))
+                Ok(with_reservation(
+                    pb::TxnResponse { header: self.header(revision), succeeded, responses },
+                    reserved,
+                ))
             }
             other => Err(status::unexpected(&other)),
         }
     }
 
     /// Serves a range. A large response is chunked if the caller allows it.
-    pub(super) async fn serve_range(&self, request: Request<pb::RangeRequest>, allow_chunked: bool) -> Result<RangeOutput, Status> {
+    pub(super) async fn serve_range(
+        &self,
+        request: Request<pb::RangeRequest>,
+        allow_chunked: bool,
+    ) -> Result<RangeOutput, Status> {
         let _step = child_spans::range(&request);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
@@ -195,14 +255,22 @@ impl Api {
         let whole = requests.range().of(&range.key, &range.range_end);
         let caught_up = self.read_barrier(serializable).await;
         let outcome = match caught_up {
-            Ok(()) => requests.reading().ended(self.read_range(range, &credentials, allow_chunked).await),
+            Ok(()) => {
+                requests.reading().ended(self.read_range(range, &credentials, allow_chunked).await)
+            }
             Err(status) => Err(status),
         };
         whole.ended(outcome)
     }
 
-    async fn read_range(&self, range: Range, credentials: &Credentials, allow_chunked: bool) -> Result<RangeOutput, Status> {
-        let permit = self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
+    async fn read_range(
+        &self,
+        range: Range,
+        credentials: &Credentials,
+        allow_chunked: bool,
+    ) -> Result<RangeOutput, Status> {
+        let permit =
+            self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {
@@ -213,7 +281,10 @@ impl Api {
         let result = store.range(&range).map_err(Error::from)?;
         self.access.confirm(permit)?;
         let reserved = self.reserve(estimated_size(&result.kvs)).await?;
-        Ok(RangeOutput::Whole(with_reservation(pb::RangeResponse { header: self.header(result.revision), ..result.into() }, reserved)))
+        Ok(RangeOutput::Whole(with_reservation(
+            pb::RangeResponse { header: self.header(result.revision), ..result.into() },
+            reserved,
+        )))
     }
 
     /// Waits until the local state is fresh enough for a read. Fails if it is known to be corrupt,
@@ -281,12 +352,27 @@ mod tests {
 
     #[test]
     fn which_txns_need_no_log_entry() {
-        let kind = |success: Vec<pb::RequestOp>, failure| reads_only(&pb::TxnRequest { compare: vec![], success, failure });
+        let kind = |success: Vec<pb::RequestOp>, failure| {
+            reads_only(&pb::TxnRequest { compare: vec![], success, failure })
+        };
         assert_eq!(kind(vec![], vec![]), Some(ReadOnlyTxn { serializable: true }));
-        assert_eq!(kind(vec![range(true)], vec![range(true)]), Some(ReadOnlyTxn { serializable: true }));
-        assert_eq!(kind(vec![range(true)], vec![range(false)]), Some(ReadOnlyTxn { serializable: false }));
-        assert_eq!(kind(vec![range(true)], vec![op(Request::RequestPut(Default::default()))]), None);
-        assert_eq!(kind(vec![op(Request::RequestTxn(Default::default()))], vec![]), None, "a nested txn counts as a write");
+        assert_eq!(
+            kind(vec![range(true)], vec![range(true)]),
+            Some(ReadOnlyTxn { serializable: true })
+        );
+        assert_eq!(
+            kind(vec![range(true)], vec![range(false)]),
+            Some(ReadOnlyTxn { serializable: false })
+        );
+        assert_eq!(
+            kind(vec![range(true)], vec![op(Request::RequestPut(Default::default()))]),
+            None
+        );
+        assert_eq!(
+            kind(vec![op(Request::RequestTxn(Default::default()))], vec![]),
+            None,
+            "a nested txn counts as a write"
+        );
         assert_eq!(kind(vec![pb::RequestOp { request: None }], vec![]), None);
     }
 }

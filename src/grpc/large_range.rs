@@ -10,14 +10,14 @@
 //! also sent in chunks, so that it is never held twice.
 
 use super::response_budget::{Buffering, LARGE_BYTES, Reservation};
-use super::{Api, with_reservation, blocking_read, response_size};
+use super::{Api, blocking_read, response_size, with_reservation};
 use crate::pb::etcdserverpb as pb;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{encoded_len_varint, key_len};
 use rusd_storage::KeyValue;
 use rusd_storage::command::Range;
-use rusd_storage::mvcc::{RangeListing, MIN_READ_BATCH_BYTES, KvShape};
+use rusd_storage::mvcc::{KvShape, MIN_READ_BATCH_BYTES, RangeListing};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -86,7 +86,8 @@ struct ResponseSize {
 impl ResponseSize {
     fn add(&mut self, shape: &KvShape) {
         let length = field_len(shape);
-        (self.keys, self.bytes, self.longest) = (self.keys + 1, self.bytes + length, self.longest.max(length));
+        (self.keys, self.bytes, self.longest) =
+            (self.keys + 1, self.bytes + length, self.longest.max(length));
     }
 
     fn is_large(&self) -> bool {
@@ -133,12 +134,16 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
     let store = api.server.state.store();
     if range.count_only {
         let result = blocking_read(move || Ok(store.range(&range)?)).await?;
-        return Ok(RangeOutput::Whole(Response::new(pb::RangeResponse { header: api.header(result.revision), ..result.into() })));
+        return Ok(RangeOutput::Whole(Response::new(pb::RangeResponse {
+            header: api.header(result.revision),
+            ..result.into()
+        })));
     }
     // To sort or filter a range, all its keys must be read, whatever the limit.
     let whole = range.is_sorted() || range.is_filtered();
     let as_read = !range.keys_only && !whole;
-    let (wanted, limit) = (Range { limit: if whole { 0 } else { range.limit }, ..range.clone() }, range.limit);
+    let (wanted, limit) =
+        (Range { limit: if whole { 0 } else { range.limit }, ..range.clone() }, range.limit);
     let large = match (as_read, range.limit > 0) {
         (false, _) => usize::MAX,
         (true, false) => LARGE_BYTES,
@@ -147,7 +152,13 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
     let measured_store = store.clone();
     let measure = move || {
         if whole {
-            return Ok((None, ResponseSize { bytes: response_size::of_search(&measured_store, &wanted, limit, usize::MAX), ..ResponseSize::default() }));
+            return Ok((
+                None,
+                ResponseSize {
+                    bytes: response_size::of_search(&measured_store, &wanted, limit, usize::MAX),
+                    ..ResponseSize::default()
+                },
+            ));
         }
         let bytes = measured_store.estimate_bytes(&wanted, large);
         if bytes < large {
@@ -158,20 +169,37 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
         Ok((Some(listing), size))
     };
     // Measure a single key inline, so that only the read goes to another thread.
-    let single_key_bytes = range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
+    let single_key_bytes =
+        range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
     let (listing, size) = match single_key_bytes {
         Some(bytes) => (None, ResponseSize { keys: 1, bytes, longest: bytes }),
         None => blocking_read(measure).await?,
     };
     if let Some(listing) = listing {
         if allow_chunked && size.is_large() {
-            let reserved = api.reserve_for(Buffering::Chunked, HELD_BYTES + (CHUNKS_AHEAD + 3) * size.longest).await?;
-            let metadata = RangeMetadata { revision: listing.revision(), count: listing.count(), more: size.keys < listing.count() };
-            return Ok(RangeOutput::Chunked(send_chunked(api, KeySource::Store(listing), size, &metadata, reserved)));
+            let reserved = api
+                .reserve_for(Buffering::Chunked, HELD_BYTES + (CHUNKS_AHEAD + 3) * size.longest)
+                .await?;
+            let metadata = RangeMetadata {
+                revision: listing.revision(),
+                count: listing.count(),
+                more: size.keys < listing.count(),
+            };
+            return Ok(RangeOutput::Chunked(send_chunked(
+                api,
+                KeySource::Store(listing),
+                size,
+                &metadata,
+                reserved,
+            )));
         }
         if size.bytes > i32::MAX as usize {
             // grpc-go's message, as in etcd.
-            let message = format!("grpc: trying to send message larger than max ({} vs. {})", size.bytes, i32::MAX);
+            let message = format!(
+                "grpc: trying to send message larger than max ({} vs. {})",
+                size.bytes,
+                i32::MAX
+            );
             return Err(Status::resource_exhausted(message));
         }
     }
@@ -180,24 +208,42 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
         let mut result = store.range(&range)?;
         let mut size = ResponseSize::default();
         result.kvs.iter().for_each(|kv| size.add(&KvShape::of(kv)));
-        let large = (allow_chunked && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
+        let large =
+            (allow_chunked && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
         Ok((result.revision, pb::RangeResponse::from(result), large))
     };
     let (revision, rest, large) = blocking_read(read).await?;
     Ok(match large {
         Some((kvs, size)) => {
             let metadata = RangeMetadata { revision, count: rest.count, more: rest.more };
-            RangeOutput::Chunked(send_chunked(api, KeySource::Memory(kvs.into_iter()), size, &metadata, reserved))
+            RangeOutput::Chunked(send_chunked(
+                api,
+                KeySource::Memory(kvs.into_iter()),
+                size,
+                &metadata,
+                reserved,
+            ))
         }
-        None => RangeOutput::Whole(with_reservation(pb::RangeResponse { header: api.header(revision), ..rest }, Some(reserved))),
+        None => RangeOutput::Whole(with_reservation(
+            pb::RangeResponse { header: api.header(revision), ..rest },
+            Some(reserved),
+        )),
     })
 }
 
 /// Sends keys as fast as the client reads them.
-fn send_chunked(api: &Api, source: KeySource, size: ResponseSize, metadata: &RangeMetadata, reserved: Arc<Reservation>) -> ChunkReceiver {
+fn send_chunked(
+    api: &Api,
+    source: KeySource,
+    size: ResponseSize,
+    metadata: &RangeMetadata,
+    reserved: Arc<Reservation>,
+) -> ChunkReceiver {
     let head = pb::RangeResponse { header: api.header(metadata.revision), ..Default::default() };
-    let tail = pb::RangeResponse { more: metadata.more, count: metadata.count, ..Default::default() };
-    let length = u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("checked above");
+    let tail =
+        pb::RangeResponse { more: metadata.more, count: metadata.count, ..Default::default() };
+    let length =
+        u32::try_from(head.encoded_len() + size.bytes + tail.encoded_len()).expect("checked above");
     let mut first = BytesMut::with_capacity(PREFIX_BYTES + head.encoded_len());
     first.put_u8(0);
     first.put_u32(length);
@@ -216,12 +262,21 @@ fn send_chunked(api: &Api, source: KeySource, size: ResponseSize, metadata: &Ran
 
 /// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
 /// the client detects from the message length.
-async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut time_left: Duration, reserved: &Reservation, chunks: mpsc::Sender<Bytes>) {
+async fn send(
+    mut source: KeySource,
+    (first, last): (Bytes, Bytes),
+    mut time_left: Duration,
+    reserved: &Reservation,
+    chunks: mpsc::Sender<Bytes>,
+) {
     let mut chunk = first;
     while send_chunk(chunk, &mut time_left, reserved, &chunks).await {
         let read = blocking_read(move || {
             let kvs = source.next()?;
-            let chunk = pb::RangeResponse { kvs: kvs.into_iter().map(Into::into).collect(), ..Default::default() };
+            let chunk = pb::RangeResponse {
+                kvs: kvs.into_iter().map(Into::into).collect(),
+                ..Default::default()
+            };
             Ok((source, chunk.encode_to_vec()))
         });
         chunk = match read.await {
@@ -240,7 +295,12 @@ async fn send(mut source: KeySource, (first, last): (Bytes, Bytes), mut time_lef
 
 /// Sends a chunk within `time_left`, and deducts the wait from it. Returns false if the receiver is
 /// gone or the client was too slow.
-async fn send_chunk(chunk: Bytes, time_left: &mut Duration, reserved: &Reservation, chunks: &mpsc::Sender<Bytes>) -> bool {
+async fn send_chunk(
+    chunk: Bytes,
+    time_left: &mut Duration,
+    reserved: &Reservation,
+    chunks: &mpsc::Sender<Bytes>,
+) -> bool {
     let (length, begin) = (chunk.len(), Instant::now());
     reserved.mark_pending();
     let taken = tokio::time::timeout(*time_left, chunks.send(chunk)).await;
@@ -254,8 +314,11 @@ async fn send_chunk(chunk: Bytes, time_left: &mut Duration, reserved: &Reservati
 
 /// Returns how many bytes a key takes in a `RangeResponse`, with its tag and length.
 fn field_len(shape: &KvShape) -> usize {
-    let bytes = |length: usize| if length == 0 { 0 } else { 1 + encoded_len_varint(length as u64) + length };
-    let number = |number: i64| if number == 0 { 0 } else { 1 + encoded_len_varint(number.cast_unsigned()) };
+    let bytes = |length: usize| {
+        if length == 0 { 0 } else { 1 + encoded_len_varint(length as u64) + length }
+    };
+    let number =
+        |number: i64| if number == 0 { 0 } else { 1 + encoded_len_varint(number.cast_unsigned()) };
     let numbers = [shape.create_revision, shape.mod_revision, shape.version, shape.lease];
     let message = bytes(shape.key) + bytes(shape.value) + numbers.map(number).iter().sum::<usize>();
     key_len(2) + encoded_len_varint(message as u64) + message
@@ -268,12 +331,30 @@ mod tests {
 
     #[test]
     fn field_len_matches_the_encoding() {
-        for (key, value, numbers) in [("k", "", [1, 1, 1, 0]), ("key", "value", [300, 40_000, 2, -5]), ("k", "v", [0, i64::MAX, 0, 7])] {
+        for (key, value, numbers) in [
+            ("k", "", [1, 1, 1, 0]),
+            ("key", "value", [300, 40_000, 2, -5]),
+            ("k", "v", [0, i64::MAX, 0, 7]),
+        ] {
             for repeat in [1, 200, 20_000] {
                 let (key, value) = (key.repeat(repeat), value.repeat(repeat));
                 let [create_revision, mod_revision, version, lease] = numbers;
-                let shape = KvShape { key: key.len(), value: value.len(), create_revision, mod_revision, version, lease };
-                let kv = KeyValue { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease };
+                let shape = KvShape {
+                    key: key.len(),
+                    value: value.len(),
+                    create_revision,
+                    mod_revision,
+                    version,
+                    lease,
+                };
+                let kv = KeyValue {
+                    key: key.into(),
+                    value: value.into(),
+                    create_revision,
+                    mod_revision,
+                    version,
+                    lease,
+                };
                 let response = pb::RangeResponse { kvs: vec![kv], ..Default::default() };
                 assert_eq!(field_len(&shape), response.encoded_len());
             }

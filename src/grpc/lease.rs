@@ -18,7 +18,12 @@ use rusd_storage::raft::run_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Grants a lease through the log. ID 0 requests a random ID, which is retried on collision.
-pub async fn grant(server: &Server, id: i64, ttl_secs: i64, principal: &Principal) -> Result<(i64, i64, i64), Error> {
+pub async fn grant(
+    server: &Server,
+    id: i64,
+    ttl_secs: i64,
+    principal: &Principal,
+) -> Result<(i64, i64, i64), Error> {
     if ttl_secs > TTL_MAX_SECS {
         return Err(Rejection::LeaseTtlTooLarge.into());
     }
@@ -29,7 +34,9 @@ pub async fn grant(server: &Server, id: i64, ttl_secs: i64, principal: &Principa
         quota::admit(server, quota::cost(&command)).await?;
         match server.propose.submit(command, principal).await {
             Err(Error::Rejected(Rejection::LeaseExists)) if id == 0 => continue,
-            Ok(Applied::LeaseGrant { revision, id, ttl_secs, .. }) => return Ok((revision, id, ttl_secs)),
+            Ok(Applied::LeaseGrant { revision, id, ttl_secs, .. }) => {
+                return Ok((revision, id, ttl_secs));
+            }
             Ok(other) => return Ok((other.revision(), chosen, ttl_secs)),
             Err(error) => return Err(error),
         }
@@ -40,25 +47,47 @@ pub async fn grant(server: &Server, id: i64, ttl_secs: i64, principal: &Principa
 impl pb::lease_server::Lease for Api {
     type LeaseKeepAliveStream = KeepAliveStream;
 
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let span = child_spans::lease_grant(&request);
         let (credentials, request) = unpack(request);
         let principal = self.access.require_authenticated(&credentials).await?;
         let granted = grant(&self.server, request.id, request.ttl, &principal).await;
-        child_spans::granted(span, granted.as_ref().map_or(request.id, |(_, id, _)| *id), request.ttl);
+        child_spans::granted(
+            span,
+            granted.as_ref().map_or(request.id, |(_, id, _)| *id),
+            request.ttl,
+        );
         let (revision, id, ttl) = granted?;
-        Ok(Response::new(pb::LeaseGrantResponse { header: self.header(revision), id, ttl, error: String::new() }))
+        Ok(Response::new(pb::LeaseGrantResponse {
+            header: self.header(revision),
+            id,
+            ttl,
+            error: String::new(),
+        }))
     }
 
-    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(
+        &self,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let _step = child_spans::lease_revoke(&request);
         let (credentials, request) = unpack(request);
         let principal = self.access.require_authenticated(&credentials).await?;
-        let applied = self.server.propose.submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &principal).await?;
+        let applied = self
+            .server
+            .propose
+            .submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &principal)
+            .await?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(applied.revision()) }))
     }
 
-    async fn lease_keep_alive(&self, request: Request<Streaming<pb::LeaseKeepAliveRequest>>) -> Result<Response<KeepAliveStream>, Status> {
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<Response<KeepAliveStream>, Status> {
         keep_alive(self, request).await
     }
 
@@ -69,30 +98,55 @@ impl pb::lease_server::Lease for Api {
         let (credentials, pb::LeaseTimeToLiveRequest { id, keys }) = unpack(request);
         let state = &self.server.state;
         self.access.require_authenticated(&credentials).await?;
-        let permit = if keys { Some(self.access.leases(&credentials, |may| state.may_read_lease(may, id)).await?) } else { None };
+        let permit = if keys {
+            Some(self.access.leases(&credentials, |may| state.may_read_lease(may, id)).await?)
+        } else {
+            None
+        };
         let found = self.leader_leases.time_to_live(id, keys).await?;
         if let Some(permit) = permit {
             self.access.confirm(permit)?;
             // The leader may know keys that this member hasn't seen.
             let lease_keys = || found.iter().flat_map(|lease| &lease.keys);
-            let _ = self.access.leases(&credentials, |may| lease_keys().all(|key| may.may_read(key, &[]))).await?;
+            let _ = self
+                .access
+                .leases(&credentials, |may| lease_keys().all(|key| may.may_read(key, &[])))
+                .await?;
         }
         let header = self.header(0);
         Ok(Response::new(match found {
-            Some(lease) => {
-                pb::LeaseTimeToLiveResponse { header, id, ttl: lease.ttl_secs, granted_ttl: lease.granted_ttl_secs, keys: lease.keys }
-            }
-            None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
+            Some(lease) => pb::LeaseTimeToLiveResponse {
+                header,
+                id,
+                ttl: lease.ttl_secs,
+                granted_ttl: lease.granted_ttl_secs,
+                keys: lease.keys,
+            },
+            None => pb::LeaseTimeToLiveResponse {
+                header,
+                id,
+                ttl: -1,
+                granted_ttl: 0,
+                keys: Vec::new(),
+            },
         }))
     }
 
-    async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+    async fn lease_leases(
+        &self,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let state = &self.server.state;
-        let permit = self.access.leases(&unpack(request).0, |may| run_blocking(|| state.may_read_leases(may))).await?;
+        let permit = self
+            .access
+            .leases(&unpack(request).0, |may| run_blocking(|| state.may_read_leases(may)))
+            .await?;
         // There may be a million leases, which must not block other requests.
         let leases = run_blocking(|| {
             let sorted = self.leases.by_remaining();
-            let ids = sorted.unwrap_or_else(|| self.server.state.leases().iter().map(|lease| lease.id).collect());
+            let ids = sorted.unwrap_or_else(|| {
+                self.server.state.leases().iter().map(|lease| lease.id).collect()
+            });
             ids.into_iter().map(|id| pb::LeaseStatus { id }).collect()
         });
         self.access.confirm(permit)?;

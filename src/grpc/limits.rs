@@ -15,19 +15,33 @@ use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
 impl Limits for Api {
-    async fn set(&self, request: Request<pb::SetRequest>) -> Result<Response<pb::SetResponse>, Status> {
+    async fn set(
+        &self,
+        request: Request<pb::SetRequest>,
+    ) -> Result<Response<pb::SetResponse>, Status> {
         let (credentials, pb::SetRequest { limits }) = unpack(request);
-        self.change_limits(&credentials, limits, |set| ChangeLimits { set, removed: Vec::new() }).await?;
+        self.change_limits(&credentials, limits, |set| ChangeLimits { set, removed: Vec::new() })
+            .await?;
         Ok(Response::new(pb::SetResponse {}))
     }
 
-    async fn remove(&self, request: Request<pb::RemoveRequest>) -> Result<Response<pb::RemoveResponse>, Status> {
+    async fn remove(
+        &self,
+        request: Request<pb::RemoveRequest>,
+    ) -> Result<Response<pb::RemoveResponse>, Status> {
         let (credentials, pb::RemoveRequest { limits }) = unpack(request);
-        self.change_limits(&credentials, limits, |removed| ChangeLimits { set: Vec::new(), removed }).await?;
+        self.change_limits(&credentials, limits, |removed| ChangeLimits {
+            set: Vec::new(),
+            removed,
+        })
+        .await?;
         Ok(Response::new(pb::RemoveResponse {}))
     }
 
-    async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
+    async fn list(
+        &self,
+        request: Request<pb::ListRequest>,
+    ) -> Result<Response<pb::ListResponse>, Status> {
         self.access.require_root(&unpack(request).0).await?;
         let server = self.server.clone();
         let used = blocking_read(move || Ok(server.limits.used())).await?;
@@ -52,11 +66,15 @@ impl Api {
         if limits.is_empty() {
             return Err(Status::invalid_argument("no limit specified"));
         }
-        let limits = limits.into_iter().map(decode_limit).collect::<Result<_, _>>().map_err(Status::invalid_argument)?;
+        let limits = limits
+            .into_iter()
+            .map(decode_limit)
+            .collect::<Result<_, _>>()
+            .map_err(Status::invalid_argument)?;
         match self.propose(Command::ChangeLimits(change(limits)), credentials).await {
-            Err(Error::NotCapable) => {
-                Err(Status::failed_precondition("a member runs an older release without support for limits; upgrade it first"))
-            }
+            Err(Error::NotCapable) => Err(Status::failed_precondition(
+                "a member runs an older release without support for limits; upgrade it first",
+            )),
             changed => Ok(changed.map(drop)?),
         }
     }
@@ -67,8 +85,12 @@ fn decode_limit(limit: pb::Limit) -> Result<Limit, &'static str> {
     let kind = limit.kind();
     let name = match kind {
         Kind::None => return Err("unknown limit kind"),
-        Kind::Size | Kind::Writes if !limit.name.is_empty() => return Err("a size or write limit takes a prefix, not a name"),
-        Kind::User | Kind::Client if !limit.prefix.is_empty() => return Err("a user or client limit takes a name, not a prefix"),
+        Kind::Size | Kind::Writes if !limit.name.is_empty() => {
+            return Err("a size or write limit takes a prefix, not a name");
+        }
+        Kind::User | Kind::Client if !limit.prefix.is_empty() => {
+            return Err("a user or client limit takes a name, not a prefix");
+        }
         Kind::Size | Kind::Writes => limit.prefix,
         Kind::User if limit.name.is_empty() => return Err("missing user name"),
         Kind::User => limit.name.into(),
@@ -91,8 +113,12 @@ fn encode_limit(LimitExceeded { kind, name }: LimitExceeded, most: u64) -> pb::L
 
 #[test]
 fn limits_round_trip_or_are_rejected() {
-    let limit =
-        |kind: Kind, prefix: &'static str, name: &str| pb::Limit { kind: kind as i32, prefix: prefix.into(), name: name.into(), most: 7 };
+    let limit = |kind: Kind, prefix: &'static str, name: &str| pb::Limit {
+        kind: kind as i32,
+        prefix: prefix.into(),
+        name: name.into(),
+        most: 7,
+    };
     for (given, back) in [
         (limit(Kind::Size, "/a/", ""), Some(limit(Kind::Size, "/a/", ""))),
         (limit(Kind::Writes, "", ""), Some(limit(Kind::Writes, "", ""))),

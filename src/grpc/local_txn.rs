@@ -18,7 +18,11 @@ const INLINE_RANGES_MAX: usize = 4;
 
 impl Api {
     /// Serves a txn whose operations are all ranges.
-    pub(super) async fn local_txn(&self, txn: Txn, credentials: &Credentials) -> Result<(Response, Option<Arc<Reservation>>), Status> {
+    pub(super) async fn local_txn(
+        &self,
+        txn: Txn,
+        credentials: &Credentials,
+    ) -> Result<(Response, Option<Arc<Reservation>>), Status> {
         let permit = self.access.read(credentials, |may| may_read_txn(&txn, may)).await?;
         let store = self.server.state.store();
         let inline = can_run_inline(&store, &txn);
@@ -51,10 +55,17 @@ impl Api {
 fn can_run_inline(store: &Store, txn: &Txn) -> bool {
     let all = || ranges(&txn.success).chain(ranges(&txn.failure));
     let compared = |compare: &Compare| {
-        let range = Range { key: compare.key.clone(), range_end: compare.range_end.clone(), ..Default::default() };
+        let range = Range {
+            key: compare.key.clone(),
+            range_end: compare.range_end.clone(),
+            ..Default::default()
+        };
         store.should_read_inline(&range)
     };
     let is_wide = |end: &Bytes| !end.is_empty();
-    let wide = all().filter(|range| is_wide(&range.range_end)).count() + txn.compare.iter().filter(|one| is_wide(&one.range_end)).count();
-    wide <= INLINE_RANGES_MAX && all().all(|range| store.should_read_inline(range)) && txn.compare.iter().all(compared)
+    let wide = all().filter(|range| is_wide(&range.range_end)).count()
+        + txn.compare.iter().filter(|one| is_wide(&one.range_end)).count();
+    wide <= INLINE_RANGES_MAX
+        && all().all(|range| store.should_read_inline(range))
+        && txn.compare.iter().all(compared)
 }

@@ -5,34 +5,34 @@
 //! middleware -> service -> pb (validate) -> server (propose, read) -> pb -> header
 //! ```
 
-mod read_ahead;
-pub mod response_budget;
 mod auth;
+mod child_spans;
 mod cluster;
 pub mod deadline;
 mod election;
-pub mod middleware;
 mod header;
 pub mod health;
 mod inspect;
 mod keep_alive;
 mod kv;
+mod large_range;
 mod lease;
 mod limits;
-mod large_range;
 mod local_txn;
 mod lock;
 mod maintenance;
+pub mod middleware;
 mod range;
 mod range_stream;
+mod read_ahead;
 mod recipe;
+pub mod response_budget;
+mod response_size;
 mod search;
 mod snapshot;
 pub mod status;
-mod child_spans;
 pub mod transport;
 mod watch;
-mod response_size;
 
 use crate::access::{Access, Credentials};
 use crate::metrics::Metrics;
@@ -75,29 +75,47 @@ pub struct Api {
 
 impl Api {
     /// Reserves response memory, waiting until some is available.
-    async fn reserve_for(&self, buffering: response_budget::Buffering, bytes: usize) -> Result<Arc<response_budget::Reservation>, tonic::Status> {
-        let reserved = self.response_budget.reserve(buffering, bytes, self.server.config.request_timeout()).await;
+    async fn reserve_for(
+        &self,
+        buffering: response_budget::Buffering,
+        bytes: usize,
+    ) -> Result<Arc<response_budget::Reservation>, tonic::Status> {
+        let reserved = self
+            .response_budget
+            .reserve(buffering, bytes, self.server.config.request_timeout())
+            .await;
         reserved.map_err(|response_budget::BudgetExhausted| Error::TooManyRequests.into())
     }
 
     /// Reserves memory for a buffered response, if it is large enough to count. `bytes` is the
     /// estimated size of its keys and values.
-    async fn reserve(&self, bytes: usize) -> Result<Option<Arc<response_budget::Reservation>>, tonic::Status> {
+    async fn reserve(
+        &self,
+        bytes: usize,
+    ) -> Result<Option<Arc<response_budget::Reservation>>, tonic::Status> {
         if bytes < response_budget::COUNTED_BYTES {
             return Ok(None);
         }
         // A large response is in memory twice while it is encoded.
-        let bytes = if bytes < response_budget::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
+        let bytes =
+            if bytes < response_budget::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
         self.reserve_for(response_budget::Buffering::Whole, bytes).await.map(Some)
     }
 
     /// Proposes a command as the user of these credentials, and waits until this member has applied
     /// it.
-    async fn propose(&self, command: proposal::Command, credentials: &Credentials) -> Result<Response, Error> {
+    async fn propose(
+        &self,
+        command: proposal::Command,
+        credentials: &Credentials,
+    ) -> Result<Response, Error> {
         let principal = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
         // A request that will be rejected must not consume the write rate limit.
-        if limits.has(Kind::Writes) && state.precheck_auth(principal.name(), principal.auth_revision(), &command) == AuthPrecheck::Allowed {
+        if limits.has(Kind::Writes)
+            && state.precheck_auth(principal.name(), principal.auth_revision(), &command)
+                == AuthPrecheck::Allowed
+        {
             limits.admit(&command)?;
         }
         self.server.propose.submit(command, &principal).await
@@ -116,7 +134,10 @@ pub fn cluster_version(server: &Server) -> String {
 }
 
 /// Builds a response that holds its memory reservation until the client has read it.
-fn with_reservation<T>(message: T, reserved: Option<Arc<response_budget::Reservation>>) -> tonic::Response<T> {
+fn with_reservation<T>(
+    message: T,
+    reserved: Option<Arc<response_budget::Reservation>>,
+) -> tonic::Response<T> {
     let mut response = tonic::Response::new(message);
     if let Some(reserved) = reserved {
         response.extensions_mut().insert(reserved);
@@ -126,10 +147,14 @@ fn with_reservation<T>(message: T, reserved: Option<Arc<response_budget::Reserva
 
 /// Limits concurrent blocking reads. A hundred large ones would starve the async workers of CPU,
 /// and each holds its result in memory.
-static READ_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
+static READ_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
+    Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from))
+});
 
 /// Runs a large or disk-bound read on a blocking thread.
-async fn blocking_read<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
+async fn blocking_read<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, tonic::Status> {
     let permit = READ_PERMITS.acquire().await.expect("never closed");
     let read = move || {
         // Hold the permit until the read ends, even if the request is cancelled.
@@ -140,7 +165,9 @@ async fn blocking_read<T: Send + 'static>(read: impl FnOnce() -> Result<T, Error
 }
 
 /// Runs slow work on a blocking thread, so that it does not delay other requests.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, tonic::Status> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, tonic::Status> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => Ok(result?),
         Err(error) => {

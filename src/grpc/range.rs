@@ -70,7 +70,10 @@ impl Body for ChunkedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if let Some(chunk) = ready!(self.chunks.poll(cx)) {
             return Poll::Ready(Some(chunk.map(Frame::data)));
         }

@@ -74,8 +74,18 @@ pub fn chunks(api: Api, range: Range, permit: Permit) -> Chunks {
     let store = api.server.state.store();
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
     let rest = Range { limit: 0, ..range };
-    let progress =
-        RangeStreamState { api, store, permit, rest, chunk_keys: FIRST_CHUNK_KEYS, limit, sent: 0, start: None, reserved: None, last: 0 };
+    let progress = RangeStreamState {
+        api,
+        store,
+        permit,
+        rest,
+        chunk_keys: FIRST_CHUNK_KEYS,
+        limit,
+        sent: 0,
+        start: None,
+        reserved: None,
+        last: 0,
+    };
     Box::pin(futures::stream::try_unfold(Some(progress), |progress| async {
         match progress {
             Some(progress) => Ok(Some(progress.next().await?)),
@@ -107,7 +117,10 @@ impl RangeStreamState {
         if let Some(last) = kvs.iter().map(|kv| &kv.key).max() {
             self.rest.key = successor(last);
         }
-        let mut chunk = pb::RangeResponse { kvs: kvs.into_iter().map(Into::into).collect(), ..Default::default() };
+        let mut chunk = pb::RangeResponse {
+            kvs: kvs.into_iter().map(Into::into).collect(),
+            ..Default::default()
+        };
         if last {
             chunk.header = self.api.header(start);
             chunk.count = count;
@@ -115,7 +128,11 @@ impl RangeStreamState {
             return Ok((pb::RangeStreamResponse { range_response: Some(chunk) }, None));
         }
         self.last = chunk.encoded_len();
-        self.chunk_keys = resized(self.chunk_keys, self.last, self.api.server.config.max_request_bytes.min(CHUNK_BYTES_MAX));
+        self.chunk_keys = resized(
+            self.chunk_keys,
+            self.last,
+            self.api.server.config.max_request_bytes.min(CHUNK_BYTES_MAX),
+        );
         reserved.mark_pending();
         self.reserved = Some(reserved);
         Ok((pb::RangeStreamResponse { range_response: Some(chunk) }, Some(self)))
@@ -129,7 +146,8 @@ impl RangeStreamState {
             return Ok(read(&self.store, &self.rest, keys)?);
         }
         let (store, rest) = (self.store.clone(), self.rest.clone());
-        blocking_read(move || read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX))).await
+        blocking_read(move || read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX)))
+            .await
     }
 }
 
@@ -179,11 +197,23 @@ mod tests {
     fn sorts_and_filters_are_refused() {
         let range = Range { key: "k".into(), range_end: "l".into(), ..Default::default() };
         assert!(check(&range).is_ok());
-        assert!(check(&Range { sort_order: 1, ..range.clone() }).is_ok(), "ascending keys are the natural order");
-        assert!(check(&Range { sort_target: 3, ..range.clone() }).is_ok(), "a target without an order is no sort");
+        assert!(
+            check(&Range { sort_order: 1, ..range.clone() }).is_ok(),
+            "ascending keys are the natural order"
+        );
+        assert!(
+            check(&Range { sort_target: 3, ..range.clone() }).is_ok(),
+            "a target without an order is no sort"
+        );
         let status = check(&Range { sort_order: 2, ..range.clone() }).expect_err("descending");
-        assert_eq!((status.code(), status.message()), (tonic::Code::Unimplemented, "RangeStream does not support custom sort orders"));
+        assert_eq!(
+            (status.code(), status.message()),
+            (tonic::Code::Unimplemented, "RangeStream does not support custom sort orders")
+        );
         let status = check(&Range { min_mod_revision: 5, ..range }).expect_err("filtered");
-        assert_eq!((status.code(), status.message()), (tonic::Code::Unimplemented, "RangeStream does not support revision filters"));
+        assert_eq!(
+            (status.code(), status.message()),
+            (tonic::Code::Unimplemented, "RangeStream does not support revision filters")
+        );
     }
 }

@@ -77,8 +77,11 @@ impl<T: Message + Default + 'static> RequestReader<T> {
     fn read_ahead_from(&mut self, first: Option<Result<T, Status>>) {
         if let Source::Stream(_) = self.0 {
             let (queue, receiver) = mpsc::unbounded_channel();
-            if let Source::Stream(stream) = std::mem::replace(&mut self.0, Source::Ahead(receiver)) {
-                first.into_iter().for_each(|request| drop(queue.send(BufferedRequest { request, _reserved: None })));
+            if let Source::Stream(stream) = std::mem::replace(&mut self.0, Source::Ahead(receiver))
+            {
+                first.into_iter().for_each(|request| {
+                    drop(queue.send(BufferedRequest { request, _reserved: None }))
+                });
                 tokio::spawn(read(stream, queue));
             }
         }
@@ -87,12 +90,16 @@ impl<T: Message + Default + 'static> RequestReader<T> {
 
 /// Reads until the stream ends or the receiver is dropped. Each request first acquires budget,
 /// which bounds the queue and applies backpressure to the client.
-async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: mpsc::UnboundedSender<BufferedRequest<T>>) {
+async fn read<T: Message + Default + 'static>(
+    mut stream: Streaming<T>,
+    queue: mpsc::UnboundedSender<BufferedRequest<T>>,
+) {
     let own = Arc::new(Semaphore::new(PER_STREAM_BYTES as usize));
     let all = async {
         while let Some(request) = stream.message().await.transpose() {
             let failed = request.is_err();
-            let bytes = size_of::<BufferedRequest<T>>() + request.as_ref().map_or(0, Message::encoded_len);
+            let bytes =
+                size_of::<BufferedRequest<T>>() + request.as_ref().map_or(0, Message::encoded_len);
             let (shared, max_bytes) = &*SHARED;
             let bytes = u32::try_from(bytes).unwrap_or(*max_bytes).min(*max_bytes);
             let reserved = tokio::select! {
@@ -100,7 +107,8 @@ async fn read<T: Message + Default + 'static>(mut stream: Streaming<T>, queue: m
                 reserved = own.clone().acquire_many_owned(bytes), if bytes <= PER_STREAM_BYTES => reserved,
                 reserved = shared.clone().acquire_many_owned(bytes) => reserved,
             };
-            if queue.send(BufferedRequest { request, _reserved: reserved.ok() }).is_err() || failed {
+            if queue.send(BufferedRequest { request, _reserved: reserved.ok() }).is_err() || failed
+            {
                 return;
             }
         }

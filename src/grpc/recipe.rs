@@ -8,7 +8,8 @@ use crate::server::Error;
 use crate::watch::{CreateRequest, Response, WatchStream, stream};
 use bytes::Bytes;
 use rusd_storage::command::{
-    Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn, compare, operation, proposal,
+    Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn,
+    compare, operation, proposal,
 };
 use rusd_storage::raft::run_blocking;
 use rusd_storage::{KeyValue, RangeResult};
@@ -115,7 +116,13 @@ impl Recipe {
 
     /// Runs `success` if `key` was created at `revision`, and `failure` otherwise. Revision 0 means
     /// that the key doesn't exist.
-    pub async fn if_created(&self, key: &Bytes, revision: i64, success: Vec<Operation>, failure: Vec<Operation>) -> Result<TxnOutcome, Error> {
+    pub async fn if_created(
+        &self,
+        key: &Bytes,
+        revision: i64,
+        success: Vec<Operation>,
+        failure: Vec<Operation>,
+    ) -> Result<TxnOutcome, Error> {
         let test = Compare {
             result: compare::Result::Equal as i32,
             key: key.clone(),
@@ -131,20 +138,29 @@ impl Recipe {
                 });
                 Ok(TxnOutcome { revision, succeeded, found: found.collect() })
             }
-            other => Ok(TxnOutcome { revision: other.revision(), succeeded: false, found: Vec::new() }),
+            other => {
+                Ok(TxnOutcome { revision: other.revision(), succeeded: false, found: Vec::new() })
+            }
         }
     }
 
     /// Deletes a key, whether it is there or not, and returns the revision for the header.
     pub async fn delete(&self, key: &Bytes) -> Result<i64, Error> {
-        let command = proposal::Command::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() });
+        let command = proposal::Command::DeleteRange(DeleteRange {
+            key: key.clone(),
+            ..DeleteRange::default()
+        });
         Ok(self.propose(command).await?.revision())
     }
 
     /// Reads a range linearizably, if the caller may read it.
     pub async fn read(&self, range: &Range) -> Result<RangeResult, Error> {
         self.api.server.read.linearizable().await?;
-        let permit = self.api.access.read(&self.credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
+        let permit = self
+            .api
+            .access
+            .read(&self.credentials, |may| may.may_read(&range.key, &range.range_end))
+            .await?;
         let store = self.api.server.state.store();
         let result = run_blocking(|| store.range(range))?;
         self.api.access.confirm(permit)?;
@@ -162,7 +178,11 @@ impl Recipe {
 
     /// Waits until all keys under the prefix created at or before `create_max` are deleted.
     pub async fn wait_deletes(&self, prefix: &Bytes, create_max: i64) -> Result<(), Status> {
-        let last = Range { max_create_revision: create_max, sort_order: SortOrder::Descend as i32, ..first_created(prefix) };
+        let last = Range {
+            max_create_revision: create_max,
+            sort_order: SortOrder::Descend as i32,
+            ..first_created(prefix)
+        };
         loop {
             // Below revision 1 nothing was created, and 0 would mean "no bound".
             if create_max <= 0 {
@@ -177,9 +197,17 @@ impl Recipe {
 
     /// Watches keys that the caller was allowed to read, from `revision` on; 0 means from now on.
     pub fn watch(&self, key: Bytes, range_end: Bytes, revision: i64) -> WatchStream {
-        let options = stream::Options { progress_interval: std::time::Duration::from_secs(600), fragment_bytes: usize::MAX };
+        let options = stream::Options {
+            progress_interval: std::time::Duration::from_secs(600),
+            fragment_bytes: usize::MAX,
+        };
         let mut watch = WatchStream::open(self.api.hub.clone(), options);
-        watch.create(CreateRequest { key, range_end, start_revision: revision, ..CreateRequest::default() });
+        watch.create(CreateRequest {
+            key,
+            range_end,
+            start_revision: revision,
+            ..CreateRequest::default()
+        });
         watch
     }
 
@@ -193,8 +221,12 @@ impl Recipe {
 pub async fn next(watch: &mut WatchStream) -> Result<Response, Status> {
     loop {
         match watch.pop().await {
-            Some(response) if response.canceled && response.compact_revision != 0 => return Err(Status::unknown(stream::COMPACTED)),
-            Some(response) if response.canceled => return Err(Status::unknown(response.cancel_reason)),
+            Some(response) if response.canceled && response.compact_revision != 0 => {
+                return Err(Status::unknown(stream::COMPACTED));
+            }
+            Some(response) if response.canceled => {
+                return Err(Status::unknown(response.cancel_reason));
+            }
             Some(response) => return Ok(response),
             None => watch.wait().await,
         }
@@ -226,7 +258,9 @@ impl Drop for CleanupGuard {
         let (recipe, created) = (self.recipe.clone(), self.created);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             // The task exits after one proposal. If that fails, the key expires with its lease.
-            runtime.spawn(async move { recipe.if_created(&key, created, vec![delete(&key)], Vec::new()).await.map(drop) });
+            runtime.spawn(async move {
+                recipe.if_created(&key, created, vec![delete(&key)], Vec::new()).await.map(drop)
+            });
         }
     }
 }

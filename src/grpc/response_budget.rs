@@ -103,8 +103,15 @@ pub struct Evicted;
 impl ResponseBudget {
     /// Creates the budget for a process with the given memory limit.
     pub fn new(memory_bytes: u64) -> Arc<Self> {
-        let pool = |divisor: u64| MemoryPool::of((memory_bytes / divisor).clamp(POOL_BYTES_MIN, POOL_BYTES_MAX));
-        Arc::new(Self { small: pool(16), chunked: pool(8), large: pool(8), bytes_max: (memory_bytes / 2).max(2 * POOL_BYTES_MIN) })
+        let pool = |divisor: u64| {
+            MemoryPool::of((memory_bytes / divisor).clamp(POOL_BYTES_MIN, POOL_BYTES_MAX))
+        };
+        Arc::new(Self {
+            small: pool(16),
+            chunked: pool(8),
+            large: pool(8),
+            bytes_max: (memory_bytes / 2).max(2 * POOL_BYTES_MIN),
+        })
     }
 
     /// Reserves memory for a response of about `bytes`. One that is larger than its pool waits
@@ -112,7 +119,12 @@ impl ResponseBudget {
     ///
     /// # Errors
     /// No memory became free within `timeout`, or the response exceeds the maximum size.
-    pub async fn reserve(&self, extent: Buffering, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+    pub async fn reserve(
+        &self,
+        extent: Buffering,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Arc<Reservation>, BudgetExhausted> {
         let pool = match extent {
             Buffering::Chunked => &self.chunked,
             Buffering::Whole if bytes as u64 > self.bytes_max => return Err(BudgetExhausted),
@@ -129,7 +141,11 @@ impl MemoryPool {
         Self { kib, free: Arc::new(Semaphore::new(kib)), held: Mutex::default() }
     }
 
-    async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+    async fn reserve(
+        &self,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Arc<Reservation>, BudgetExhausted> {
         let wanted = u32::try_from((bytes >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(wanted) {
             return Ok(self.hold(permit, bytes));
@@ -147,8 +163,16 @@ impl MemoryPool {
     }
 
     fn hold(&self, permit: OwnedSemaphorePermit, bytes: usize) -> Arc<Reservation> {
-        let state = ReservationState { permit: Some(permit), bytes, rest: Bytes::new(), pending_since: None, took: Duration::ZERO, sent: 0 };
-        let response = Arc::new(Reservation { evicted: CancellationToken::new(), state: Mutex::new(state) });
+        let state = ReservationState {
+            permit: Some(permit),
+            bytes,
+            rest: Bytes::new(),
+            pending_since: None,
+            took: Duration::ZERO,
+            sent: 0,
+        };
+        let response =
+            Arc::new(Reservation { evicted: CancellationToken::new(), state: Mutex::new(state) });
         let mut held = self.held.lock();
         if held.len() == held.capacity() {
             held.retain(|one| one.strong_count() > 0);
@@ -176,9 +200,12 @@ impl MemoryPool {
 impl ReservationState {
     /// Whether the client is too slow. Time without pending data does not count.
     fn is_slow(&self, now: Instant) -> bool {
-        let waits = self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let waits =
+            self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let min_rate = MIN_BYTES_PER_SEC.max(self.bytes as f64 / MAX_SEND_SECS);
-        waits >= STALL_TIMEOUT || (self.took + waits).as_secs_f64() >= STALL_TIMEOUT.as_secs_f64() + self.sent as f64 / min_rate
+        waits >= STALL_TIMEOUT
+            || (self.took + waits).as_secs_f64()
+                >= STALL_TIMEOUT.as_secs_f64() + self.sent as f64 / min_rate
     }
 
     /// Records that the client has read the pending data.
@@ -244,7 +271,11 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Reserves from a `ResponseBudget` whose pools have 16 MiB each.
-    async fn reserve(memory: &ResponseBudget, bytes: usize, timeout: Duration) -> Result<Arc<Reservation>, BudgetExhausted> {
+    async fn reserve(
+        memory: &ResponseBudget,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Arc<Reservation>, BudgetExhausted> {
         memory.reserve(Buffering::Whole, bytes, timeout).await
     }
 
@@ -264,15 +295,26 @@ mod tests {
     #[tokio::test]
     async fn only_stalled_clients_are_evicted() {
         let memory = ResponseBudget::new(0);
-        assert!(matches!(reserve(&memory, 33 * MIB, STALL_TIMEOUT).await, Err(BudgetExhausted)), "more than half of all memory");
+        assert!(
+            matches!(reserve(&memory, 33 * MIB, STALL_TIMEOUT).await, Err(BudgetExhausted)),
+            "more than half of all memory"
+        );
         let first = reserve(&memory, 32 * MIB, Duration::ZERO).await.expect("memory");
         first.put(Bytes::from(vec![0; LARGE_BYTES]));
         assert!(first.next_chunk().is_ok());
-        assert!(matches!(reserve(&memory, LARGE_BYTES, Duration::from_millis(300)).await, Err(BudgetExhausted)));
-        assert!(reserve(&memory, LARGE_BYTES - 1, Duration::ZERO).await.is_ok(), "small ones don't wait for large ones");
+        assert!(matches!(
+            reserve(&memory, LARGE_BYTES, Duration::from_millis(300)).await,
+            Err(BudgetExhausted)
+        ));
+        assert!(
+            reserve(&memory, LARGE_BYTES - 1, Duration::ZERO).await.is_ok(),
+            "small ones don't wait for large ones"
+        );
         assert!(memory.reserve(Buffering::Chunked, MIB, Duration::ZERO).await.is_ok());
         assert!(first.next_chunk().is_ok(), "it was in time");
-        let second = reserve(&memory, 16 * MIB, STALL_TIMEOUT * 10).await.expect("the first reservation is evicted");
+        let second = reserve(&memory, 16 * MIB, STALL_TIMEOUT * 10)
+            .await
+            .expect("the first reservation is evicted");
         assert!(first.next_chunk().is_err());
         drop(second);
         assert!(reserve(&memory, 16 * MIB, Duration::from_secs(5)).await.is_ok());
@@ -296,6 +338,9 @@ mod tests {
         assert!(slow(state(MIB, 60, MIB), 1));
         assert!(slow(state(200 * MIB, 60, 8 * MIB), 1), "a larger reservation needs a higher rate");
         assert!(!slow(state(200 * MIB, 25, 190 * MIB), 1));
-        assert!(!slow(ReservationState { pending_since: None, ..state(MIB, 4, 0) }, 100), "no data is pending");
+        assert!(
+            !slow(ReservationState { pending_since: None, ..state(MIB, 4, 0) }, 100),
+            "no data is pending"
+        );
     }
 }

@@ -2,7 +2,9 @@
 //! materializes the response whether or not memory is available.
 
 use bytes::Bytes;
-use rusd_storage::command::{Operation, PROPOSAL_BYTES_MAX, Range, SortTarget, Txn, operation, proposal::Command};
+use rusd_storage::command::{
+    Operation, PROPOSAL_BYTES_MAX, Range, SortTarget, Txn, operation, proposal::Command,
+};
 use rusd_storage::mvcc::Store;
 
 /// Estimates the bytes of keys and values in a command's response. Stops counting at `cap`.
@@ -10,7 +12,9 @@ pub fn of_command(store: &Store, command: &Command, cap: usize) -> usize {
     let sum = SizeEstimator { store, cap };
     match command {
         Command::Put(put) if put.prev_kv => sum.keys(&put.key, &Bytes::new(), 0),
-        Command::DeleteRange(delete) if delete.prev_kv => sum.keys(&delete.key, &delete.range_end, 0),
+        Command::DeleteRange(delete) if delete.prev_kv => {
+            sum.keys(&delete.key, &delete.range_end, 0)
+        }
         Command::Txn(txn) => sum.txn(txn, 0),
         _ => 0,
     }
@@ -20,7 +24,10 @@ pub fn of_command(store: &Store, command: &Command, cap: usize) -> usize {
 /// are scanned, but only `limit` values are read unless the sort is by value.
 pub fn of_search(store: &Store, range: &Range, limit: i64, cap: usize) -> usize {
     let by_value = range.sort_target == SortTarget::Value as i32;
-    let values = usize::try_from(limit).ok().filter(|limit| *limit > 0 && !by_value).map(|limit| limit.saturating_mul(PROPOSAL_BYTES_MAX));
+    let values = usize::try_from(limit)
+        .ok()
+        .filter(|limit| *limit > 0 && !by_value)
+        .map(|limit| limit.saturating_mul(PROPOSAL_BYTES_MAX));
     let Some(values) = values else { return store.estimate_bytes(range, cap) };
     let all = store.estimate_bytes(range, cap.min(values));
     if all < values {
@@ -42,7 +49,11 @@ pub fn rewritten(store: &Store, txn: &Txn, cap: usize) -> usize {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
             _ if bytes >= cap => bytes,
             Some(operation::Operation::Put(put)) if put.ignore_value => {
-                bytes + store.estimate_bytes(&Range { key: put.key.clone(), ..Range::default() }, usize::MAX)
+                bytes
+                    + store.estimate_bytes(
+                        &Range { key: put.key.clone(), ..Range::default() },
+                        usize::MAX,
+                    )
             }
             Some(operation::Operation::Txn(nested)) => both(store, &nested.0, cap, bytes),
             _ => bytes,
@@ -62,11 +73,18 @@ struct SizeEstimator<'a> {
 impl SizeEstimator<'_> {
     /// Adds the size of these keys to `bytes`.
     fn keys(&self, key: &Bytes, range_end: &Bytes, bytes: usize) -> usize {
-        self.range(&Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() }, bytes)
+        self.range(
+            &Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() },
+            bytes,
+        )
     }
 
     fn range(&self, range: &Range, bytes: usize) -> usize {
-        if bytes >= self.cap { bytes } else { bytes + self.store.estimate_bytes(range, self.cap - bytes) }
+        if bytes >= self.cap {
+            bytes
+        } else {
+            bytes + self.store.estimate_bytes(range, self.cap - bytes)
+        }
     }
 
     /// Either branch may run, so count the larger.
@@ -79,11 +97,21 @@ impl SizeEstimator<'_> {
         operations.iter().fold(bytes, |bytes, operation| match &operation.operation {
             Some(Op::Range(range)) if range.count_only => bytes,
             // Sorting or filtering scans all keys in the range, regardless of the limit.
-            Some(Op::Range(range)) if (range.is_sorted() || range.is_filtered()) && bytes < self.cap => {
-                bytes + of_search(self.store, &Range { limit: 0, ..range.clone() }, range.limit, self.cap - bytes)
+            Some(Op::Range(range))
+                if (range.is_sorted() || range.is_filtered()) && bytes < self.cap =>
+            {
+                bytes
+                    + of_search(
+                        self.store,
+                        &Range { limit: 0, ..range.clone() },
+                        range.limit,
+                        self.cap - bytes,
+                    )
             }
             Some(Op::Range(range)) => self.range(range, bytes),
-            Some(Op::DeleteRange(delete)) if delete.prev_kv => self.keys(&delete.key, &delete.range_end, bytes),
+            Some(Op::DeleteRange(delete)) if delete.prev_kv => {
+                self.keys(&delete.key, &delete.range_end, bytes)
+            }
             Some(Op::Put(put)) if put.prev_kv => self.keys(&put.key, &Bytes::new(), bytes),
             Some(Op::Txn(nested)) => self.txn(&nested.0, bytes),
             _ => bytes,

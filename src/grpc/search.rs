@@ -20,14 +20,14 @@ use crate::access::Credentials;
 use crate::pb::inspect::{Found, SearchRequest, SearchResponse};
 use crate::server::Error;
 use bytes::Bytes;
-use matches::{Matches, Pattern};
 use futures::Stream;
-use throttle::SearchThrottle;
+use matches::{Matches, Pattern};
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::Store;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use throttle::SearchThrottle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -67,17 +67,28 @@ static SEARCH_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_SEARCHES_MAX)
 pub type SearchResponses = Pin<Box<dyn Stream<Item = Result<SearchResponse, Status>> + Send>>;
 
 /// Starts a search. Dropping the stream cancels it.
-pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest) -> Result<SearchResponses, Status> {
+pub async fn begin(
+    api: &Api,
+    credentials: &Credentials,
+    request: SearchRequest,
+) -> Result<SearchResponses, Status> {
     let left = match request.limit {
         0 => DEFAULT_LIMIT,
         limit @ 1..=RESULTS_MAX => limit,
-        _ => return Err(Status::invalid_argument(format!("invalid limit: a search returns up to {RESULTS_MAX} results"))),
+        _ => {
+            return Err(Status::invalid_argument(format!(
+                "invalid limit: a search returns up to {RESULTS_MAX} results"
+            )));
+        }
     };
     api.read_barrier(true).await?;
     // Require read permission for the whole prefix.
     let (key, range_end) = prefix_range(&request.prefix);
-    let permit = api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
-    let search_permit = SEARCH_PERMITS.try_acquire().map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+    let permit =
+        api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
+    let search_permit = SEARCH_PERMITS
+        .try_acquire()
+        .map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
     let key = if request.after.is_empty() { key } else { key.max(successor(&request.after)) };
     let scan = SearchScan {
         store: api.server.state.store(),
@@ -110,7 +121,8 @@ pub async fn begin(api: &Api, credentials: &Credentials, request: SearchRequest)
                 Some(Err(status)) => Err(status),
                 None => Err(Status::resource_exhausted("search aborted: its client was too slow")),
             };
-            let should_continue = message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
+            let should_continue =
+                message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
             Some((message, should_continue.then_some(messages)))
         }
     })))
@@ -174,7 +186,8 @@ impl SearchScan {
         let (began, mut throttle) = (Instant::now(), SearchThrottle::new(cancelled));
         let mut search = self.store.search(&self.range)?;
         let mut matches = Matches::new(self.left);
-        let (prefix, key_part, value_part) = (self.prefix, &mut self.key_part, &mut self.value_part);
+        let (prefix, key_part, value_part) =
+            (self.prefix, &mut self.key_part, &mut self.value_part);
         let mut wants = |key: &[u8]| key_part.find(&key[prefix..]).is_some();
         while search.rest().is_some() && throttle.should_continue() {
             search.scan_next(&mut wants, &mut |candidate| {
@@ -183,16 +196,28 @@ impl SearchScan {
             });
             // Without a value pattern, every pending key is a match.
             let results = matches.len() + if value_part.is_empty() { search.waiting() } else { 0 };
-            let is_batch_full = search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
+            let is_batch_full =
+                search.waiting() >= self.disk_keys || search.waiting_bytes() >= DISK_BYTES_MAX;
             // With many pending values, each message costs a read of nearly every frame.
-            let interval = if search.waiting() < DISK_KEYS { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL * 5 };
-            if results >= self.left || matches.is_full() || is_batch_full || began.elapsed() >= interval {
+            let interval = if search.waiting() < DISK_KEYS {
+                PROGRESS_INTERVAL
+            } else {
+                PROGRESS_INTERVAL * 5
+            };
+            if results >= self.left
+                || matches.is_full()
+                || is_batch_full
+                || began.elapsed() >= interval
+            {
                 break;
             }
         }
-        let (are_few, is_portion, reading) = (self.disk_keys == DISK_KEYS, search.waiting() >= DISK_KEYS, Instant::now());
-        let mut should_continue = || throttle.should_continue() && (are_few || reading.elapsed() < DISK_TIME_MAX);
-        let is_read = search.read(&mut |candidate| matches.check(candidate, value_part), &mut should_continue)?;
+        let (are_few, is_portion, reading) =
+            (self.disk_keys == DISK_KEYS, search.waiting() >= DISK_KEYS, Instant::now());
+        let mut should_continue =
+            || throttle.should_continue() && (are_few || reading.elapsed() < DISK_TIME_MAX);
+        let is_read = search
+            .read(&mut |candidate| matches.check(candidate, value_part), &mut should_continue)?;
         self.range.revision = search.revision();
         self.searched.bytes += matches.read_bytes;
         self.searched.took += began.elapsed();
@@ -202,7 +227,8 @@ impl SearchScan {
             return Ok(self.message(Vec::new(), Some(self.range.key.clone())));
         }
         if is_portion && !self.is_slow {
-            self.disk_keys = DISK_KEYS_MAX / (CONCURRENT_SEARCHES_MAX - SEARCH_PERMITS.available_permits()).max(1);
+            self.disk_keys = DISK_KEYS_MAX
+                / (CONCURRENT_SEARCHES_MAX - SEARCH_PERMITS.available_permits()).max(1);
         }
         self.searched.keys += search.keys() as u64;
         let (found, is_cut) = matches.into_found();
@@ -224,12 +250,21 @@ impl SearchScan {
     /// Builds a response. The search resumes at `rest`, unless it is complete or has hit a limit.
     fn message(&mut self, found: Vec<Found>, rest: Option<Bytes>) -> SearchResponse {
         self.left -= found.len();
-        let is_enough = self.left == 0 || self.searched.took >= WORK_TIME_MAX || self.searched.bytes >= READ_BYTES_MAX;
+        let is_enough = self.left == 0
+            || self.searched.took >= WORK_TIME_MAX
+            || self.searched.bytes >= READ_BYTES_MAX;
         // Until a key has been scanned there is no cursor to resume from.
         let done = rest.is_none() || is_enough && !self.last.is_empty();
         let next = if done && rest.is_some() { self.last.clone() } else { Bytes::new() };
         self.range.key = rest.unwrap_or_default();
         let (searched_keys, searched_bytes) = (self.searched.keys, self.searched.bytes);
-        SearchResponse { revision: self.range.revision, found, searched_keys, searched_bytes, done, next }
+        SearchResponse {
+            revision: self.range.revision,
+            found,
+            searched_keys,
+            searched_bytes,
+            done,
+            next,
+        }
     }
 }

@@ -44,7 +44,8 @@ pub type SnapshotResponses = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, 
 
 /// Starts a snapshot of this member's applied state.
 pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
-    let permit = tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
+    let permit =
+        tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
     let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("never closed");
     let pinned = api.server.consensus.pinned_state().await?;
     let header = api.header_since_v3_8(pinned.revision());
@@ -80,7 +81,12 @@ fn status_of(error: ExportError) -> Status {
     }
 }
 
-fn send(pinned: PinnedState, header: Option<ResponseHeader>, sender: &BlobSender, runtime: &Handle) -> Result<(u64, Duration), ExportError> {
+fn send(
+    pinned: PinnedState,
+    header: Option<ResponseHeader>,
+    sender: &BlobSender,
+    runtime: &Handle,
+) -> Result<(u64, Duration), ExportError> {
     let began = Instant::now();
     let export = Export::measure(pinned, &|| !sender.is_closed())?;
     let (bytes, version) = (export.bytes(), export.storage_version());
@@ -109,16 +115,27 @@ struct BlobWriter<'a> {
 impl BlobWriter<'_> {
     fn send(&mut self, blob: Vec<u8>) -> io::Result<()> {
         let (header, version) = (self.header, self.version.clone());
-        let response = SnapshotResponse { header, remaining_bytes: self.left, blob: Bytes::from(blob), version };
+        let response = SnapshotResponse {
+            header,
+            remaining_bytes: self.left,
+            blob: Bytes::from(blob),
+            version,
+        };
         let sent = match self.sender.try_reserve() {
             Ok(slot) => {
                 slot.send(Ok(response));
                 return Ok(());
             }
             Err(_) => {
-                let (began, allowed) = (Instant::now(), STALL_TIMEOUT + Duration::from_secs((self.bytes - self.left) / MIN_BYTES_PER_SEC));
+                let (began, allowed) = (
+                    Instant::now(),
+                    STALL_TIMEOUT
+                        + Duration::from_secs((self.bytes - self.left) / MIN_BYTES_PER_SEC),
+                );
                 let timeout = STALL_TIMEOUT.min(allowed.saturating_sub(self.waited));
-                let sent = self.runtime.block_on(tokio::time::timeout(timeout, self.sender.send(Ok(response))));
+                let sent = self
+                    .runtime
+                    .block_on(tokio::time::timeout(timeout, self.sender.send(Ok(response))));
                 self.waited += began.elapsed();
                 sent
             }

@@ -25,7 +25,10 @@ pub fn mirror_compression(headers: &mut HeaderMap) {
 
 /// Translates a tonic decode error into grpc-go's; `None` for any other status.
 pub fn decode_error(status: &Status, message_kind: MessageKind) -> Option<Status> {
-    if !matches!(status.code(), Code::Internal | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented) {
+    if !matches!(
+        status.code(),
+        Code::Internal | Code::OutOfRange | Code::ResourceExhausted | Code::Unimplemented
+    ) {
         return None;
     }
     let message = status.message();
@@ -37,20 +40,26 @@ pub fn decode_error(status: &Status, message_kind: MessageKind) -> Option<Status
         .or_else(|| too_large_unpacked(message).map(Status::resource_exhausted))
         .or_else(|| malformed(message, message_kind).map(Status::internal))
         .or_else(|| unknown_encoding(message).map(Status::unimplemented))
-        .or_else(|| (message == "Unexpected EOF decoding stream.").then(|| Status::unknown("unexpected EOF")))
+        .or_else(|| {
+            (message == "Unexpected EOF decoding stream.")
+                .then(|| Status::unknown("unexpected EOF"))
+        })
 }
 
 /// Translates tonic's error for an oversized message.
 fn too_large(message: &str) -> Option<String> {
-    let numbers = message.strip_prefix("Error, decoded message length too large: found ")?.strip_suffix(" bytes")?;
+    let numbers = message
+        .strip_prefix("Error, decoded message length too large: found ")?
+        .strip_suffix(" bytes")?;
     let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;
     Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
 /// Translates tonic's error for a message that is oversized after decompression.
 fn too_large_unpacked(message: &str) -> Option<String> {
-    let limit =
-        message.strip_prefix("Error decompressing: size limit, of ")?.strip_suffix(" bytes, exceeded while decompressing message")?;
+    let limit = message
+        .strip_prefix("Error decompressing: size limit, of ")?
+        .strip_suffix(" bytes, exceeded while decompressing message")?;
     Some(format!("grpc: received message after decompression larger than max {limit}"))
 }
 
@@ -81,11 +90,15 @@ fn malformed(message: &str, message_kind: MessageKind) -> Option<String> {
         let flag = flag.split(' ').next().unwrap_or_default();
         return Some(format!("grpc: received unexpected payload format {flag}"));
     }
-    message.strip_prefix("Error decompressing: ").map(|detail| format!("grpc: failed to decompress the message: {detail}"))
+    message
+        .strip_prefix("Error decompressing: ")
+        .map(|detail| format!("grpc: failed to decompress the message: {detail}"))
 }
 
 fn unknown_encoding(message: &str) -> Option<String> {
-    let encoding = message.strip_prefix("Content is compressed with `")?.strip_suffix("` which isn't supported")?;
+    let encoding = message
+        .strip_prefix("Content is compressed with `")?
+        .strip_suffix("` which isn't supported")?;
     Some(format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}"))
 }
 
@@ -94,7 +107,9 @@ pub fn unknown_path(path: &str, has_service: impl FnOnce(&str) -> bool) -> Statu
     let bare = path.strip_prefix('/').unwrap_or(path);
     Status::unimplemented(match bare.rsplit_once('/') {
         None => format!("malformed method name: {path:?}"),
-        Some((service, method)) if has_service(service) => format!("unknown method {method} for service {service}"),
+        Some((service, method)) if has_service(service) => {
+            format!("unknown method {method} for service {service}")
+        }
         Some((service, _)) => format!("unknown service {service}"),
     })
 }
@@ -112,7 +127,9 @@ pub enum ContentType {
 
 /// Classifies a request's content type.
 pub fn content_type(headers: &HeaderMap) -> ContentType {
-    let rest = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    let rest = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     match rest {
         Some([] | [b'+' | b';', ..]) => ContentType::Grpc,
         Some(_) => ContentType::Unsupported,
@@ -123,7 +140,10 @@ pub fn content_type(headers: &HeaderMap) -> ContentType {
 /// Rejects a content type with grpc-go's message.
 pub fn unsupported_type(headers: &HeaderMap) -> Response<tonic::body::Body> {
     let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    let status = Status::invalid_argument(format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(kind)));
+    let status = Status::invalid_argument(format!(
+        "invalid gRPC request content-type {:?}",
+        String::from_utf8_lossy(kind)
+    ));
     let mut response = status.into_http();
     *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     response
@@ -142,28 +162,51 @@ mod tests {
 
     #[test]
     fn oversized_messages_get_grpc_go_errors() {
-        let tonic = Status::out_of_range("Error, decoded message length too large: found 3000000 bytes, the limit is: 2097152 bytes");
-        assert_eq!(
-            translated(tonic, MessageKind::Request),
-            (Code::ResourceExhausted, "grpc: received message larger than max (3000000 vs. 2097152)".into())
+        let tonic = Status::out_of_range(
+            "Error, decoded message length too large: found 3000000 bytes, the limit is: \
+             2097152 bytes",
         );
-        let tonic = Status::resource_exhausted("Error decompressing: size limit, of 2097152 bytes, exceeded while decompressing message");
         assert_eq!(
             translated(tonic, MessageKind::Request),
-            (Code::ResourceExhausted, "grpc: received message after decompression larger than max 2097152".into())
+            (
+                Code::ResourceExhausted,
+                "grpc: received message larger than max (3000000 vs. 2097152)".into()
+            )
+        );
+        let tonic = Status::resource_exhausted(
+            "Error decompressing: size limit, of 2097152 bytes, exceeded while decompressing \
+             message",
+        );
+        assert_eq!(
+            translated(tonic, MessageKind::Request),
+            (
+                Code::ResourceExhausted,
+                "grpc: received message after decompression larger than max 2097152".into()
+            )
         );
     }
 
     #[test]
     fn malformed_messages_get_grpc_go_errors() {
-        let decode = || Status::internal("failed to decode Protobuf message: RangeRequest.key: buffer underflow");
+        let decode = || {
+            Status::internal(
+                "failed to decode Protobuf message: RangeRequest.key: buffer underflow",
+            )
+        };
         let text = "proto: cannot parse invalid wire-format data";
-        assert_eq!(translated(decode(), MessageKind::Request), (Code::Internal, format!("grpc: error unmarshalling request: {text}")));
+        assert_eq!(
+            translated(decode(), MessageKind::Request),
+            (Code::Internal, format!("grpc: error unmarshalling request: {text}"))
+        );
         assert_eq!(
             translated(decode(), MessageKind::Stream),
             (Code::Internal, format!("grpc: failed to unmarshal the received message: {text}"))
         );
-        for innocent in [Status::cancelled("x"), Status::internal("x"), Status::unimplemented("auth is not implemented yet")] {
+        for innocent in [
+            Status::cancelled("x"),
+            Status::internal("x"),
+            Status::unimplemented("auth is not implemented yet"),
+        ] {
             assert!(decode_error(&innocent, MessageKind::Request).is_none());
         }
     }
@@ -171,7 +214,8 @@ mod tests {
     #[test]
     fn deeply_nested_txns_have_too_many_operations() {
         let request = (0..400).fold(TxnRequest::default(), |inner, _| {
-            let request = Some(request_op::Request::RequestTxn(rusd_storage::command::Nested(inner)));
+            let request =
+                Some(request_op::Request::RequestTxn(rusd_storage::command::Nested(inner)));
             TxnRequest { success: vec![RequestOp { request }], ..TxnRequest::default() }
         });
         let error = TxnRequest::decode(&request.encode_to_vec()[..]).expect_err("there is a bound");
@@ -182,8 +226,13 @@ mod tests {
 
     #[test]
     fn unknown_paths_are_classified() {
-        let text = |path: &str| unknown_path(path, |service| service == "etcdserverpb.KV").message().to_string();
-        assert_eq!(text("/etcdserverpb.KV/Nope"), "unknown method Nope for service etcdserverpb.KV");
+        let text = |path: &str| {
+            unknown_path(path, |service| service == "etcdserverpb.KV").message().to_string()
+        };
+        assert_eq!(
+            text("/etcdserverpb.KV/Nope"),
+            "unknown method Nope for service etcdserverpb.KV"
+        );
         assert_eq!(text("/a/b/c"), "unknown service a/b");
         assert_eq!(text("/Range"), "malformed method name: \"/Range\"");
     }
@@ -197,7 +246,8 @@ mod tests {
             ("application/grpc-web", ContentType::Unsupported),
             ("application/json", ContentType::Other),
         ] {
-            let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(text))]);
+            let headers =
+                HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(text))]);
             assert_eq!(content_type(&headers), kind, "{text}");
         }
         assert_eq!(content_type(&HeaderMap::new()), ContentType::Other);

@@ -31,7 +31,10 @@ type WatchResponses = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status
 impl pb::watch_server::Watch for Api {
     type WatchStream = WatchResponses;
 
-    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<tonic::Response<WatchResponses>, Status> {
+    async fn watch(
+        &self,
+        request: Request<Streaming<pb::WatchRequest>>,
+    ) -> Result<tonic::Response<WatchResponses>, Status> {
         let parent_span = child_spans::parent_span(&request);
         let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let (credentials, requests) = unpack(request);
@@ -42,7 +45,15 @@ impl pb::watch_server::Watch for Api {
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
         let requests = Some(RequestReader::new(requests));
-        let session = WatchSession { api: self.clone(), credentials, caller, stream, requests, parent_span, steps: HashMap::new() };
+        let session = WatchSession {
+            api: self.clone(),
+            credentials,
+            caller,
+            stream,
+            requests,
+            parent_span,
+            steps: HashMap::new(),
+        };
         let responses = futures::stream::unfold(Some(session), |session| async move {
             let mut session = session?;
             match session.next().await {
@@ -97,12 +108,19 @@ impl WatchSession {
             Some(RequestUnion::CreateRequest(create)) => {
                 // etcd checks the key it will use and the range end as it came.
                 let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
-                match self.api.access.read(&self.credentials, |may| may.may_read(key, &create.range_end)).await {
+                match self
+                    .api
+                    .access
+                    .read(&self.credentials, |may| may.may_read(key, &create.range_end))
+                    .await
+                {
                     // As in etcd, the permission is not checked again: a watch outlives its token
                     // and revoked permissions.
                     Ok(_) => {
                         self.identify_client().await;
-                        self.caller.iter().for_each(|caller| caller.client().samples.record("Watch", key, false));
+                        self.caller
+                            .iter()
+                            .for_each(|caller| caller.client().samples.record("Watch", key, false));
                         let span = child_spans::watch(self.parent_span.as_ref(), &create);
                         let id = self.stream.create(decode(create));
                         self.steps.extend(id.zip(span));
@@ -133,7 +151,9 @@ impl WatchSession {
     }
 }
 
-async fn next_request(requests: &mut Option<RequestReader<pb::WatchRequest>>) -> Result<Option<pb::WatchRequest>, Status> {
+async fn next_request(
+    requests: &mut Option<RequestReader<pb::WatchRequest>>,
+) -> Result<Option<pb::WatchRequest>, Status> {
     match requests {
         Some(requests) => requests.next().await,
         None => std::future::pending().await,
@@ -166,7 +186,8 @@ fn decode(create: pb::WatchCreateRequest) -> CreateRequest {
 }
 
 fn encode(response: Response, api: &Api) -> pb::WatchResponse {
-    let events = response.events().iter().map(|event| encode_event(event, response.prev_kv)).collect();
+    let events =
+        response.events().iter().map(|event| encode_event(event, response.prev_kv)).collect();
     pb::WatchResponse {
         header: api.header_exactly(response.revision),
         watch_id: response.watch_id,
@@ -196,12 +217,16 @@ mod tests {
     #[test]
     fn cancel_reasons_match_go() {
         let denied = Status::new(Code::PermissionDenied, "etcdserver: permission denied");
-        assert_eq!(reason(&denied), "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+        assert_eq!(
+            reason(&denied),
+            "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+        );
     }
 
     #[test]
     fn unknown_filters_are_ignored() {
-        let create = pb::WatchCreateRequest { filters: vec![1, 7], ..pb::WatchCreateRequest::default() };
+        let create =
+            pb::WatchCreateRequest { filters: vec![1, 7], ..pb::WatchCreateRequest::default() };
         assert_eq!(decode(create).filters, Filters { no_put: false, no_delete: true });
     }
 }

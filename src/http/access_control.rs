@@ -4,12 +4,12 @@
 
 use super::plain_text;
 use super::serve::ConnInfo;
-use rusd_gocompat::quote;
 use crate::server::Server;
 use axum::extract::Request;
 use axum::response::Response;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, StatusCode, Uri, header};
+use rusd_gocompat::quote;
 use std::sync::Arc;
 
 /// Path prefix of the JSON gateway.
@@ -31,8 +31,13 @@ impl AccessControl {
 
     /// Returns `None` to admit a request, or the response that rejects it.
     pub fn check(&self, conn: &ConnInfo, request: &mut Request) -> Option<Response> {
-        let legacy_rest = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
-        if let Some(Ok(path)) = legacy_rest.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}"))) {
+        let legacy_rest = request
+            .uri()
+            .path_and_query()
+            .and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
+        if let Some(Ok(path)) =
+            legacy_rest.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}")))
+        {
             let mut parts = request.uri().clone().into_parts();
             parts.path_and_query = Some(path);
             *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
@@ -40,15 +45,24 @@ impl AccessControl {
         if !conn.is_tls {
             return self.check_host(request);
         }
-        let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
-        (self.has_cert_user(conn) && request.uri().path().starts_with(GATEWAY)).then(|| plain_text(StatusCode::BAD_REQUEST, text))
+        let text = "CommonName of client sending a request against gateway will be ignored and not \
+             used as expected\n";
+        (self.has_cert_user(conn) && request.uri().path().starts_with(GATEWAY))
+            .then(|| plain_text(StatusCode::BAD_REQUEST, text))
     }
 
     /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
     /// through a browser, but cannot forge the `Host` header.
     fn check_host(&self, request: &Request) -> Option<Response> {
         let field = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-        let host = without_port(request.uri().authority().map(|authority| authority.as_str()).or(field).unwrap_or_default());
+        let host = without_port(
+            request
+                .uri()
+                .authority()
+                .map(|authority| authority.as_str())
+                .or(field)
+                .unwrap_or_default(),
+        );
         if is_listed(&self.server.config.host_whitelist, host) {
             return None;
         }
@@ -57,12 +71,11 @@ impl AccessControl {
         Some(plain_text(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
-                "\netcd received your request, but the Host header was unrecognized.\n\n\
-                To fix this, choose one of the following options:\n\
-                - Enable TLS, then any HTTPS request will be allowed.\n\
-                - Add the hostname you want to use to the whitelist in settings.\n  \
-                - e.g. etcd --host-whitelist {quoted}\n\n\
-                This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n\n"
+                "\netcd received your request, but the Host header was unrecognized.\n\nTo fix \
+                 this, choose one of the following options:\n- Enable TLS, then any HTTPS \
+                 request will be allowed.\n- Add the hostname you want to use to the whitelist \
+                 in settings.\n  - e.g. etcd --host-whitelist {quoted}\n\nThis requirement has \
+                 been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n\n"
             ),
         ))
     }
@@ -70,8 +83,15 @@ impl AccessControl {
     /// Whether the client certificate names a user, as whom a gRPC request would be authenticated.
     fn has_cert_user(&self, conn: &ConnInfo) -> bool {
         let config = &self.server.config;
-        let named = conn.remote.certificate.as_ref().is_some_and(|certificate| !certificate.common_name.is_empty());
-        named && config.gateway && config.security.clients.settings.client_cert_auth && self.server.state.is_auth_enabled()
+        let named = conn
+            .remote
+            .certificate
+            .as_ref()
+            .is_some_and(|certificate| !certificate.common_name.is_empty());
+        named
+            && config.gateway
+            && config.security.clients.settings.client_cert_auth
+            && self.server.state.is_auth_enabled()
     }
 
     /// Returns the `Access-Control-Allow-Origin` value for this origin; `None` if it is not
@@ -81,16 +101,24 @@ impl AccessControl {
         if origins.is_empty() || origins.iter().any(|origin| origin == "*") {
             return Some(HeaderValue::from_static("*"));
         }
-        origin.filter(|origin| origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes())).cloned()
+        origin
+            .filter(|origin| origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()))
+            .cloned()
     }
 }
 
 /// Adds the CORS headers.
 pub fn add_cors_headers(origin: HeaderValue, response: &mut Response) {
     let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+    );
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("accept, content-type, authorization"),
+    );
 }
 
 fn is_listed(allowed: &[String], one: &str) -> bool {

@@ -32,14 +32,20 @@ struct ConnLimiter {
 
 impl ConnLimiter {
     fn of(files: usize) -> Self {
-        let capacity = files.saturating_sub(RESERVED_FDS).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
+        let capacity =
+            files.saturating_sub(RESERVED_FDS).max(files / 2).clamp(8, Semaphore::MAX_PERMITS);
         let clients_max = capacity - capacity / 8;
-        Self { all: Arc::new(Semaphore::new(capacity)), clients: Arc::new(Semaphore::new(clients_max)), clients_max }
+        Self {
+            all: Arc::new(Semaphore::new(capacity)),
+            clients: Arc::new(Semaphore::new(clients_max)),
+            clients_max,
+        }
     }
 
     async fn acquire(&self, kind: ConnKind) -> ConnPermit {
         let mut permits = Vec::with_capacity(2);
-        let wanted = if kind == ConnKind::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
+        let wanted =
+            if kind == ConnKind::Client { &[&self.clients, &self.all][..] } else { &[&self.all] };
         for semaphore in wanted {
             permits.push(Arc::clone(semaphore).acquire_owned().await.expect("never closed"));
         }
@@ -81,9 +87,13 @@ mod tests {
             clients.push(permit);
         }
         assert_eq!(clients.len(), 140);
-        let peers: Vec<_> = std::iter::from_fn(|| limiter.acquire(ConnKind::Other).now_or_never()).collect();
+        let peers: Vec<_> =
+            std::iter::from_fn(|| limiter.acquire(ConnKind::Other).now_or_never()).collect();
         assert_eq!(peers.len(), 20);
         clients.pop();
-        assert!(limiter.acquire(ConnKind::Client).now_or_never().is_some(), "a released permit is available again");
+        assert!(
+            limiter.acquire(ConnKind::Client).now_or_never().is_some(),
+            "a released permit is available again"
+        );
     }
 }

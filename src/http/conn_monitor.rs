@@ -67,7 +67,9 @@ const METHODS: [&[u8]; 7] = [b"GET ", b"POST", b"HEAD", b"PUT ", b"OPTI", b"DELE
 
 impl RequestHead {
     fn note(&mut self, bytes: &[u8]) {
-        if std::mem::take(&mut self.is_next) && !METHODS.iter().any(|method| bytes.starts_with(method)) {
+        if std::mem::take(&mut self.is_next)
+            && !METHODS.iter().any(|method| bytes.starts_with(method))
+        {
             self.line_ends = 2;
         }
         if self.line_ends == 2 {
@@ -92,7 +94,15 @@ impl RequestHead {
 impl<I> MonitoredConn<I> {
     /// Wraps a connection that has not been read from.
     pub fn new(io: I) -> (Self, ConnObserver<I>) {
-        let state = MonitorState { io, read: 0, is_protocol_known: false, head: None, ahead: Vec::new(), has_reader: false, is_closed: false };
+        let state = MonitorState {
+            io,
+            read: 0,
+            is_protocol_known: false,
+            head: None,
+            ahead: Vec::new(),
+            has_reader: false,
+            is_closed: false,
+        };
         let state = Arc::new(Mutex::new(state));
         (Self(state.clone()), ConnObserver(state))
     }
@@ -120,20 +130,29 @@ impl<I> MonitorState<I> {
     /// Records a response. The next request header follows it, unless it switches protocols.
     fn note_response(&mut self, bytes: &[u8]) {
         if self.head.is_some() {
-            self.head = (!bytes.starts_with(b"HTTP/1.1 101 ")).then(|| RequestHead { is_next: true, ..RequestHead::default() });
+            self.head = (!bytes.starts_with(b"HTTP/1.1 101 "))
+                .then(|| RequestHead { is_next: true, ..RequestHead::default() });
         }
     }
 }
 
 impl<I: AsyncRead + Unpin> MonitorState<I> {
-    fn poll_next(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if !self.ahead.is_empty() {
             let size = self.ahead.len().min(buffer.remaining());
             buffer.put_slice(&self.ahead[..size]);
             self.ahead.drain(..size);
             return Poll::Ready(Ok(()));
         }
-        if self.is_closed { Poll::Ready(Ok(())) } else { Pin::new(&mut self.io).poll_read(cx, buffer) }
+        if self.is_closed {
+            Poll::Ready(Ok(()))
+        } else {
+            Pin::new(&mut self.io).poll_read(cx, buffer)
+        }
     }
 }
 
@@ -166,7 +185,11 @@ impl<I: AsyncRead + Unpin> ConnObserver<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for MonitoredConn<I> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let state = &mut *self.0.lock();
         let before = buffer.filled().len();
         let read = state.poll_next(cx, buffer);
@@ -181,14 +204,21 @@ impl<I: AsyncRead + Unpin> AsyncRead for MonitoredConn<I> {
         }
         if let Some(deadline) = state.head.as_mut().and_then(|head| head.deadline.as_mut()) {
             ready!(deadline.as_mut().poll(cx));
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request header")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out reading the request header",
+            )));
         }
         Poll::Pending
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for MonitoredConn<I> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let state = &mut *self.0.lock();
         state.note_response(bytes);
         Pin::new(&mut state.io).poll_write(cx, bytes)
@@ -199,7 +229,11 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for MonitoredConn<I> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0.lock().io).poll_shutdown(cx)
     }
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let state = &mut *self.0.lock();
         state.note_response(slices.first().map_or(&[], |slice| slice));
         Pin::new(&mut state.io).poll_write_vectored(cx, slices)
@@ -228,7 +262,10 @@ mod tests {
         }
         client.write_all(b"1f\r\n{\"progress_request\":{}}").await.expect("room");
         assert!(server.read(&mut buffer).await.expect("more of a body") > 0);
-        assert!(tokio::time::timeout(100 * HEADER_TIMEOUT, server.read(&mut buffer)).await.is_err(), "a stream may be silent");
+        assert!(
+            tokio::time::timeout(100 * HEADER_TIMEOUT, server.read(&mut buffer)).await.is_err(),
+            "a stream may be silent"
+        );
         server.write_all(b"5\r\n{}").await.expect("room");
         client.write_all(b"GET / HTTP/1.1\r\nHost:").await.expect("room");
         assert!(server.read(&mut buffer).await.expect("half of it") > 0);
@@ -267,7 +304,10 @@ mod tests {
         client.write_all(b"GET / HTTP/1.1\r\n\r\nmore than that").await.expect("room");
         assert_eq!(server.read(&mut buffer).await.expect("a begin"), 16);
         let closed = || std::future::poll_fn(|cx| observer.poll_closed(cx));
-        assert!(futures::poll!(std::pin::pin!(closed())).is_pending(), "the client is still connected");
+        assert!(
+            futures::poll!(std::pin::pin!(closed())).is_pending(),
+            "the client is still connected"
+        );
         drop(client);
         closed().await;
         let mut rest = Vec::new();

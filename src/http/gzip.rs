@@ -30,11 +30,14 @@ fn gzip(text: &[u8]) -> io::Result<Vec<u8>> {
 /// Whether a client prefers gzip, by the rules of Prometheus' Go library: a tie means no
 /// compression.
 fn prefers_gzip(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let values =
+        headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     let (mut gzip, mut identity) = (0.0_f32, 0.0_f32);
     for accepted in values.flat_map(|value| value.split(',')) {
         let (name, weight) = accepted.split_once(';').unwrap_or((accepted, "q=1"));
-        let Some(Ok(weight)) = weight.trim().strip_prefix("q=").map(str::parse::<f32>) else { continue };
+        let Some(Ok(weight)) = weight.trim().strip_prefix("q=").map(str::parse::<f32>) else {
+            continue;
+        };
         let name = name.trim();
         if name == "gzip" || name == "*" {
             gzip = gzip.max(weight);

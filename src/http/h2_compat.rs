@@ -50,12 +50,21 @@ pub struct H2Compat<I> {
 impl<I> H2Compat<I> {
     /// Wraps a connection that has not been read from.
     pub fn new(io: I) -> Self {
-        Self { io, frames: Some(FrameRewriter { preface: PREFACE, left: 0 }), held: Vec::new(), seen: 0 }
+        Self {
+            io,
+            frames: Some(FrameRewriter { preface: PREFACE, left: 0 }),
+            held: Vec::new(),
+            seen: 0,
+        }
     }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for H2Compat<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
             if this.seen > 0 {
@@ -69,7 +78,9 @@ impl<I: AsyncRead + Unpin> AsyncRead for H2Compat<I> {
                 }
                 return Poll::Ready(Ok(()));
             }
-            let Some(frames) = &mut this.frames else { return Pin::new(&mut this.io).poll_read(cx, buffer) };
+            let Some(frames) = &mut this.frames else {
+                return Pin::new(&mut this.io).poll_read(cx, buffer);
+            };
             if this.held.is_empty() {
                 let before = buffer.filled().len();
                 ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
@@ -91,14 +102,19 @@ impl<I: AsyncRead + Unpin> AsyncRead for H2Compat<I> {
                 this.held.extend_from_slice(more.filled());
                 // At EOF the held bytes can never be completed.
                 let is_end = more.filled().is_empty();
-                this.seen = frames.rewrite(&mut this.held).filter(|_| !is_end).unwrap_or(this.held.len());
+                this.seen =
+                    frames.rewrite(&mut this.held).filter(|_| !is_end).unwrap_or(this.held.len());
             }
         }
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for H2Compat<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -133,13 +149,17 @@ impl FrameRewriter {
             if at == data.len() {
                 return Some(at);
             }
-            let Some((head, payload)) = data[at..].split_at_mut_checked(FRAME_HEADER_BYTES) else { return Some(at) };
+            let Some((head, payload)) = data[at..].split_at_mut_checked(FRAME_HEADER_BYTES) else {
+                return Some(at);
+            };
             let size = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
             match head[3] {
                 DATA if size == 0 && head[4] & (END_STREAM | PADDED) == 0 => head[3] = UNKNOWN_TYPE,
                 HEADERS => {
                     let here = payload.len().min(size);
-                    if rewrite(&mut payload[..here], &mut head[4]).is_none() && here < size.min(HELD_BACK_MAX) {
+                    if rewrite(&mut payload[..here], &mut head[4]).is_none()
+                        && here < size.min(HELD_BACK_MAX)
+                    {
                         return Some(at);
                     }
                 }
@@ -184,12 +204,17 @@ fn rewrite(block: &mut [u8], flags: &mut u8) -> Option<()> {
                     }
                 };
                 let value = text(block, &mut at)?;
-                if name.as_ref().is_none_or(|name| name.read(block).is_some_and(|name| name == b":authority")) {
+                if name
+                    .as_ref()
+                    .is_none_or(|name| name.read(block).is_some_and(|name| name == b":authority"))
+                {
                     value.rewrite(block);
                     // An empty authority is never valid, so rename the field to `set-cookie`, which
                     // has the same length and no meaning in a request. This works only if it
                     // follows method, scheme and path.
-                    if let Some(HpackString { range, is_huffman: false }) = name.filter(|_| value.range.is_empty()) {
+                    if let Some(HpackString { range, is_huffman: false }) =
+                        name.filter(|_| value.range.is_empty())
+                    {
                         block[range].copy_from_slice(b"set-cookie");
                     }
                     return Some(());
@@ -261,7 +286,10 @@ fn number(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
 
 /// Number of symbols with a code of 1, 2, 3... bits (RFC 7541, appendix B). The Huffman code is
 /// canonical, so these counts determine it.
-const CODE_COUNTS: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 3];
+const CODE_COUNTS: [u32; 30] = [
+    0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29,
+    0, 3,
+];
 /// The symbols with the shortest codes, in code order. No others are valid in an authority.
 const SYMBOLS: &[u8; 95] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
 
@@ -291,8 +319,13 @@ fn huffman_decode(bytes: &[u8]) -> Option<Vec<u8>> {
 /// Fills `bytes` exactly with the codes of this many symbols. Codes of five to eight bits suffice:
 /// a string is Huffman-coded only if that shortens it, and no code is under five bits.
 fn huffman_fill(symbols: usize, bytes: &mut [u8]) {
-    const SOME: [(u32, u32); 4] = [(0b0_0011, 5), (0b10_0011, 6), (0b111_0101, 7), (0b1111_1100, 8)];
-    let Some(mut beyond) = (bytes.len() * 8).checked_sub(symbols * 5).filter(|beyond| *beyond <= symbols * 3) else { return };
+    const SOME: [(u32, u32); 4] =
+        [(0b0_0011, 5), (0b10_0011, 6), (0b111_0101, 7), (0b1111_1100, 8)];
+    let Some(mut beyond) =
+        (bytes.len() * 8).checked_sub(symbols * 5).filter(|beyond| *beyond <= symbols * 3)
+    else {
+        return;
+    };
     let (mut codes, mut bits, mut at) = (0, 0, 0);
     for _ in 0..symbols {
         let more = beyond.min(3);
@@ -339,7 +372,9 @@ mod tests {
             bits.extend((0..length).rev().map(|at| code >> at & 1 == 1));
         }
         bits.resize(bits.len().next_multiple_of(8), true);
-        bits.chunks(8).map(|byte| byte.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit))).collect()
+        bits.chunks(8)
+            .map(|byte| byte.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit)))
+            .collect()
     }
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -350,13 +385,23 @@ mod tests {
     #[test]
     fn huffman_code_matches_the_examples() {
         for (text, bytes) in [
-            ("www.example.com", &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff][..]),
+            (
+                "www.example.com",
+                &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff][..],
+            ),
             ("no-cache", &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf]),
         ] {
             assert_eq!((&*encoded(text), huffman_decode(bytes)), (bytes, Some(text.into())));
         }
-        let german = [0xf7, 0xff, 0xfc, 0x7f, 0xff, 0xf8, 0x58, 0x62, 0x4e, 0xb9, 0x7c, 0x8e, 0x9a, 0xe8, 0x2f];
-        assert_eq!(huffman_decode(&german).as_deref(), Some(&b"z\0\0rich.example"[..]), "non-ASCII symbols are only counted");
+        let german = [
+            0xf7, 0xff, 0xfc, 0x7f, 0xff, 0xf8, 0x58, 0x62, 0x4e, 0xb9, 0x7c, 0x8e, 0x9a, 0xe8,
+            0x2f,
+        ];
+        assert_eq!(
+            huffman_decode(&german).as_deref(),
+            Some(&b"z\0\0rich.example"[..]),
+            "non-ASCII symbols are only counted"
+        );
         assert_eq!(huffman_decode(&[0b1111_1110]), None, "a code without its end");
         assert_eq!(huffman_decode(&[0xff; 5]), None, "no symbol has this code");
         for symbols in 1_usize..40 {
@@ -364,7 +409,10 @@ mod tests {
                 let mut some = vec![0; bytes];
                 huffman_fill(symbols, &mut some);
                 let text = huffman_decode(&some).expect("it is well-formed");
-                assert!(text.len() == symbols && Authority::try_from(&text[..]).is_ok(), "{symbols} in {bytes}: {text:?}");
+                assert!(
+                    text.len() == symbols && Authority::try_from(&text[..]).is_ok(),
+                    "{symbols} in {bytes}: {text:?}"
+                );
             }
         }
     }
@@ -381,7 +429,11 @@ mod tests {
         fn field(&mut self, literal: Vec<u8>, size: usize) -> Vec<u8> {
             if let Some(at) = self.table.iter().position(|(known, _)| *known == literal) {
                 let number = 62 + at;
-                return if number < 127 { vec![0x80 | number as u8] } else { vec![0xff, (number - 127) as u8] };
+                return if number < 127 {
+                    vec![0x80 | number as u8]
+                } else {
+                    vec![0xff, (number - 127) as u8]
+                };
             }
             self.table.insert(0, (literal.clone(), 32 + size));
             while self.table.iter().map(|(_, size)| size).sum::<usize>() > 4096 {
@@ -390,24 +442,42 @@ mod tests {
             literal
         }
 
-        fn call(&mut self, number: u32, authority: &str, is_huffman: bool, is_named: bool) -> Vec<u8> {
+        fn call(
+            &mut self,
+            number: u32,
+            authority: &str,
+            is_huffman: bool,
+            is_named: bool,
+        ) -> Vec<u8> {
             let text = |text: &str, is_huffman: bool| match is_huffman {
                 true => [vec![0x80 | encoded(text).len() as u8], encoded(text)].concat(),
                 false => [&[text.len() as u8], text.as_bytes()].concat(),
             };
-            let name = if is_named { [vec![0x40], text(":authority", is_huffman)].concat() } else { vec![0x41] };
+            let name = if is_named {
+                [vec![0x40], text(":authority", is_huffman)].concat()
+            } else {
+                vec![0x41]
+            };
             let authority = match authority {
                 "" if !is_named => vec![0x81],
                 _ => self.field([name, text(authority, is_huffman)].concat(), 10 + authority.len()),
             };
             let changes = number.to_string();
-            let changing = self.field([vec![0x40], text("x", false), text(&changes, false)].concat(), 1 + changes.len());
+            let changing = self.field(
+                [vec![0x40], text("x", false), text(&changes, false)].concat(),
+                1 + changes.len(),
+            );
             let block = match is_named {
                 false => [vec![0x83], authority, vec![0x86, 0x84], changing].concat(),
                 true => [vec![0x83, 0x86, 0x84], authority, changing].concat(),
             };
             let id = 2 * number + 1;
-            [frame(HEADERS, 4, id, &block), frame(DATA, 0, id, &[]), frame(DATA, END_STREAM, id, b"x")].concat()
+            [
+                frame(HEADERS, 4, id, &block),
+                frame(DATA, 0, id, &[]),
+                frame(DATA, END_STREAM, id, b"x"),
+            ]
+            .concat()
         }
     }
 
@@ -422,20 +492,29 @@ mod tests {
             async move {
                 let (parts, body) = request.into_parts();
                 let body = body.collect().await.expect("a whole body").to_bytes();
-                sender.send((parts.headers["x"].to_str().expect("a number").to_owned(), body)).expect("the test waits");
+                sender
+                    .send((parts.headers["x"].to_str().expect("a number").to_owned(), body))
+                    .expect("the test waits");
                 Ok::<_, Infallible>(Response::new(Empty::<bytes::Bytes>::new()))
             }
         });
-        let server =
-            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(H2Compat::new(server)), service);
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(H2Compat::new(server)), service);
         let server = tokio::spawn(server);
         let (mut responses, mut requests) = tokio::io::split(client);
-        let reader = tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
+        let reader =
+            tokio::spawn(
+                async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await },
+            );
         requests.write_all(&[PREFACE, &frame(4, 0, 0, &[])].concat()).await.expect("it reads");
         let mut table = Client::default();
         for number in 0..CALLS {
-            requests.write_all(&table.call(number, authority, is_huffman, is_named)).await.expect("it reads");
-            let (seen, body) = arrived.recv().await.unwrap_or_else(|| panic!("{authority:?} ends the connection"));
+            requests
+                .write_all(&table.call(number, authority, is_huffman, is_named))
+                .await
+                .expect("it reads");
+            let (seen, body) =
+                arrived.recv().await.unwrap_or_else(|| panic!("{authority:?} ends the connection"));
             assert_eq!((seen, &body[..]), (number.to_string(), &b"x"[..]), "{authority:?}");
         }
         server.abort();
@@ -481,10 +560,16 @@ mod tests {
         };
         for _ in 0..20_000 {
             let size = random() as usize % 60;
-            let payload: Vec<u8> = (0..size).map(|_| random() as u8 & [0xff, 0x7f, 0x41][random() as usize % 3]).collect();
+            let payload: Vec<u8> = (0..size)
+                .map(|_| random() as u8 & [0xff, 0x7f, 0x41][random() as usize % 3])
+                .collect();
             let mut bytes = [PREFACE, &frame(HEADERS, random() as u8, 1, &payload)].concat();
             let mut frames = FrameRewriter { preface: PREFACE, left: 0 };
-            assert_eq!(frames.rewrite(&mut bytes), Some(PREFACE.len() + FRAME_HEADER_BYTES + size), "a whole frame is never held back");
+            assert_eq!(
+                frames.rewrite(&mut bytes),
+                Some(PREFACE.len() + FRAME_HEADER_BYTES + size),
+                "a whole frame is never held back"
+            );
         }
     }
 }

@@ -74,22 +74,37 @@ type Params = Query<Vec<(String, String)>>;
 pub fn router<M: HealthTarget>(checks: HealthChecker<M>) -> Router {
     Router::new()
         .route("/health", get(health::<M>))
-        .route("/livez", get(|State(checks): State<HealthChecker<M>>, params: Params| async move { checks.run(&LIVE, LIVE.checks, params).await }))
+        .route(
+            "/livez",
+            get(|State(checks): State<HealthChecker<M>>, params: Params| async move {
+                checks.run(&LIVE, LIVE.checks, params).await
+            }),
+        )
         .route(
             "/readyz",
-            get(|State(checks): State<HealthChecker<M>>, params: Params| async move { checks.run(&READY, READY.checks, params).await }),
+            get(|State(checks): State<HealthChecker<M>>, params: Params| async move {
+                checks.run(&READY, READY.checks, params).await
+            }),
         )
         .route(
             "/livez/{name}",
-            get(|State(checks): State<HealthChecker<M>>, Path(name): Path<String>, params: Params| async move {
-                checks.run_one(&LIVE, &name, params).await
-            }),
+            get(
+                |State(checks): State<HealthChecker<M>>,
+                 Path(name): Path<String>,
+                 params: Params| async move {
+                    checks.run_one(&LIVE, &name, params).await
+                },
+            ),
         )
         .route(
             "/readyz/{name}",
-            get(|State(checks): State<HealthChecker<M>>, Path(name): Path<String>, params: Params| async move {
-                checks.run_one(&READY, &name, params).await
-            }),
+            get(
+                |State(checks): State<HealthChecker<M>>,
+                 Path(name): Path<String>,
+                 params: Params| async move {
+                    checks.run_one(&READY, &name, params).await
+                },
+            ),
         )
         .with_state(checks)
         .layer(axum::middleware::from_fn(only_get))
@@ -109,8 +124,17 @@ async fn only_get(request: Request, next: Next) -> Response {
     response
 }
 
-async fn health<M: HealthTarget>(State(checks): State<HealthChecker<M>>, Query(params): Params) -> Response {
-    let value = |name: &str| params.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.clone()).collect::<Vec<_>>();
+async fn health<M: HealthTarget>(
+    State(checks): State<HealthChecker<M>>,
+    Query(params): Params,
+) -> Response {
+    let value = |name: &str| {
+        params
+            .iter()
+            .filter(move |(key, _)| key == name)
+            .map(|(_, value)| value.clone())
+            .collect::<Vec<_>>()
+    };
     let serializable = value("serializable").first().is_some_and(|value| value == "true");
     let reason = checks.unhealthy_reason(serializable, &value("exclude")).await;
     checks.metrics.health.count_health(reason.is_none());
@@ -148,8 +172,15 @@ struct Probe {
 }
 
 const LIVE: Probe = Probe { name: "livez", checks: &[Check::SerializableRead] };
-const READY: Probe =
-    Probe { name: "readyz", checks: &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner] };
+const READY: Probe = Probe {
+    name: "readyz",
+    checks: &[
+        Check::DataCorruption,
+        Check::SerializableRead,
+        Check::LinearizableRead,
+        Check::NonLearner,
+    ],
+};
 
 impl Check {
     fn name(self) -> &'static str {
@@ -166,7 +197,11 @@ impl<M: HealthTarget> HealthChecker<M> {
     /// Returns why the member is unhealthy, or `None`. Checks alarms, then the leader, then a read.
     async fn unhealthy_reason(&self, serializable: bool, excluded: &[String]) -> Option<String> {
         let alarms = self.member.alarms();
-        if let Some(alarm) = alarms.into_iter().map(alarm_name).find(|name| !excluded.iter().any(|excluded| excluded == name)) {
+        if let Some(alarm) = alarms
+            .into_iter()
+            .map(alarm_name)
+            .find(|name| !excluded.iter().any(|excluded| excluded == name))
+        {
             tracing::warn!(alarm, "serving /health false due to an alarm");
             return Some(format!("ALARM {alarm}"));
         }
@@ -189,10 +224,14 @@ impl<M: HealthTarget> HealthChecker<M> {
 
     async fn check(&self, check: Check) -> Result<(), String> {
         match check {
-            Check::DataCorruption if self.member.alarms().into_iter().any(|alarm| alarm_name(alarm) == "CORRUPT") => {
+            Check::DataCorruption
+                if self.member.alarms().into_iter().any(|alarm| alarm_name(alarm) == "CORRUPT") =>
+            {
                 Err("alarm activated: CORRUPT".into())
             }
-            Check::NonLearner if self.member.is_learner() => Err("not supported for learner".into()),
+            Check::NonLearner if self.member.is_learner() => {
+                Err("not supported for learner".into())
+            }
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => self.read(false).await,
             Check::LinearizableRead => self.read(true).await,
@@ -208,8 +247,11 @@ impl<M: HealthTarget> HealthChecker<M> {
 
     /// Runs some of a probe's checks.
     async fn run(&self, page: &Probe, checks: &[Check], Query(params): Params) -> Response {
-        let has =
-            |name: &str, value: Option<&str>| params.iter().any(|(key, given)| key == name && value.is_none_or(|value| value == given));
+        let has = |name: &str, value: Option<&str>| {
+            params
+                .iter()
+                .any(|(key, given)| key == name && value.is_none_or(|value| value == given))
+        };
         let mut report = String::new();
         let mut failed = false;
         for check in checks.iter().filter(|check| !has("exclude", Some(check.name()))) {
@@ -223,14 +265,24 @@ impl<M: HealthTarget> HealthChecker<M> {
                 }
             }
         }
-        let unknown = params.iter().filter(|(key, given)| key == "exclude" && page.checks.iter().all(|check| check.name() != given));
+        let unknown = params.iter().filter(|(key, given)| {
+            key == "exclude" && page.checks.iter().all(|check| check.name() != given)
+        });
         let unknown: Vec<String> = unknown.map(|(_, given)| format!("{given:?}")).collect();
         if !unknown.is_empty() {
-            tracing::warn!(missing_health_checks = unknown.join(","), "some health checks cannot be excluded");
+            tracing::warn!(
+                missing_health_checks = unknown.join(","),
+                "some health checks cannot be excluded"
+            );
         }
         if failed {
             let status_code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
-            tracing::error!(path = format!("/{}", page.name), reason = report, status_code, "Health check error");
+            tracing::error!(
+                path = format!("/{}", page.name),
+                reason = report,
+                status_code,
+                "Health check error"
+            );
             report.push('\n');
             return plain_text(StatusCode::SERVICE_UNAVAILABLE, report);
         }
@@ -271,8 +323,13 @@ mod tests {
     }
 
     async fn get_path(fake: Fake, uri: &str) -> (u16, String) {
-        let checks = HealthChecker { member: Arc::new(fake), timeout: Duration::from_secs(7), metrics: Arc::default() };
-        let request = axum::http::Request::get(uri).body(axum::body::Body::empty()).expect("a request");
+        let checks = HealthChecker {
+            member: Arc::new(fake),
+            timeout: Duration::from_secs(7),
+            metrics: Arc::default(),
+        };
+        let request =
+            axum::http::Request::get(uri).body(axum::body::Body::empty()).expect("a request");
         let response = router(checks).oneshot(request).await.expect("a router is infallible");
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.expect("a short body").to_bytes();
@@ -289,9 +346,15 @@ mod tests {
         let leaderless = || Fake { leaderless: true, ..Fake::default() };
         let healthy = reply(200, r#"{"health":"true","reason":""}"#);
         assert_eq!(get_path(Fake::default(), "/health").await, healthy);
-        assert_eq!(get_path(nospace(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+        assert_eq!(
+            get_path(nospace(), "/health").await,
+            reply(503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n")
+        );
         assert_eq!(get_path(nospace(), "/health?exclude=NOSPACE").await, healthy);
-        assert_eq!(get_path(leaderless(), "/health").await, reply(503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"));
+        assert_eq!(
+            get_path(leaderless(), "/health").await,
+            reply(503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n")
+        );
         assert_eq!(get_path(leaderless(), "/health?serializable=true").await, healthy);
     }
 
@@ -299,17 +362,30 @@ mod tests {
     async fn livez_and_readyz_report_failed_checks() {
         let leaderless = || Fake { leaderless: true, ..Fake::default() };
         assert_eq!(get_path(leaderless(), "/livez").await, reply(200, "ok\n"));
-        assert_eq!(get_path(leaderless(), "/livez?verbose").await, reply(200, "[+]serializable_read ok\nok\n"));
+        assert_eq!(
+            get_path(leaderless(), "/livez?verbose").await,
+            reply(200, "[+]serializable_read ok\nok\n")
+        );
         let (status, text) = get_path(leaderless(), "/readyz").await;
         assert_eq!(status, 503);
-        assert!(text.contains("[-]linearizable_read failed: etcdserver: leader changed\n"), "{text}");
-        assert_eq!(get_path(leaderless(), "/readyz?exclude=linearizable_read").await, reply(200, "ok\n"));
+        assert!(
+            text.contains("[-]linearizable_read failed: etcdserver: leader changed\n"),
+            "{text}"
+        );
+        assert_eq!(
+            get_path(leaderless(), "/readyz?exclude=linearizable_read").await,
+            reply(200, "ok\n")
+        );
         assert_eq!(get_path(leaderless(), "/readyz/data_corruption").await, reply(200, "ok\n"));
         assert_eq!(get_path(leaderless(), "/readyz/nonsense").await.0, 404);
         let corrupt = Fake { alarms: vec![2], learner: true, ..Fake::default() };
         let (_, text) = get_path(corrupt, "/readyz").await;
         assert!(text.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{text}");
         assert!(text.contains("[-]non_learner failed: not supported for learner\n"), "{text}");
-        assert_eq!(get_path(Fake { alarms: vec![1], ..Fake::default() }, "/readyz").await.0, 200, "NOSPACE doesn't matter");
+        assert_eq!(
+            get_path(Fake { alarms: vec![1], ..Fake::default() }, "/readyz").await.0,
+            200,
+            "NOSPACE doesn't matter"
+        );
     }
 }

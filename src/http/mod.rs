@@ -1,16 +1,16 @@
 //! The HTTP endpoints of the client port (shared with gRPC), the metrics port and the peer port.
 
-mod conn_monitor;
-mod conn_limit;
 mod access_control;
+mod conn_limit;
+mod conn_monitor;
 mod gateway;
-pub mod health;
+pub mod gzip;
 mod h2_compat;
+pub mod health;
 mod paths;
 mod pings;
 pub mod profiles;
 pub mod serve;
-pub mod gzip;
 mod ui;
 mod vars;
 
@@ -21,6 +21,7 @@ use crate::identity::remote;
 use crate::metrics::Sources;
 use crate::names::Commit;
 use crate::server::Server;
+use access_control::AccessControl;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -28,7 +29,6 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
-use access_control::AccessControl;
 use gateway::Gateway;
 use http_body_util::BodyExt;
 use rusd_storage::raft::run_blocking;
@@ -47,13 +47,19 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
 pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let server = api.server.clone();
-    let routes = metrics_router(api).merge(version_router(server.clone())).merge(vars::router(server.clone()));
+    let routes = metrics_router(api)
+        .merge(version_router(server.clone()))
+        .merge(vars::router(server.clone()));
     let routes = routes.merge(revisions_router(server.clone())).merge(ui::router(server.clone()));
     let has_ui = server.config.ui.access != UiAccess::Off;
     let routes = routes.fallback(move |request: Request| not_found_with_hint(request, has_ui));
     let routes = if server.config.enable_pprof { routes.merge(profiles::router()) } else { routes };
     let gateway = server.config.gateway.then(|| Gateway::new(middleware.clone()));
-    Router::new().fallback(handle_client_request).with_state(ClientRoutes { access_control: AccessControl::new(server), gateway, routes })
+    Router::new().fallback(handle_client_request).with_state(ClientRoutes {
+        access_control: AccessControl::new(server),
+        gateway,
+        routes,
+    })
 }
 
 /// The client port's HTTP routes and their access control.
@@ -71,7 +77,8 @@ async fn handle_client_request(
 ) -> Response {
     let redirect = paths::redirect(&request, gateway.as_ref().map(|_| access_control::GATEWAY));
     if paths::unescape(&mut request).is_err() {
-        let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::CONNECTION, "close")];
+        let headers =
+            [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::CONNECTION, "close")];
         return (StatusCode::BAD_REQUEST, headers, "400 Bad Request").into_response();
     }
     if let Some(rejection) = access_control.check(&conn, &mut request) {
@@ -79,7 +86,8 @@ async fn handle_client_request(
         return rejection;
     }
     let origin = access_control.allowed(request.headers().get(header::ORIGIN));
-    let is_for_gateway = request.uri().path().starts_with(access_control::GATEWAY) && request.method() != Method::OPTIONS;
+    let is_for_gateway = request.uri().path().starts_with(access_control::GATEWAY)
+        && request.method() != Method::OPTIONS;
     let mut response = match gateway.filter(|_| is_for_gateway && redirect.is_none()) {
         Some(gateway) => gateway.answer(&conn, request).await,
         None => {
@@ -113,41 +121,71 @@ async fn drain_body(mut body: Body) {
 
 /// Serves only health and metrics, for `--listen-metrics-urls`.
 pub fn metrics_router(api: Api) -> Router {
-    let checks = health::HealthChecker { timeout: api.server.config.request_timeout(), metrics: api.metrics.clone(), member: api.server.clone() };
+    let checks = health::HealthChecker {
+        timeout: api.server.config.request_timeout(),
+        metrics: api.metrics.clone(),
+        member: api.server.clone(),
+    };
     Router::new().route("/metrics", any(metrics)).with_state(api).merge(health::router(checks))
 }
 
 /// Serves the plain HTTP endpoints of the peer port.
 pub fn peer_router(server: Arc<Server>) -> Router {
-    let leases = Router::new().route("/leases", any(retry_lease_request)).route("/leases/internal", any(retry_lease_request));
-    let downgrade = Router::new().route("/downgrade/enabled", get(is_downgrading)).layer(axum::middleware::from_fn(only_get));
-    Router::new().route("/members", get(members)).merge(downgrade).with_state(server.clone()).merge(version_router(server)).merge(leases)
+    let leases = Router::new()
+        .route("/leases", any(retry_lease_request))
+        .route("/leases/internal", any(retry_lease_request));
+    let downgrade = Router::new()
+        .route("/downgrade/enabled", get(is_downgrading))
+        .layer(axum::middleware::from_fn(only_get));
+    Router::new()
+        .route("/members", get(members))
+        .merge(downgrade)
+        .with_state(server.clone())
+        .merge(version_router(server))
+        .merge(leases)
 }
 
 /// Makes an etcd member retry a lease request. It sends one here if this member was its leader just
 /// before becoming a rusd. It would take a 404 for an expired lease, and report that to its client.
 async fn retry_lease_request() -> Response {
-    plain_text(StatusCode::REQUEST_TIMEOUT, "waiting for node to catch up its applied index has timed out\n")
+    plain_text(
+        StatusCode::REQUEST_TIMEOUT,
+        "waiting for node to catch up its applied index has timed out\n",
+    )
 }
 
 fn version_router(server: Arc<Server>) -> Router {
-    Router::new().route("/version", get(version)).with_state(server).layer(axum::middleware::from_fn(only_get))
+    Router::new()
+        .route("/version", get(version))
+        .with_state(server)
+        .layer(axum::middleware::from_fn(only_get))
 }
 
 /// Serves the endpoint that `rusd undo --before=5m` uses.
 fn revisions_router(server: Arc<Server>) -> Router {
-    Router::new().route("/rusd/revisions", get(revisions)).with_state(server).layer(axum::middleware::from_fn(only_get))
+    Router::new()
+        .route("/rusd/revisions", get(revisions))
+        .with_state(server)
+        .layer(axum::middleware::from_fn(only_get))
 }
 
 /// Returns this member's samples of (age in seconds, revision).
 async fn revisions(State(server): State<Arc<Server>>) -> Response {
-    let ages: Vec<_> = server.revision_times.ages().into_iter().map(|(ago, revision)| (ago.as_secs_f64(), revision)).collect();
+    let ages: Vec<_> = server
+        .revision_times
+        .ages()
+        .into_iter()
+        .map(|(ago, revision)| (ago.as_secs_f64(), revision))
+        .collect();
     axum::Json(json!({"known_seconds": ages.first().map_or(0.0, |(oldest, _)| *oldest), "revisions": ages})).into_response()
 }
 
 /// Builds a plain text response with `nosniff`, like Go's `http.Error`.
 fn plain_text(status: StatusCode, text: impl Into<Body>) -> Response {
-    let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    let headers = [
+        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
     (status, headers, text.into()).into_response()
 }
 
@@ -162,17 +200,20 @@ async fn not_found_with_hint(request: Request, has_ui: bool) -> Response {
         return not_found().await;
     }
     let ui_hint = if has_ui { "Web UI: /ui\n" } else { "" };
-    let text = "404 page not found\n\n\
-        This is rusd, an etcd v3 server. Keys are read and written over gRPC, by `etcdctl` for example, and with curl:\n\
-        curl http://localhost:2379/v3/kv/put -d '{\"key\":\"Zm9v\",\"value\":\"YmFy\"}'\n\
-        Other endpoints: /health, /livez, /readyz, /version and /metrics.\n";
+    let text = "404 page not found\n\nThis is rusd, an etcd v3 server. Keys are read and written over \
+         gRPC, by `etcdctl` for example, and with curl:\ncurl http://localhost:2379/v3/kv/put -d \
+         '{\"key\":\"Zm9v\",\"value\":\"YmFy\"}'\nOther endpoints: /health, /livez, /readyz, \
+         /version and /metrics.\n";
     plain_text(StatusCode::NOT_FOUND, format!("{text}{ui_hint}"))
 }
 
 /// Responds to clients that mistook the peer port for the client port.
 pub async fn wrong_port(request: Request, client_urls: String) -> Response {
     let text = format!("this is the peer port; clients are served at {client_urls}");
-    let is_grpc = request.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let is_grpc = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
         return tonic::Status::unimplemented(text).into_http::<Body>();
     }
@@ -185,7 +226,10 @@ pub async fn wrong_port(request: Request, client_urls: String) -> Response {
 /// Whether the client looks interactive: a browser, curl or wget.
 fn is_interactive(headers: &HeaderMap) -> bool {
     let has = |name, needles: &[&str]| {
-        headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| needles.iter().any(|needle| text.contains(needle)))
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .is_some_and(|text| needles.iter().any(|needle| text.contains(needle)))
     };
     has(header::ACCEPT, &["text/html"]) || has(header::USER_AGENT, &["curl/", "Wget/"])
 }
@@ -195,19 +239,24 @@ async fn only_get(request: Request, next: Next) -> Response {
     if request.method() == Method::GET {
         return next.run(request).await;
     }
-    ([(header::ALLOW, "GET")], plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")).into_response()
+    ([(header::ALLOW, "GET")], plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"))
+        .into_response()
 }
 
 async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
     // With `--metrics=extensive` this scans the index.
-    let text = run_blocking(|| api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases }));
+    let text = run_blocking(|| {
+        api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases })
+    });
     gzip::response(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
 }
 
 /// Returns exactly etcd's JSON, because some clients reject other fields. rusd's own version is in
 /// response headers (`curl -i`).
 async fn version(State(server): State<Arc<Server>>) -> Response {
-    let storage = Some(server.state.cluster_version()).filter(|version| !version.is_empty()).unwrap_or_else(|| "unknown".into());
+    let storage = Some(server.state.cluster_version())
+        .filter(|version| !version.is_empty())
+        .unwrap_or_else(|| "unknown".into());
     // Formatted by hand, because the fields must be in etcd's order.
     let text = format!(
         r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{storage}"}}"#,
@@ -232,7 +281,8 @@ async fn is_downgrading(State(server): State<Arc<Server>>) -> Response {
             ([(header::CONTENT_TYPE, "text/plain")], is_under_way.to_string()).into_response()
         }
         Err(error) => {
-            let text = format!("failed linearized read: {}\n", tonic::Status::from(error).message());
+            let text =
+                format!("failed linearized read: {}\n", tonic::Status::from(error).message());
             plain_text(StatusCode::INTERNAL_SERVER_ERROR, text)
         }
     };
@@ -248,7 +298,8 @@ async fn members(State(server): State<Arc<Server>>) -> Response {
         .members()
         .into_iter()
         .map(|member| {
-            let mut json = json!({"id": member.id, "peerURLs": member.peer_urls, "name": member.name});
+            let mut json =
+                json!({"id": member.id, "peerURLs": member.peer_urls, "name": member.name});
             if member.is_learner && !member.pending_voter {
                 json["isLearner"] = true.into();
             }
@@ -264,10 +315,15 @@ async fn members(State(server): State<Arc<Server>>) -> Response {
     }
     // This header lets a joining rusd detect an incompatible cluster immediately, instead of
     // waiting forever.
-    if let Ok(range) = HeaderValue::try_from(remote::protocol_header(server.state.oldest_reader())) {
+    if let Ok(range) = HeaderValue::try_from(remote::protocol_header(server.state.oldest_reader()))
+    {
         response.headers_mut().insert(remote::PROTOCOL_HEADER, range);
     }
-    let timing = format!("{}-{}", server.config.heartbeat_interval.as_millis(), server.config.election_timeout.as_millis());
+    let timing = format!(
+        "{}-{}",
+        server.config.heartbeat_interval.as_millis(),
+        server.config.election_timeout.as_millis()
+    );
     if let Ok(timing) = HeaderValue::try_from(timing) {
         response.headers_mut().insert(remote::TIMING_HEADER, timing);
     }

@@ -21,9 +21,11 @@ pub fn unescape(request: &mut Request) -> Result<(), MalformedPath> {
     }
     let parts = path.split('/').map(unescaped).collect::<Result<Vec<_>, _>>()?;
     let for_gateway =
-        parts.get(1).is_some_and(|first| format!("/{first}/") == access_control::GATEWAY) || parts.join("/").starts_with(access_control::GATEWAY_BETA);
+        parts.get(1).is_some_and(|first| format!("/{first}/") == access_control::GATEWAY)
+            || parts.join("/").starts_with(access_control::GATEWAY_BETA);
     // A path that needs its escapes matches no route.
-    let is_plain = |part: &String| !part.contains(['?', '#']) && (for_gateway || !part.contains('/'));
+    let is_plain =
+        |part: &String| !part.contains(['?', '#']) && (for_gateway || !part.contains('/'));
     if !parts.iter().all(is_plain) {
         return Ok(());
     }
@@ -42,7 +44,9 @@ fn unescaped(part: &str) -> Result<String, MalformedPath> {
     let mut rest = part.bytes();
     while let Some(byte) = rest.next() {
         bytes.push(if byte == b'%' {
-            let mut digit = || rest.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or(MalformedPath);
+            let mut digit = || {
+                rest.next().and_then(|digit| char::from(digit).to_digit(16)).ok_or(MalformedPath)
+            };
             (digit()? * 16 + digit()?) as u8
         } else {
             byte
@@ -66,10 +70,14 @@ pub fn redirect(request: &Request, subtree: Option<&str>) -> Option<Response> {
         clean = format!("{clean}?{query}");
     }
     let location = HeaderValue::try_from(&clean).ok()?;
-    let mut response = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response();
+    let mut response =
+        (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response();
     if matches!(*request.method(), Method::GET | Method::HEAD) {
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-        *response.body_mut() = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", escape_html(&clean)).into();
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        *response.body_mut() =
+            format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", escape_html(&clean)).into();
     }
     Some(response)
 }

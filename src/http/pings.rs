@@ -120,7 +120,17 @@ pub struct PingTracker {
 impl PingTracker {
     fn new(min_interval: Duration) -> Self {
         let (received, sent) = (FrameParser::default(), FrameParser::default());
-        Self { min_interval, preface: PREFACE, received, sent, open: BTreeSet::new(), last_stream_id: 0, last: None, sent_data: false, strikes: 0 }
+        Self {
+            min_interval,
+            preface: PREFACE,
+            received,
+            sent,
+            open: BTreeSet::new(),
+            last_stream_id: 0,
+            last: None,
+            sent_data: false,
+            strikes: 0,
+        }
     }
 
     /// Parses bytes from the client. Returns false if they are not HTTP/2.
@@ -161,7 +171,8 @@ impl PingTracker {
             self.strikes = 0;
             return;
         }
-        let min_interval = if self.open.is_empty() { IDLE_PING_INTERVAL } else { self.min_interval };
+        let min_interval =
+            if self.open.is_empty() { IDLE_PING_INTERVAL } else { self.min_interval };
         if last.is_some_and(|last| now.duration_since(last) < min_interval) {
             self.strikes = self.strikes.saturating_add(1);
         }
@@ -226,7 +237,11 @@ async fn send_goaway(mut io: impl AsyncRead + AsyncWrite + Unpin, frame: Vec<u8>
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for PingEnforcer<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(self.io()?.poll_read(cx, buffer))?;
         let this = &mut *self;
@@ -245,7 +260,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> AsyncRead for PingEnfor
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for PingEnforcer<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = ready!(self.io()?.poll_write(cx, bytes))?;
         if let Some(pings) = &mut self.pings {
             pings.send(&bytes[..written]);
@@ -274,13 +293,20 @@ mod tests {
     /// A connection after its preface, whose client may ping every second.
     fn begun() -> PingTracker {
         let mut pings = PingTracker::new(Duration::from_secs(1));
-        assert!(pings.receive(&PREFACE[..5]) && pings.receive(&[&PREFACE[5..], &frame(4, 0, 0, 6)].concat()));
+        assert!(
+            pings.receive(&PREFACE[..5])
+                && pings.receive(&[&PREFACE[5..], &frame(4, 0, 0, 6)].concat())
+        );
         pings
     }
 
     /// Pings at this interval until the limit is hit or ten were sent, and returns how many were
     /// tolerated.
-    fn pings_tolerated(pings: &mut PingTracker, millis: u64, mut meanwhile: impl FnMut(&mut PingTracker)) -> u64 {
+    fn pings_tolerated(
+        pings: &mut PingTracker,
+        millis: u64,
+        mut meanwhile: impl FnMut(&mut PingTracker),
+    ) -> u64 {
         let begin = Instant::now();
         let ping = |number: u64| {
             pings.count(begin + Duration::from_millis(number * millis));
@@ -293,9 +319,20 @@ mod tests {
     #[test]
     fn the_third_strike_closes_the_connection() {
         let call = frame(HEADERS, 4, 1, 20);
-        assert_eq!(pings_tolerated(&mut begun(), 1, |_| {}), 3, "the first ping is free, and two more are forgiven");
-        assert_eq!(pings_tolerated(&mut begun(), 60_000, |_| {}), 3, "without a call there is no reason to ping, not even slowly");
-        assert_eq!(pings_tolerated(&mut begun(), IDLE_PING_INTERVAL.as_millis() as u64, |_| {}), 10);
+        assert_eq!(
+            pings_tolerated(&mut begun(), 1, |_| {}),
+            3,
+            "the first ping is free, and two more are forgiven"
+        );
+        assert_eq!(
+            pings_tolerated(&mut begun(), 60_000, |_| {}),
+            3,
+            "without a call there is no reason to ping, not even slowly"
+        );
+        assert_eq!(
+            pings_tolerated(&mut begun(), IDLE_PING_INTERVAL.as_millis() as u64, |_| {}),
+            10
+        );
         let mut calling = begun();
         calling.receive(&call);
         assert_eq!(pings_tolerated(&mut calling, 1000, |_| {}), 10);
@@ -304,7 +341,11 @@ mod tests {
         assert_eq!(pings_tolerated(&mut eager, 999, |_| {}), 3);
         let mut sent_data = begun();
         sent_data.receive(&call);
-        assert_eq!(pings_tolerated(&mut sent_data, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))), 10, "a client that receives data may measure the RTT");
+        assert_eq!(
+            pings_tolerated(&mut sent_data, 1, |pings| pings.send(&frame(DATA, 0, 1, 5))),
+            10,
+            "a client that receives data may measure the RTT"
+        );
     }
 
     #[test]
@@ -316,7 +357,9 @@ mod tests {
             (vec![], frame(RST_STREAM, 0, 1, 4)),
         ] {
             let mut pings = begun();
-            pings.receive(&[frame(HEADERS, 5, 1, 20), frame(DATA, 1, 1, 3), frame(HEADERS, 4, 3, 2)].concat());
+            pings.receive(
+                &[frame(HEADERS, 5, 1, 20), frame(DATA, 1, 1, 3), frame(HEADERS, 4, 3, 2)].concat(),
+            );
             pings.send(&[frame(4, 0, 0, 12), frame(HEADERS, 4, 1, 7)].concat());
             assert_eq!(pings.open.len(), 2, "the client has finished sending, and waits");
             pings.send(&sent);
@@ -327,7 +370,13 @@ mod tests {
 
     #[test]
     fn frame_parsing_is_independent_of_chunking() {
-        let bytes = [frame(DATA, 0, 7, 30), frame(PING, 0, 0, 8), frame(4, 0, 0, 0), frame(PING, ACK, 0, 8)].concat();
+        let bytes = [
+            frame(DATA, 0, 7, 30),
+            frame(PING, 0, 0, 8),
+            frame(4, 0, 0, 0),
+            frame(PING, ACK, 0, 8),
+        ]
+        .concat();
         for size in 1..=bytes.len() {
             let (mut frames, mut kinds) = (FrameParser::default(), Vec::new());
             for mut chunk in bytes.chunks(size) {
@@ -336,7 +385,11 @@ mod tests {
                 }
             }
             assert!(frames.is_at_boundary());
-            assert_eq!(kinds, [(DATA, 0, 7), (PING, 0, 0), (4, 0, 0), (PING, ACK, 0)], "chunk size {size}");
+            assert_eq!(
+                kinds,
+                [(DATA, 0, 7), (PING, 0, 0), (4, 0, 0), (PING, ACK, 0)],
+                "chunk size {size}"
+            );
         }
         assert!(!PingTracker::new(IDLE_PING_INTERVAL).receive(b"GET / HTTP/1.1\r\n"));
         assert!(!PingTracker::new(IDLE_PING_INTERVAL).receive(b"PROPFIND / HTTP/1.1\r\n"));

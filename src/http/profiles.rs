@@ -5,7 +5,10 @@
 
 mod report;
 mod sampler;
-#[cfg_attr(not(any(target_arch = "x86_64", target_arch = "aarch64")), path = "profiles/no_unwind.rs")]
+#[cfg_attr(
+    not(any(target_arch = "x86_64", target_arch = "aarch64")),
+    path = "profiles/no_unwind.rs"
+)]
 mod unwind;
 
 use axum::Router;
@@ -37,8 +40,15 @@ async fn unknown() -> Response {
 }
 
 async fn profile(Query(parameters): Query<HashMap<String, String>>) -> Response {
-    let seconds = parameters.get("seconds").and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_SECONDS);
-    let failed = |why: String| (StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n")).into_response();
+    let seconds = parameters
+        .get("seconds")
+        .and_then(|text| text.parse().ok())
+        .filter(|seconds| *seconds > 0)
+        .unwrap_or(DEFAULT_SECONDS);
+    let failed = |why: String| {
+        (StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n"))
+            .into_response()
+    };
     let samples = match sampler::sample(Duration::from_secs(seconds.min(MAX_SECONDS))).await {
         Ok(samples) => samples,
         Err(error) => return failed(error.to_string()),
@@ -46,8 +56,10 @@ async fn profile(Query(parameters): Query<HashMap<String, String>>) -> Response 
     // Symbolization reads the binary, which is slow.
     match tokio::task::spawn_blocking(move || report::write(&samples)).await {
         Ok(profile) => {
-            let headers =
-                [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, "attachment; filename=\"profile\"")];
+            let headers = [
+                (header::CONTENT_TYPE, "application/octet-stream"),
+                (header::CONTENT_DISPOSITION, "attachment; filename=\"profile\""),
+            ];
             (headers, profile).into_response()
         }
         Err(error) => failed(error.to_string()),

@@ -4,12 +4,12 @@
 //! A graceful shutdown stops accepting, sends GOAWAY on every connection, and closes the remaining
 //! ones after the grace period.
 
-use super::conn_monitor::{MonitoredConn, HEADER_TIMEOUT, ConnObserver};
 use super::conn_limit;
 pub use super::conn_limit::{ConnKind, clients};
+use super::conn_monitor::{ConnObserver, HEADER_TIMEOUT, MonitoredConn};
 use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
-use super::pings::{PingEnforcer, Continuation};
+use super::pings::{Continuation, PingEnforcer};
 use crate::config::KeepAlive;
 use crate::grpc::middleware::{Middleware, RequestBody};
 use axum::Router;
@@ -19,8 +19,8 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rusd_transport::limits::{
-    MAX_CONCURRENT_STREAMS, CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, MAX_PENDING_RESET_STREAMS, MAX_HEADER_BYTES, MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES,
-    STREAM_WINDOW_BYTES,
+    CONNECTION_WINDOW_BYTES, MAX_CONCURRENT_STREAMS, MAX_ERROR_RESETS, MAX_HEADER_BYTES,
+    MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES, MAX_PENDING_RESET_STREAMS, STREAM_WINDOW_BYTES,
 };
 use rusd_transport::{AcceptedConnection, Cork, Listener, RejectedConnection, RemotePeer};
 use std::future::poll_fn;
@@ -85,7 +85,9 @@ pub async fn serve(port: Listener, middleware: Middleware, options: ServeOptions
     let streams = middleware.max_concurrent_streams();
     let service = move |conn: &ConnInfo| {
         let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
-        hyper::service::service_fn(move |request: Request<Incoming>| middleware.answer(request.map(RequestBody::Connection)))
+        hyper::service::service_fn(move |request: Request<Incoming>| {
+            middleware.answer(request.map(RequestBody::Connection))
+        })
     };
     serve_with(port, service, builder(&options, streams), options).await;
 }
@@ -109,10 +111,17 @@ pub async fn serve_router(port: Listener, router: Router, options: ServeOptions)
 }
 
 /// Serves a router with a limit on concurrent streams per connection.
-pub async fn serve_with_stream_limit(port: Listener, router: Router, streams: u32, options: ServeOptions) {
+pub async fn serve_with_stream_limit(
+    port: Listener,
+    router: Router,
+    streams: u32,
+    options: ServeOptions,
+) {
     let service = move |_: &ConnInfo| {
         let router = router.clone();
-        hyper::service::service_fn(move |request: Request<Incoming>| router.clone().oneshot(request.map(Body::new)))
+        hyper::service::service_fn(move |request: Request<Incoming>| {
+            router.clone().oneshot(request.map(Body::new))
+        })
     };
     serve_with(port, service, builder(&options, streams), options).await;
 }
@@ -124,7 +133,12 @@ async fn serve_with<S, B>(
     builder: Builder<TokioExecutor>,
     ServeOptions { endpoint, conn_kind: guest, shutdown, grace, keep_alive, pings }: ServeOptions,
 ) where
-    S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = std::convert::Infallible> + Send + 'static,
+    S: hyper::service::Service<
+            Request<Incoming>,
+            Response = Response<B>,
+            Error = std::convert::Infallible,
+        > + Send
+        + 'static,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -196,7 +210,12 @@ async fn serve_one<S, B>(
     pings: PingPolicy,
     shutdown: CancellationToken,
 ) where
-    S: hyper::service::Service<Request<Incoming>, Response = Response<B>, Error = std::convert::Infallible> + Send + 'static,
+    S: hyper::service::Service<
+            Request<Incoming>,
+            Response = Response<B>,
+            Error = std::convert::Infallible,
+        > + Send
+        + 'static,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -207,9 +226,19 @@ async fn serve_one<S, B>(
         None => return,
     };
     let (remote, local) = (stream.remote().clone(), stream.local_address());
-    let conn = ConnInfo { remote, local, is_tls: stream.is_tls(), disconnected: CancellationToken::new(), continuation: Arc::default() };
+    let conn = ConnInfo {
+        remote,
+        local,
+        is_tls: stream.is_tls(),
+        disconnected: CancellationToken::new(),
+        continuation: Arc::default(),
+    };
     let (service, pings) = (service(&conn), pings.tracker(conn.is_tls));
-    let (io, client) = MonitoredConn::new(PingEnforcer::new(H2Compat::new(Cork::new(stream)), pings, conn.continuation.clone()));
+    let (io, client) = MonitoredConn::new(PingEnforcer::new(
+        H2Compat::new(Cork::new(stream)),
+        pings,
+        conn.continuation.clone(),
+    ));
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
     let detection_timeout = async {
         tokio::time::sleep(HEADER_TIMEOUT).await;
@@ -234,7 +263,11 @@ async fn serve_one<S, B>(
 }
 
 /// Drives a connection to completion, and signals when its client disconnects.
-async fn drive<C: Future, I: AsyncRead + Unpin>(mut connection: Pin<&mut C>, client: &ConnObserver<I>, disconnected: &CancellationToken) -> C::Output {
+async fn drive<C: Future, I: AsyncRead + Unpin>(
+    mut connection: Pin<&mut C>,
+    client: &ConnObserver<I>,
+    disconnected: &CancellationToken,
+) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
         if ended.is_pending() && !disconnected.is_cancelled() && client.poll_closed(cx).is_ready() {
@@ -272,10 +305,16 @@ fn log_rejected(refused: &RejectedConnection, endpoint: &str) {
         };
     }
     match (&remote.certificate, endpoint) {
-        (Some(certificate), "peer") => warn_of!(certificate, "rejected connection on peer endpoint"),
+        (Some(certificate), "peer") => {
+            warn_of!(certificate, "rejected connection on peer endpoint")
+        }
         (Some(certificate), _) => warn_of!(certificate, "rejected connection on client endpoint"),
-        (None, "peer") => tracing::warn!(remote_addr = %address, server_name, error, why, "rejected connection on peer endpoint"),
-        (None, _) => tracing::warn!(remote_addr = %address, server_name, error, why, "rejected connection on client endpoint"),
+        (None, "peer") => {
+            tracing::warn!(remote_addr = %address, server_name, error, why, "rejected connection on peer endpoint")
+        }
+        (None, _) => {
+            tracing::warn!(remote_addr = %address, server_name, error, why, "rejected connection on client endpoint")
+        }
     }
 }
 
@@ -288,16 +327,28 @@ mod tests {
 
     #[tokio::test]
     async fn a_shutdown_ends_idle_connections_and_frees_the_port() {
-        let port = Port::bind(&url::Url::parse("http://127.0.0.1:0").expect("a URL"), false).expect("a free port");
+        let port = Port::bind(&url::Url::parse("http://127.0.0.1:0").expect("a URL"), false)
+            .expect("a free port");
         let (address, shutdown) = (port.to_string(), CancellationToken::new());
         let router = Router::new().route("/", axum::routing::get(|| async { "hello" }));
-        let (conn_kind, grace, keep_alive) = (ConnKind::Other, Duration::from_millis(200), KeepAlive::default());
-        let options = ServeOptions { endpoint: "client", conn_kind, shutdown: shutdown.clone(), grace, keep_alive, pings: PingPolicy::Never };
+        let (conn_kind, grace, keep_alive) =
+            (ConnKind::Other, Duration::from_millis(200), KeepAlive::default());
+        let options = ServeOptions {
+            endpoint: "client",
+            conn_kind,
+            shutdown: shutdown.clone(),
+            grace,
+            keep_alive,
+            pings: PingPolicy::Never,
+        };
         let server = tokio::spawn(serve_router(port.listen().expect("a runtime"), router, options));
 
         let mut idle = TcpStream::connect(&address).await.expect("it accepts");
         let mut active = TcpStream::connect(&address).await.expect("it accepts");
-        active.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.expect("it reads");
+        active
+            .write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            .await
+            .expect("it reads");
         let mut text = String::new();
         active.read_to_string(&mut text).await.expect("a response");
         assert!(text.starts_with("HTTP/1.1 200") && text.ends_with("hello"), "{text}");

@@ -8,7 +8,7 @@
 //! cannot cause XSS.
 
 use super::serve::ConnInfo;
-use super::{plain_text, gzip};
+use super::{gzip, plain_text};
 use crate::config::UiAccess;
 use crate::server::Server;
 use axum::extract::{Request, State};
@@ -78,8 +78,8 @@ const CONTENT_TYPES: [(&str, &str); 4] = [
 ];
 
 /// The Content Security Policy. `connect-src` allows the gateway.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src \
+     'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Headers of every response under `/ui`.
 const HEADERS: [(HeaderName, &str); 4] = [
@@ -106,11 +106,18 @@ pub fn router(server: Arc<Server>) -> Router {
         routes.route(&format!("/ui/{name}"), respond)
     });
     // Asset URLs are relative to `/ui`, so that a reverse proxy may add a path prefix.
-    routes.route("/ui/", get(|| async { Redirect::temporary("../ui") })).layer(from_fn_with_state(server, check_access))
+    routes
+        .route("/ui/", get(|| async { Redirect::temporary("../ui") }))
+        .layer(from_fn_with_state(server, check_access))
 }
 
 /// Enforces access control and adds the security headers.
-async fn check_access(State(server): State<Arc<Server>>, Extension(conn): Extension<ConnInfo>, request: Request, next: Next) -> Response {
+async fn check_access(
+    State(server): State<Arc<Server>>,
+    Extension(conn): Extension<ConnInfo>,
+    request: Request,
+    next: Next,
+) -> Response {
     let mut response = match denial_reason(&server, &conn, request.headers()) {
         None => next.run(request).await,
         Some(refusal) => plain_text(StatusCode::FORBIDDEN, refusal),
@@ -123,13 +130,16 @@ async fn check_access(State(server): State<Arc<Server>>, Extension(conn): Extens
 
 /// Returns why access is denied; `None` if it is allowed.
 fn denial_reason(server: &Server, conn: &ConnInfo, headers: &HeaderMap) -> Option<&'static str> {
-    let is_open = server.config.ui.access == UiAccess::On || conn.is_tls || server.state.is_auth_enabled();
+    let is_open =
+        server.config.ui.access == UiAccess::On || conn.is_tls || server.state.is_auth_enabled();
     if !is_open && !is_local_client(&conn.remote, headers) {
         return Some(
-            "The web UI is restricted to localhost, because the client port has neither TLS nor authentication; --rusd-ui=on allows all clients.\n",
+            "The web UI is restricted to localhost, because the client port has neither TLS nor \
+             authentication; --rusd-ui=on allows all clients.\n",
         );
     }
-    let needs = "The web UI needs the JSON gateway, which --enable-grpc-gateway=false has disabled.\n";
+    let needs =
+        "The web UI needs the JSON gateway, which --enable-grpc-gateway=false has disabled.\n";
     (!server.config.gateway).then_some(needs)
 }
 
@@ -141,7 +151,8 @@ fn is_local_client(remote: &RemotePeer, headers: &HeaderMap) -> bool {
         Address::Unix => true,
     };
     let forwarded = FORWARDING_HEADERS.iter().flat_map(|name| headers.get_all(*name));
-    is_connected && forwarded.map(|value| value.to_str().unwrap_or_default()).all(lists_only_loopback)
+    is_connected
+        && forwarded.map(|value| value.to_str().unwrap_or_default()).all(lists_only_loopback)
 }
 
 fn is_loopback(address: IpAddr) -> bool {
@@ -153,11 +164,15 @@ fn is_loopback(address: IpAddr) -> bool {
 fn lists_only_loopback(value: &str) -> bool {
     value.split(',').all(|one| {
         // `Forwarded` has several fields per hop: `for="[::1]:4711";proto=http`.
-        let named = one.split(';').filter_map(|field| field.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case("for"));
+        let named = one
+            .split(';')
+            .filter_map(|field| field.trim().split_once('='))
+            .find(|(name, _)| name.eq_ignore_ascii_case("for"));
         let one = named.map_or(one, |(_, address)| address);
         let text = one.trim().trim_matches('"');
         let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-        let address = bare.parse().ok().or_else(|| text.parse().ok().map(|address: SocketAddr| address.ip()));
+        let address =
+            bare.parse().ok().or_else(|| text.parse().ok().map(|address: SocketAddr| address.ip()));
         address.is_some_and(is_loopback)
     })
 }
@@ -178,17 +193,27 @@ struct Asset {
 
 impl Asset {
     fn new(name: &str, text: &'static str) -> Self {
-        let kind = CONTENT_TYPES.iter().find(|(extension, _)| name.ends_with(extension)).map(|(_, kind)| *kind);
+        let kind = CONTENT_TYPES
+            .iter()
+            .find(|(extension, _)| name.ends_with(extension))
+            .map(|(_, kind)| *kind);
         let kind = kind.unwrap_or_else(|| panic!("no content type for {name}"));
         // A weak ETag, because the content is sent both compressed and uncompressed.
         let tag = format!("W/\"{}\"", STANDARD.encode(Sha1::digest(text)));
-        Self { kind, text, tag: HeaderValue::try_from(tag).expect("base64 is a valid header value") }
+        Self {
+            kind,
+            text,
+            tag: HeaderValue::try_from(tag).expect("base64 is a valid header value"),
+        }
     }
 
     /// Sends the file, or 304 if the browser's copy is current.
     fn respond(&self, headers: &HeaderMap) -> Response {
-        let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
-        let is_known = known.flat_map(|value| value.split(',')).any(|tag| tag.trim().as_bytes() == self.tag.as_bytes());
+        let known =
+            headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
+        let is_known = known
+            .flat_map(|value| value.split(','))
+            .any(|tag| tag.trim().as_bytes() == self.tag.as_bytes());
         let mut response = match is_known {
             true => StatusCode::NOT_MODIFIED.into_response(),
             false => gzip::response(headers, self.kind, self.text),
@@ -223,7 +248,9 @@ mod tests {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
             assert_eq!(is_local_client(&here, &headers), expected, "{name}: {value}");
         }
-        for (address, expected) in [("192.0.2.1:1", false), ("[::ffff:127.0.0.1]:1", true), ("[::1]:1", true)] {
+        for (address, expected) in
+            [("192.0.2.1:1", false), ("[::ffff:127.0.0.1]:1", true), ("[::1]:1", true)]
+        {
             let remote = Address::Tcp(address.parse().expect("an address")).into();
             assert_eq!(is_local_client(&remote, &HeaderMap::new()), expected, "{address}");
         }

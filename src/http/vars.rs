@@ -14,7 +14,10 @@ use std::sync::Arc;
 
 /// Serves the endpoint.
 pub fn router(server: Arc<Server>) -> Router {
-    Router::new().route("/debug/vars", get(vars)).with_state(server).layer(axum::middleware::from_fn(only_get))
+    Router::new()
+        .route("/debug/vars", get(vars))
+        .with_state(server)
+        .layer(axum::middleware::from_fn(only_get))
 }
 
 async fn vars(State(server): State<Arc<Server>>) -> Response {
@@ -25,7 +28,11 @@ async fn vars(State(server): State<Arc<Server>>) -> Response {
         ("raft.status", raft(&server)),
     ];
     let lines: Vec<_> = vars.iter().map(|(name, value)| format!("\"{name}\": {value}")).collect();
-    ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], format!("{{\n{}\n}}\n", lines.join(",\n"))).into_response()
+    (
+        [(header::CONTENT_TYPE, "application/json; charset=utf-8")],
+        format!("{{\n{}\n}}\n", lines.join(",\n")),
+    )
+        .into_response()
 }
 
 /// Reports memory statistics under Go's names, where they apply.
@@ -42,7 +49,8 @@ fn raft(server: &Server) -> Value {
     let hex = |id: u64| format!("{id:x}");
     let state = if raft.leader == id { "StateLeader" } else { "StateFollower" };
     let progress = server.consensus.progress().unwrap_or_default().matched;
-    let progress: serde_json::Map<_, _> = progress.into_iter().map(|(id, matched)| (hex(id), json!({"match": matched}))).collect();
+    let progress: serde_json::Map<_, _> =
+        progress.into_iter().map(|(id, matched)| (hex(id), json!({"match": matched}))).collect();
     let voters: Vec<_> = server.consensus.voters().into_iter().map(hex).collect();
     json!({
         "id": hex(id), "term": raft.term, "commit": raft.committed, "lead": hex(raft.leader), "raftState": state, "applied": raft.applied,
@@ -52,7 +60,10 @@ fn raft(server: &Server) -> Value {
 
 /// Returns the command line with secrets redacted.
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    let is_secret = |flag: &str| ["rusd-take-over-user", "discovery-password", "discovery-user"].contains(&flag.trim_start_matches('-'));
+    let is_secret = |flag: &str| {
+        ["rusd-take-over-user", "discovery-password", "discovery-user"]
+            .contains(&flag.trim_start_matches('-'))
+    };
     let mut hides_next = false;
     let shown = |argument: String| match argument.split_once('=') {
         _ if std::mem::take(&mut hides_next) => "***".to_owned(),
@@ -67,7 +78,22 @@ fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
 
 #[test]
 fn the_command_line_is_shown_without_secrets() {
-    let given = ["rusd", "--name=a", "--rusd-take-over-user=root:x", "-discovery-password", "y", "--rusd-take-over"].map(String::from);
-    let shown = ["rusd", "--name=a", "--rusd-take-over-user=***", "-discovery-password", "***", "--rusd-take-over"];
+    let given = [
+        "rusd",
+        "--name=a",
+        "--rusd-take-over-user=root:x",
+        "-discovery-password",
+        "y",
+        "--rusd-take-over",
+    ]
+    .map(String::from);
+    let shown = [
+        "rusd",
+        "--name=a",
+        "--rusd-take-over-user=***",
+        "-discovery-password",
+        "***",
+        "--rusd-take-over",
+    ];
     assert_eq!(without_secrets(given.into_iter()), shown);
 }

@@ -14,14 +14,22 @@
 //! lists the members (`discovery`). `--force-new-cluster` (`force_new_cluster.rs`) needs an
 //! identity and data.
 
+use super::directory::{
+    REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive,
+};
+pub use super::directory::{
+    clear_rolled_back, is_rolled_back, mark_forced, mark_removed, mark_rolled_back, member_dir,
+    reject_other_member, was_forced,
+};
+pub use super::errors::{
+    BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation, rolled_back, split_brain,
+    wiped,
+};
 pub use super::initial_cluster::InitialClusterFlags;
 use super::initial_cluster::same_urls;
-use super::directory::{REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive};
-pub use super::directory::{clear_rolled_back, is_rolled_back, mark_forced, mark_removed, mark_rolled_back, member_dir, reject_other_member, was_forced};
-pub use super::errors::{BootstrapError, REJOIN_ADVICE, diverged, corrupt, other_incarnation, rolled_back, split_brain, wiped};
 use crate::config::{Config, Discovery, Registry, urls};
-use crate::identity::discovery::srv;
 use crate::identity::discovery::registry::{self, RegistryError};
+use crate::identity::discovery::srv;
 use crate::identity::remote::{self, RemoteCluster, RemoteMember};
 use crate::identity::{self, InitialMember, StoredIdentity};
 use crate::names::{ETCD_VERSION, major_minor};
@@ -55,7 +63,8 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
         reject_other_member(config, &directory, &stored)?;
         warn_if_permissive(&config.data_dir);
         if matches!(config.discovery, Discovery::Registry(_)) {
-            tracing::warn!(dir = %directory.display(), "discovery token is ignored since cluster already initialized; valid logs are found");
+            tracing::warn!(dir = %directory.display(), "discovery token is ignored since cluster already initialized; valid logs are \
+                 found");
         }
         return Ok(stored);
     }
@@ -70,7 +79,9 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
         Discovery::Domain(domain) => {
             let srv::Discovered { cluster, server_name } = srv::cluster(config, domain).await?;
             let dialer = dialer.clone().with_server_name(server_name.as_deref());
-            let identified = identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer).await?;
+            let identified =
+                identify_empty(&Config { initial_cluster: cluster, ..config.clone() }, &dialer)
+                    .await?;
             StoredIdentity { peers_server_name: server_name, ..identified }
         }
         _ => identify_empty(config, dialer).await?,
@@ -84,8 +95,15 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
 ///
 /// # Errors
 /// The flags contradict each other, or the other members' responses.
-pub async fn identify_empty(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
-    if config.join_existing { join(config, dialer).await } else { new_cluster(config, dialer).await }
+pub async fn identify_empty(
+    config: &Config,
+    dialer: &Dialer,
+) -> Result<StoredIdentity, BootstrapError> {
+    if config.join_existing {
+        join(config, dialer).await
+    } else {
+        new_cluster(config, dialer).await
+    }
 }
 
 /// Checks with the other initial members whether this member may bootstrap the cluster. Must be
@@ -95,7 +113,11 @@ pub async fn identify_empty(config: &Config, dialer: &Dialer) -> Result<StoredId
 ///
 /// # Errors
 /// A peer lists this member as started. Then it was wiped, and has lost its votes and entries.
-pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &str) -> Result<Option<StoredIdentity>, BootstrapError> {
+pub async fn look_for_cluster(
+    dialer: &Dialer,
+    stored: &StoredIdentity,
+    token: &str,
+) -> Result<Option<StoredIdentity>, BootstrapError> {
     let others = stored.founders.iter().filter(|initial| initial.id != stored.member_id);
     let urls: Vec<String> = others.flat_map(|initial| initial.peer_urls.clone()).collect();
     // Initial members that start together don't respond to each other yet, so the timeout must be
@@ -105,7 +127,8 @@ pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &
     tracing::info!(
         local_member_id = %format_args!("{id:x}"),
         cluster_id = %format_args!("{:x}", cluster.cluster_id),
-        "a running cluster has an unstarted member with these peer URLs: joining it, although --initial-cluster-state is new"
+        "a running cluster has an unstarted member with these peer URLs: joining it, although \
+         --initial-cluster-state is new"
     );
     Ok(Some(joining_identity(dialer, cluster, id).await?))
 }
@@ -114,15 +137,28 @@ pub async fn look_for_cluster(dialer: &Dialer, stored: &StoredIdentity, token: &
 /// URLs, and has never started. An initial member doesn't qualify, since those have names before
 /// they start. If the peers belong to different clusters, the choice is ambiguous and there is
 /// none.
-fn reserved_member<'r>(stored: &StoredIdentity, token: &str, remotes: &'r [RemoteCluster]) -> Result<Option<(&'r RemoteCluster, u64)>, BootstrapError> {
+fn reserved_member<'r>(
+    stored: &StoredIdentity,
+    token: &str,
+    remotes: &'r [RemoteCluster],
+) -> Result<Option<(&'r RemoteCluster, u64)>, BootstrapError> {
     let has_started = |member: &RemoteMember| !member.client_urls.is_empty();
-    let own = stored.founders.iter().find(|initial| initial.id == stored.member_id).map_or(&[][..], |own| &own.peer_urls);
+    let own = stored
+        .founders
+        .iter()
+        .find(|initial| initial.id == stored.member_id)
+        .map_or(&[][..], |own| &own.peer_urls);
     let is_reserved = |member: &&RemoteMember| {
-        member.id != stored.member_id && member.name.is_empty() && !has_started(member) && same_urls(&member.peer_urls, own)
+        member.id != stored.member_id
+            && member.name.is_empty()
+            && !has_started(member)
+            && same_urls(&member.peer_urls, own)
     };
     let running = || remotes.iter().filter(|remote| remote.members.iter().any(has_started));
-    let reserved = running().find_map(|remote| Some((remote, remote.members.iter().find(is_reserved)?.id)));
-    let reserved = reserved.filter(|(cluster, _)| running().all(|remote| remote.cluster_id == cluster.cluster_id));
+    let reserved =
+        running().find_map(|remote| Some((remote, remote.members.iter().find(is_reserved)?.id)));
+    let reserved = reserved
+        .filter(|(cluster, _)| running().all(|remote| remote.cluster_id == cluster.cluster_id));
     // A lagging peer may still list the member that was replaced.
     let id = reserved.map_or(stored.member_id, |(_, id)| id);
     // The id derives from a member's URLs at bootstrap. After these were changed to TLS, only the
@@ -130,9 +166,18 @@ fn reserved_member<'r>(stored: &StoredIdentity, token: &str, remotes: &'r [Remot
     // then an operator is bootstrapping a new cluster over the old one, member by member.
     let has_our_token = token == DEFAULT_TOKEN
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
-        || running().flat_map(|remote| &remote.members).any(|member| was_bootstrapped_with(member, token));
-    let is_this = |member: &&RemoteMember| member.id == id || (reserved.is_none() && has_our_token && same_urls(&member.peer_urls, own));
-    match running().flat_map(|remote| &remote.members).filter(|member| has_started(member)).find(is_this) {
+        || running()
+            .flat_map(|remote| &remote.members)
+            .any(|member| was_bootstrapped_with(member, token));
+    let is_this = |member: &&RemoteMember| {
+        member.id == id
+            || (reserved.is_none() && has_our_token && same_urls(&member.peer_urls, own))
+    };
+    match running()
+        .flat_map(|remote| &remote.members)
+        .filter(|member| has_started(member))
+        .find(is_this)
+    {
         Some(member) => Err(BootstrapError::AlreadyBootstrapped(member.id)),
         None => Ok(reserved),
     }
@@ -144,8 +189,11 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 /// Whether a member's id derives from this token and its URLs, either current or from before the
 /// cluster moved to TLS. False for members that were added later.
 fn was_bootstrapped_with(member: &RemoteMember, token: &str) -> bool {
-    let plain: Vec<String> = member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
-    [&member.peer_urls, &plain].into_iter().any(|urls| super::member_id(urls, token, None) == member.id)
+    let plain: Vec<String> =
+        member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
+    [&member.peer_urls, &plain]
+        .into_iter()
+        .any(|urls| super::member_id(urls, token, None) == member.id)
 }
 
 async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
@@ -161,26 +209,39 @@ async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity,
     Ok(stored)
 }
 
-fn member_of(config: &Config, cluster: &[(String, Vec<String>)]) -> Result<StoredIdentity, BootstrapError> {
-    let stored = StoredIdentity::of_new_cluster(&config.name, cluster, &config.initial_cluster_token);
+fn member_of(
+    config: &Config,
+    cluster: &[(String, Vec<String>)],
+) -> Result<StoredIdentity, BootstrapError> {
+    let stored =
+        StoredIdentity::of_new_cluster(&config.name, cluster, &config.initial_cluster_token);
     stored.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
 }
 
 /// Registers with the discovery service, and waits for the other initial members.
-async fn discover(config: &Config, registry: &Registry, id: u64) -> Result<StoredIdentity, BootstrapError> {
+async fn discover(
+    config: &Config,
+    registry: &Registry,
+    id: u64,
+) -> Result<StoredIdentity, BootstrapError> {
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let failed = |error: RegistryError| {
         let (token, endpoints) = (registry.token.clone(), registry.endpoints.join(","));
         BootstrapError::Registry { token, endpoints, error: error.into() }
     };
-    let cluster = registry::join(registry, id, &urls::cluster_text(&config.initial_cluster)).await.map_err(failed)?;
+    let cluster = registry::join(registry, id, &urls::cluster_text(&config.initial_cluster))
+        .await
+        .map_err(failed)?;
     if urls::has_duplicate_url(&cluster) {
         return Err(BootstrapError::DuplicateEntry(urls::cluster_text(&cluster)));
     }
     // Entries that share a name are parsed as one member with all their URLs. etcd panics later.
     match member_of(config, &cluster)? {
         stored if stored.member_id == id => Ok(stored),
-        _ => Err(BootstrapError::SharedName { name: config.name.clone(), cluster: urls::cluster_text(&cluster) }),
+        _ => Err(BootstrapError::SharedName {
+            name: config.name.clone(),
+            cluster: urls::cluster_text(&cluster),
+        }),
     }
 }
 
@@ -215,34 +276,66 @@ async fn join(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, Bootst
 }
 
 /// Returns this member's identity according to one peer.
-async fn join_via(config: &Config, dialer: &Dialer, remote: RemoteCluster) -> Result<StoredIdentity, BootstrapError> {
+async fn join_via(
+    config: &Config,
+    dialer: &Dialer,
+    remote: RemoteCluster,
+) -> Result<StoredIdentity, BootstrapError> {
     let id = our_id(config, &remote)?;
     let joining = joining_identity(dialer, &remote, id).await?;
     if remote.members.iter().filter(|member| member.is_learner).count() > config.max_learners {
         return Err(BootstrapError::TooManyLearners);
     }
-    let started = remote.members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
+    let started =
+        remote.members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
     if started { Err(BootstrapError::AlreadyBootstrapped(id)) } else { Ok(joining) }
 }
 
 /// Returns the identity of a member that joins a running cluster under this id.
-async fn joining_identity(dialer: &Dialer, remote: &RemoteCluster, id: u64) -> Result<StoredIdentity, BootstrapError> {
+async fn joining_identity(
+    dialer: &Dialer,
+    remote: &RemoteCluster,
+    id: u64,
+) -> Result<StoredIdentity, BootstrapError> {
     check_compatible(dialer, remote, id).await?;
-    let known = |member: &RemoteMember| InitialMember { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() };
-    Ok(StoredIdentity::of_running_cluster(id, remote.cluster_id, remote.members.iter().map(known).collect()))
+    let known = |member: &RemoteMember| InitialMember {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+    };
+    Ok(StoredIdentity::of_running_cluster(
+        id,
+        remote.cluster_id,
+        remote.members.iter().map(known).collect(),
+    ))
 }
 
 /// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in
 /// `--initial-cluster` with its own URLs.
 fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError> {
-    let peers = || remote.members.iter().flat_map(|member| member.peer_urls.clone()).collect::<Vec<_>>().join(",");
+    let peers = || {
+        remote
+            .members
+            .iter()
+            .flat_map(|member| member.peer_urls.clone())
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     if remote.members.len() != config.initial_cluster.len() {
         return Err(BootstrapError::CountUnequal(peers()));
     }
     let mut ours = None;
     for member in &remote.members {
-        let unmatched = || BootstrapError::Unmatched { peers: peers(), id: member.id, urls: member.peer_urls.join(" ") };
-        let (name, _) = config.initial_cluster.iter().find(|(_, urls)| same_urls(&member.peer_urls, urls)).ok_or_else(unmatched)?;
+        let unmatched = || BootstrapError::Unmatched {
+            peers: peers(),
+            id: member.id,
+            urls: member.peer_urls.join(" "),
+        };
+        let (name, _) = config
+            .initial_cluster
+            .iter()
+            .find(|(_, urls)| same_urls(&member.peer_urls, urls))
+            .ok_or_else(unmatched)?;
         if *name == config.name {
             ours = Some(member.id);
         }
@@ -253,7 +346,11 @@ fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError
 /// Checks that the peers run rusd with a compatible protocol, and that the cluster version is ours
 /// or one minor version older. During a downgrade only members of the target version may join, as
 /// in etcd: others would block it.
-async fn check_compatible(dialer: &Dialer, remote: &RemoteCluster, id: u64) -> Result<(), BootstrapError> {
+async fn check_compatible(
+    dialer: &Dialer,
+    remote: &RemoteCluster,
+    id: u64,
+) -> Result<(), BootstrapError> {
     let (oldest, newest) = remote.protocol.ok_or(BootstrapError::NotRusd)?;
     let (our_oldest, our_newest) = rusd_network::protocol();
     if oldest.max(our_oldest) > newest.min(our_newest) {
@@ -271,7 +368,10 @@ async fn check_compatible(dialer: &Dialer, remote: &RemoteCluster, id: u64) -> R
         false => found <= (major, minor) && found >= (major, minor - 1),
     };
     if is_downgrading && !fits {
-        tracing::warn!("cannot join: the cluster is being downgraded from this version; `etcdctl downgrade cancel` cancels the downgrade");
+        tracing::warn!(
+            "cannot join: the cluster is being downgraded from this version; `etcdctl downgrade \
+             cancel` cancels the downgrade"
+        );
     }
     if fits { Ok(()) } else { Err(BootstrapError::Incompatible) }
 }
@@ -287,7 +387,12 @@ async fn decided_version(dialer: &Dialer, urls: &[String]) -> (u64, u64) {
 }
 
 fn other_urls(config: &Config) -> Vec<String> {
-    config.initial_cluster.iter().filter(|(name, _)| *name != config.name).flat_map(|(_, urls)| urls.clone()).collect()
+    config
+        .initial_cluster
+        .iter()
+        .filter(|(name, _)| *name != config.name)
+        .flat_map(|(_, urls)| urls.clone())
+        .collect()
 }
 
 #[cfg(test)]
@@ -299,14 +404,22 @@ mod tests {
 
     fn config(directory: &Path, arguments: &[&str]) -> Config {
         let data_dir = format!("--data-dir={}", directory.join("data").display());
-        let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
+        let arguments: Vec<String> =
+            arguments.iter().map(|text| (*text).to_owned()).chain([data_dir]).collect();
         Config::new(&Flags::read(&arguments, &[]).expect("they parse")).expect("a config")
     }
 
     async fn refusal(arguments: &[&str]) -> String {
         let directory = tempfile::tempdir().expect("a directory");
-        let error = identify(&config(directory.path(), arguments), &Dialer::default()).await.expect_err("refused").to_string();
-        assert_eq!(std::fs::read_dir(directory.path()).expect("it lists").count(), 0, "nothing may be left behind");
+        let error = identify(&config(directory.path(), arguments), &Dialer::default())
+            .await
+            .expect_err("refused")
+            .to_string();
+        assert_eq!(
+            std::fs::read_dir(directory.path()).expect("it lists").count(),
+            0,
+            "nothing may be left behind"
+        );
         error
     }
 
@@ -318,22 +431,29 @@ mod tests {
         );
         assert_eq!(
             refusal(&["--initial-cluster=default=http://localhost:1"]).await,
-            "--initial-cluster has default=http://localhost:1 but missing from --initial-advertise-peer-urls=http://localhost:2380 \
-             (resolved urls: \"http://localhost:2380\" != \"http://localhost:1\")"
+            "--initial-cluster has default=http://localhost:1 but missing from \
+             --initial-advertise-peer-urls=http://localhost:2380 (resolved urls: \
+             \"http://localhost:2380\" != \"http://localhost:1\")"
         );
         assert_eq!(
-            refusal(&["--initial-advertise-peer-urls=http://localhost:2380,http://localhost:2381"]).await,
+            refusal(&["--initial-advertise-peer-urls=http://localhost:2380,http://localhost:2381"])
+                .await,
             "--initial-advertise-peer-urls has http://localhost:2381 but missing from \
              --initial-cluster=default=http://localhost:2380,default=http://localhost:2381"
         );
         assert_eq!(
-            refusal(&["--initial-cluster=default=http://localhost:2380,b=http://localhost:2380"]).await,
-            "initial cluster b=http://localhost:2380,default=http://localhost:2380 has duplicate url"
+            refusal(&["--initial-cluster=default=http://localhost:2380,b=http://localhost:2380"])
+                .await,
+            "initial cluster b=http://localhost:2380,default=http://localhost:2380 has \
+             duplicate url"
         );
         assert!(
-            refusal(&["--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1", "--initial-cluster-state=existing"])
-                .await
-                .starts_with("cannot fetch cluster info from peer urls")
+            refusal(&[
+                "--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1",
+                "--initial-cluster-state=existing"
+            ])
+            .await
+            .starts_with("cannot fetch cluster info from peer urls")
         );
     }
 
@@ -342,15 +462,23 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
         let a = ["--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1", cluster];
-        let first = identify(&config(directory.path(), &a), &Dialer::default()).await.expect("a new member");
+        let first = identify(&config(directory.path(), &a), &Dialer::default())
+            .await
+            .expect("a new member");
         assert!(first.peers_were_asked);
         let first = StoredIdentity { peers_were_asked: false, ..first };
-        let again = identify(&config(directory.path(), &["--name=a", "--initial-cluster-state=existing"]), &Dialer::default())
-            .await
-            .expect("a restart");
+        let again = identify(
+            &config(directory.path(), &["--name=a", "--initial-cluster-state=existing"]),
+            &Dialer::default(),
+        )
+        .await
+        .expect("a restart");
         assert_eq!(first, again);
         let b = ["--name=b", "--initial-advertise-peer-urls=http://127.0.0.1:2", cluster];
-        let error = identify(&config(directory.path(), &b), &Dialer::default()).await.expect_err("a's directory").to_string();
+        let error = identify(&config(directory.path(), &b), &Dialer::default())
+            .await
+            .expect_err("a's directory")
+            .to_string();
         assert!(error.contains("belongs to member"), "{error}");
     }
 
@@ -358,7 +486,8 @@ mod tests {
     #[tokio::test]
     async fn a_rolled_back_member_starts_only_with_force_new_cluster() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (usual, forced) = (config(directory.path(), &[]), config(directory.path(), &["--force-new-cluster"]));
+        let (usual, forced) =
+            (config(directory.path(), &[]), config(directory.path(), &["--force-new-cluster"]));
         let stored = identify(&usual, &Dialer::default()).await.expect("a new member");
         mark_rolled_back(&member_dir(&usual), stored.member_id);
         let error = identify(&usual, &Dialer::default()).await.expect_err("marked").to_string();
@@ -375,7 +504,10 @@ mod tests {
             let path = directory.path().join("data").join(file);
             std::fs::create_dir_all(path.parent().expect("it has one")).expect("it makes");
             std::fs::write(&path, b"x").expect("it writes");
-            let error = identify(&config(directory.path(), &[]), &Dialer::default()).await.expect_err("refused").to_string();
+            let error = identify(&config(directory.path(), &[]), &Dialer::default())
+                .await
+                .expect_err("refused")
+                .to_string();
             assert!(error.contains("nothing was touched"), "{error}");
             assert!(!directory.path().join("data/member/identity.json").exists());
         }
@@ -384,9 +516,17 @@ mod tests {
     #[test]
     fn a_joining_member_takes_the_id_its_url_was_added_under() {
         let directory = tempfile::tempdir().expect("a directory");
-        let flags = ["--name=b", "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2", "--initial-cluster-state=existing"];
+        let flags = [
+            "--name=b",
+            "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2",
+            "--initial-cluster-state=existing",
+        ];
         let config = config(directory.path(), &flags);
-        let member = |id, url: &str| RemoteMember { id, peer_urls: vec![url.into()], ..RemoteMember::default() };
+        let member = |id, url: &str| RemoteMember {
+            id,
+            peer_urls: vec![url.into()],
+            ..RemoteMember::default()
+        };
         let members = vec![member(5, "http://127.0.0.1:1"), member(7, "http://127.0.0.1:2")];
         let mut remote = RemoteCluster { cluster_id: 9, members, protocol: Some((1, 1)) };
         assert_eq!(our_id(&config, &remote).expect("it is there"), 7);
@@ -398,13 +538,22 @@ mod tests {
                 .contains("PeerURLs: no match found for existing member (7, [http://127.0.0.1:3])")
         );
         remote.members.pop();
-        assert!(our_id(&config, &remote).expect_err("too few").to_string().ends_with("member count is unequal"));
+        assert!(
+            our_id(&config, &remote)
+                .expect_err("too few")
+                .to_string()
+                .ends_with("member count is unequal")
+        );
     }
 
     #[test]
     fn an_initial_member_joins_only_a_cluster_that_reserves_an_id_for_it() {
         let urls = ["http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3"];
-        let cluster: Vec<_> = ["a", "b", "c"].into_iter().zip(urls).map(|(name, url)| (name.to_owned(), vec![url.to_owned()])).collect();
+        let cluster: Vec<_> = ["a", "b", "c"]
+            .into_iter()
+            .zip(urls)
+            .map(|(name, url)| (name.to_owned(), vec![url.to_owned()]))
+            .collect();
         let stored = StoredIdentity::of_new_cluster("c", &cluster, "t").expect("c is in it");
         let old = stored.member_id;
         // Members as (id, peer URL, started), of two clusters.
@@ -415,33 +564,79 @@ mod tests {
                 client_urls: if *started { vec!["http://127.0.0.1:9".into()] } else { Vec::new() },
                 ..RemoteMember::default()
             };
-            RemoteCluster { cluster_id, members: members.iter().map(member).collect(), protocol: Some((1, 1)) }
+            RemoteCluster {
+                cluster_id,
+                members: members.iter().map(member).collect(),
+                protocol: Some((1, 1)),
+            }
         };
-        let reserved =
-            |remotes: &[RemoteCluster]| reserved_member(&stored, "t", remotes).map(|reserved| reserved.map(|(_, id)| id)).map_err(|error| error.to_string());
+        let reserved = |remotes: &[RemoteCluster]| {
+            reserved_member(&stored, "t", remotes)
+                .map(|reserved| reserved.map(|(_, id)| id))
+                .map_err(|error| error.to_string())
+        };
         let kept = || remote(9, &[(1, 0, true), (2, 1, true), (7, 2, false)]);
         assert_eq!(reserved(&[kept(), kept()]), Ok(Some(7)));
-        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]), Ok(Some(7)), "a lagging peer doesn't list it yet");
-        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (old, 2, true)]), kept()]), Ok(Some(7)), "nor that it was removed");
-        assert_eq!(reserved(&[kept(), remote(8, &[(3, 1, true)])]), Ok(None), "b belongs to another cluster");
-        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true)])]), Ok(None), "it was only removed");
-        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]), Ok(None), "another token: a new cluster");
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, true), (2, 1, true)]), kept()]),
+            Ok(Some(7)),
+            "a lagging peer doesn't list it yet"
+        );
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (old, 2, true)]), kept()]),
+            Ok(Some(7)),
+            "nor that it was removed"
+        );
+        assert_eq!(
+            reserved(&[kept(), remote(8, &[(3, 1, true)])]),
+            Ok(None),
+            "b belongs to another cluster"
+        );
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, true), (2, 1, true)])]),
+            Ok(None),
+            "it was only removed"
+        );
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, true), (2, 1, true), (7, 2, true)])]),
+            Ok(None),
+            "another token: a new cluster"
+        );
         let replaced = remote(stored.cluster_id, &[(1, 0, true), (2, 1, true), (7, 2, true)]);
-        assert_eq!(reserved(&[replaced]), Err(bootstrapped(7)), "all were replaced since, but the cluster is the same");
+        assert_eq!(
+            reserved(&[replaced]),
+            Err(bootstrapped(7)),
+            "all were replaced since, but the cluster is the same"
+        );
         let initial = crate::identity::member_id(&[urls[0].to_owned()], "t", None);
-        assert_eq!(reserved(&[remote(9, &[(initial, 0, true), (7, 2, true)])]), Err(bootstrapped(7)), "its URLs were others once");
+        assert_eq!(
+            reserved(&[remote(9, &[(initial, 0, true), (7, 2, true)])]),
+            Err(bootstrapped(7)),
+            "its URLs were others once"
+        );
         assert_eq!(reserved(&[]), Ok(None));
         // A cluster that is being bootstrapped with the same flags, or with another token.
-        assert_eq!(reserved(&[remote(9, &[(1, 0, true), (2, 1, false), (old, 2, false)])]), Ok(None));
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, true), (2, 1, false), (old, 2, false)])]),
+            Ok(None)
+        );
         let mut bootstrapping = kept();
         bootstrapping.members[2].name = "c".into();
         assert_eq!(reserved(&[bootstrapping]), Ok(None));
-        assert_eq!(reserved(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]), Ok(None), "no member serves yet");
-        for (id, lists) in
-            [(old, vec![remote(9, &[(1, 0, true), (old, 2, true)])]), (7, vec![kept(), remote(9, &[(1, 0, true), (7, 2, true)])])]
-        {
+        assert_eq!(
+            reserved(&[remote(9, &[(1, 0, false), (2, 1, false), (7, 2, false)])]),
+            Ok(None),
+            "no member serves yet"
+        );
+        for (id, lists) in [
+            (old, vec![remote(9, &[(1, 0, true), (old, 2, true)])]),
+            (7, vec![kept(), remote(9, &[(1, 0, true), (7, 2, true)])]),
+        ] {
             let refusal = reserved(&lists).expect_err("wiped");
-            assert!(refusal.starts_with(&format!("member {id:x} has already been bootstrapped")), "{refusal}");
+            assert!(
+                refusal.starts_with(&format!("member {id:x} has already been bootstrapped")),
+                "{refusal}"
+            );
         }
     }
 
@@ -449,45 +644,86 @@ mod tests {
     async fn peer(listener: tokio::net::TcpListener, members: Vec<(u64, String, bool)>) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let record = |(id, url, started): &(u64, String, bool)| serde_json::json!({ "id": id, "peerURLs": [url], "clientURLs": if *started { vec!["http://127.0.0.1:1"] } else { vec![] } });
-        let list = serde_json::Value::from(members.iter().map(record).collect::<Vec<_>>()).to_string();
+        let list =
+            serde_json::Value::from(members.iter().map(record).collect::<Vec<_>>()).to_string();
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 1024];
             let read = stream.read(&mut request).await.unwrap_or(0);
-            let body = if request[..read].starts_with(b"GET /version") { r#"{"etcdcluster":"3.7.0"}"# } else { &list };
+            let body = if request[..read].starts_with(b"GET /version") {
+                r#"{"etcdcluster":"3.7.0"}"#
+            } else {
+                &list
+            };
             let (protocol, length) = (remote::protocol_header(1), body.len());
             let head = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 9\r\nConnection: close\r\n";
-            let response = format!("{head}{}: {protocol}\r\nContent-Length: {length}\r\n\r\n{body}", remote::PROTOCOL_HEADER);
+            let response = format!(
+                "{head}{}: {protocol}\r\nContent-Length: {length}\r\n\r\n{body}",
+                remote::PROTOCOL_HEADER
+            );
             let _ = stream.write_all(response.as_bytes()).await;
         }
     }
 
     /// Joins as `c`, with two peers that respond with these lists.
     async fn joined(lists: [&[(u64, usize, bool)]; 2]) -> Result<u64, String> {
-        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let mut urls: Vec<String> = listeners.iter().map(|it| format!("http://{}", it.local_addr().expect("bound"))).collect();
+        let listeners =
+            [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+        let mut urls: Vec<String> = listeners
+            .iter()
+            .map(|it| format!("http://{}", it.local_addr().expect("bound")))
+            .collect();
         urls.push("http://127.0.0.1:1".into());
         for (listener, list) in listeners.into_iter().zip(lists) {
             listener.set_nonblocking(true).expect("it can");
             let listener = tokio::net::TcpListener::from_std(listener).expect("it can");
-            tokio::spawn(peer(listener, list.iter().map(|(id, url, started)| (*id, urls[*url].clone(), *started)).collect()));
+            tokio::spawn(peer(
+                listener,
+                list.iter().map(|(id, url, started)| (*id, urls[*url].clone(), *started)).collect(),
+            ));
         }
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = format!("--initial-cluster=a={},b={},c={}", urls[0], urls[1], urls[2]);
-        let flags = ["--name=c", "--initial-advertise-peer-urls=http://127.0.0.1:1", "--initial-cluster-state=existing", &cluster];
-        join(&config(directory.path(), &flags), &Dialer::default()).await.map(|stored| stored.member_id).map_err(|error| error.to_string())
+        let flags = [
+            "--name=c",
+            "--initial-advertise-peer-urls=http://127.0.0.1:1",
+            "--initial-cluster-state=existing",
+            &cluster,
+        ];
+        join(&config(directory.path(), &flags), &Dialer::default())
+            .await
+            .map(|stored| stored.member_id)
+            .map_err(|error| error.to_string())
     }
 
     #[tokio::test]
     async fn a_lagging_peer_does_not_reject_a_joining_member() {
         let newest = [(1, 0, true), (2, 1, true), (7, 2, false)];
         assert_eq!(joined([&newest, &newest]).await, Ok(7));
-        assert_eq!(joined([&[(1, 0, true), (2, 1, true)], &newest]).await, Ok(7), "it doesn't know of us yet");
-        assert_eq!(joined([&[(1, 0, true), (2, 1, true), (5, 2, true)], &newest]).await, Ok(7), "nor that another was removed");
+        assert_eq!(
+            joined([&[(1, 0, true), (2, 1, true)], &newest]).await,
+            Ok(7),
+            "it doesn't know of us yet"
+        );
+        assert_eq!(
+            joined([&[(1, 0, true), (2, 1, true), (5, 2, true)], &newest]).await,
+            Ok(7),
+            "nor that another was removed"
+        );
         let started = [(1, 0, true), (2, 1, true), (7, 2, true)];
         for lists in [[&started, &newest], [&started, &started]] {
-            assert!(joined(lists.map(|list| &list[..])).await.expect_err("wiped").starts_with("member 7 has already been bootstrapped"));
+            assert!(
+                joined(lists.map(|list| &list[..]))
+                    .await
+                    .expect_err("wiped")
+                    .starts_with("member 7 has already been bootstrapped")
+            );
         }
         let unknown = [(1, 0, true), (2, 1, true)];
-        assert!(joined([&unknown, &unknown]).await.expect_err("never added").ends_with("member count is unequal"));
+        assert!(
+            joined([&unknown, &unknown])
+                .await
+                .expect_err("never added")
+                .ends_with("member count is unequal")
+        );
     }
 }

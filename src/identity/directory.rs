@@ -1,8 +1,8 @@
 //! Data dir checks, and the marker files that keep a member from starting.
 
 use super::StoredIdentity;
-use super::etcd_markers::{self, WAL_MARKER};
 use super::errors::{BootstrapError, rolled_back};
+use super::etcd_markers::{self, WAL_MARKER};
 use crate::config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
 use std::os::unix::fs::PermissionsExt;
@@ -26,7 +26,8 @@ pub fn mark_removed(member_dir: &Path) {
 /// disk.
 pub fn mark_rolled_back(member_dir: &Path, id: u64) -> bool {
     let text = format!(
-        "{}.\nWith --force-new-cluster this member still starts, as a single-member cluster with the data it has. Without this file it starts and votes.\n",
+        "{}.\nWith --force-new-cluster this member still starts, as a single-member cluster \
+         with the data it has. Without this file it starts and votes.\n",
         rolled_back(id)
     );
     mark(&member_dir.join(ROLLED_BACK), &text)
@@ -50,10 +51,13 @@ pub fn clear_rolled_back(member_dir: &Path) {
 
 /// Records that `--force-new-cluster` was applied, until the first start without the flag.
 pub fn mark_forced(member_dir: &Path) {
-    let text = "--force-new-cluster was applied here, and is ignored until this member has been started without it.\n";
-    let marked = write_synced(&member_dir.join(FORCED), text.as_bytes()).and_then(|()| sync_directory(member_dir));
+    let text = "--force-new-cluster was applied here, and is ignored until this member has been \
+         started without it.\n";
+    let marked = write_synced(&member_dir.join(FORCED), text.as_bytes())
+        .and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
-        tracing::warn!(%error, "failed to record that --force-new-cluster was applied; remove the flag before other members are added");
+        tracing::warn!(%error, "failed to record that --force-new-cluster was applied; remove the flag before \
+             other members are added");
     }
 }
 
@@ -69,9 +73,11 @@ pub(super) fn clear_forced(member_dir: &Path) {
 }
 
 fn mark(path: &Path, text: &str) -> bool {
-    let marked = write_synced(path, text.as_bytes()).and_then(|()| sync_directory(path.parent().unwrap_or(Path::new("."))));
+    let marked = write_synced(path, text.as_bytes())
+        .and_then(|()| sync_directory(path.parent().unwrap_or(Path::new("."))));
     if let Err(error) = marked {
-        tracing::warn!(path = %path.display(), %error, "failed to write the marker file; the next start depends on peers to reject this member");
+        tracing::warn!(path = %path.display(), %error, "failed to write the marker file; the next start depends on peers to reject this \
+             member");
         return false;
     }
     true
@@ -86,7 +92,11 @@ pub fn member_dir(config: &Config) -> PathBuf {
 pub(super) fn reject_etcd_data(config: &Config) -> Result<(), BootstrapError> {
     let member = member_dir(config);
     let wal = config.wal_dir.iter().cloned().chain([member.join("wal")]);
-    if let Some(found) = [member.join("snap/db")].into_iter().chain(wal.filter(|path| holds_wal(path))).find(|path| path.exists()) {
+    if let Some(found) = [member.join("snap/db")]
+        .into_iter()
+        .chain(wal.filter(|path| holds_wal(path)))
+        .find(|path| path.exists())
+    {
         return Err(BootstrapError::EtcdDatabaseMissing(found));
     }
     Ok(())
@@ -103,7 +113,8 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
             Err(BootstrapError::Unreadable { path: config.data_dir.clone(), error })
         }
         Err(_) => Ok(()),
-        Ok(_) => check_writable(&config.data_dir).inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
+        Ok(_) => check_writable(&config.data_dir)
+            .inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
     }
 }
 
@@ -113,7 +124,9 @@ fn check_writable(directory: &Path) -> Result<(), BootstrapError> {
     let path = directory.join(".touch");
     let tried = std::fs::write(&path, b"").and_then(|()| std::fs::remove_file(&path));
     // A full XFS or btrfs rejects even an empty file. The store has a reserve for that.
-    let tried = tried.or_else(|error| if error.kind() == std::io::ErrorKind::StorageFull { Ok(()) } else { Err(error) });
+    let tried = tried.or_else(|error| {
+        if error.kind() == std::io::ErrorKind::StorageFull { Ok(()) } else { Err(error) }
+    });
     tried.map_err(|error| BootstrapError::Unwritable { path, error })
 }
 
@@ -129,9 +142,15 @@ fn holds_wal(directory: &Path) -> bool {
 ///
 /// # Errors
 /// The flags match another initial member.
-pub fn reject_other_member(config: &Config, directory: &Path, stored: &StoredIdentity) -> Result<(), BootstrapError> {
+pub fn reject_other_member(
+    config: &Config,
+    directory: &Path,
+    stored: &StoredIdentity,
+) -> Result<(), BootstrapError> {
     let mut others = stored.founders.iter().filter(|member| member.id != stored.member_id);
-    if !others.any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls) {
+    if !others
+        .any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls)
+    {
         return Ok(());
     }
     let own = stored.founders.iter().find(|member| member.id == stored.member_id);
@@ -145,7 +164,8 @@ pub fn reject_other_member(config: &Config, directory: &Path, stored: &StoredIde
 }
 
 pub(super) fn warn_if_permissive(directory: &Path) {
-    if let Ok(mode) = std::fs::metadata(directory).map(|metadata| metadata.permissions().mode() & 0o777)
+    if let Ok(mode) =
+        std::fs::metadata(directory).map(|metadata| metadata.permissions().mode() & 0o777)
         && mode != 0o700
     {
         let mode = format!("{mode:03o}");

@@ -16,7 +16,8 @@ use std::path::Path;
 
 /// The name of the file in `wal`.
 pub(super) const WAL_MARKER: &str = "rusd.wal";
-const WAL_TEXT: &str = "This is no write-ahead log. It shows scripts that look for etcd's that this member has data.\n";
+const WAL_TEXT: &str = "This is no write-ahead log. It shows scripts that look for etcd's that this member has \
+     data.\n";
 
 /// Creates the markers that are missing, durably.
 pub(super) fn create(member_dir: &Path) -> Result<(), IdentityError> {
@@ -28,7 +29,11 @@ pub(super) fn create(member_dir: &Path) -> Result<(), IdentityError> {
     let path = wal.join(WAL_MARKER);
     if !path.exists() {
         make_directory(&wal)?;
-        write_synced(&path, WAL_TEXT.as_bytes()).map_err(|error| IdentityError::Io { action: "write", path, error })?;
+        write_synced(&path, WAL_TEXT.as_bytes()).map_err(|error| IdentityError::Io {
+            action: "write",
+            path,
+            error,
+        })?;
         sync_dir(&wal)?;
     }
     Ok(())
@@ -40,6 +45,7 @@ pub(super) fn add_to_existing(member_dir: &Path) {
     if super::exists(member_dir)
         && let Err(error) = create(member_dir)
     {
-        tracing::warn!(%error, "cannot create member/wal; start scripts that look for it may take this data directory for an empty one");
+        tracing::warn!(%error, "cannot create member/wal; start scripts that look for it may take this data \
+             directory for an empty one");
     }
 }

@@ -11,7 +11,8 @@ const FILE: &str = "FENCED";
 
 /// Marks the directory. `reason` is for the operator who finds the file.
 pub fn mark(member_dir: &Path, reason: &str) {
-    let marked = write_synced(&member_dir.join(FILE), format!("{reason}\n").as_bytes()).and_then(|()| sync_directory(member_dir));
+    let marked = write_synced(&member_dir.join(FILE), format!("{reason}\n").as_bytes())
+        .and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
         tracing::warn!(%error, "failed to mark the data dir as fenced; its next run serves until a peer contacts it");
     }

@@ -17,7 +17,11 @@ pub struct InitialClusterFlags<'a> {
 
 impl<'a> InitialClusterFlags<'a> {
     pub(super) fn of(config: &'a Config) -> Self {
-        Self { name: &config.name, advertised: &config.advertise_peer_urls, cluster: &config.initial_cluster }
+        Self {
+            name: &config.name,
+            advertised: &config.advertise_peer_urls,
+            cluster: &config.initial_cluster,
+        }
     }
 
     /// Rejects contradictory flags, with etcd's order of checks and messages.
@@ -46,14 +50,25 @@ impl<'a> InitialClusterFlags<'a> {
     /// resolution.
     fn check_advertised(&self) -> Result<(), BootstrapError> {
         let advertised = self.advertised;
-        let cluster: Vec<String> = self.cluster.iter().filter(|(name, _)| name == self.name).flat_map(|(_, urls)| urls.clone()).collect();
+        let cluster: Vec<String> = self
+            .cluster
+            .iter()
+            .filter(|(name, _)| name == self.name)
+            .flat_map(|(_, urls)| urls.clone())
+            .collect();
         if same_urls(advertised, &cluster) {
             return Ok(());
         }
-        let without = |these: &[String], those: &[String]| these.iter().filter(|url| !those.contains(url)).cloned().collect::<Vec<_>>();
+        let without = |these: &[String], those: &[String]| {
+            these.iter().filter(|url| !those.contains(url)).cloned().collect::<Vec<_>>()
+        };
         let missing = without(&cluster, advertised);
         if !missing.is_empty() {
-            let missing = missing.iter().map(|url| format!("{}={url}", self.name)).collect::<Vec<_>>().join(",");
+            let missing = missing
+                .iter()
+                .map(|url| format!("{}={url}", self.name))
+                .collect::<Vec<_>>()
+                .join(",");
             return Err(BootstrapError::NotAdvertised {
                 missing,
                 advertised: advertised.join(","),
@@ -61,7 +76,10 @@ impl<'a> InitialClusterFlags<'a> {
             });
         }
         let ours = urls::cluster_text(&[(self.name.to_owned(), advertised.to_vec())]);
-        Err(BootstrapError::NotInCluster { missing: without(advertised, &cluster).join(","), cluster: ours })
+        Err(BootstrapError::NotInCluster {
+            missing: without(advertised, &cluster).join(","),
+            cluster: ours,
+        })
     }
 }
 
@@ -69,11 +87,14 @@ impl<'a> InitialClusterFlags<'a> {
 /// spaces.
 fn difference(advertised: &[String], cluster: &[String]) -> String {
     if advertised.len() != cluster.len() {
-        let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");
+        let list = |urls: &[String]| {
+            urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ")
+        };
         return format!("len([{}]) != len([{}])", list(advertised), list(cluster));
     }
     let different = advertised.iter().zip(cluster).find(|(ours, theirs)| ours != theirs);
-    different.map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
+    different
+        .map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
 }
 
 pub(super) fn same_urls(these: &[String], those: &[String]) -> bool {
@@ -81,7 +102,8 @@ pub(super) fn same_urls(these: &[String], those: &[String]) -> bool {
     if sorted(these) == sorted(those) {
         return true;
     }
-    these.len() == those.len() && resolved(these).is_some_and(|these| Some(these) == resolved(those))
+    these.len() == those.len()
+        && resolved(these).is_some_and(|these| Some(these) == resolved(those))
 }
 
 /// Returns all addresses with their schemes; `None` if one can't be resolved.
@@ -89,7 +111,12 @@ fn resolved(list: &[String]) -> Option<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     for text in list {
         let scheme = urls::parse(text).ok()?.url.scheme().to_owned();
-        all.extend(urls::host_and_port(text)?.to_socket_addrs().ok()?.map(|address| format!("{scheme}://{address}")));
+        all.extend(
+            urls::host_and_port(text)?
+                .to_socket_addrs()
+                .ok()?
+                .map(|address| format!("{scheme}://{address}")),
+        );
     }
     Some(all)
 }

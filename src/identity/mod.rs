@@ -7,12 +7,12 @@
 //! initial members, because a crash may occur between this file and Raft's first entry.
 
 pub mod bootstrap;
-mod initial_cluster;
 mod directory;
 pub mod discovery;
+mod errors;
 mod etcd_markers;
 pub mod fenced;
-mod errors;
+mod initial_cluster;
 pub mod remote;
 
 use crate::config::text::os_error_text;
@@ -117,7 +117,8 @@ pub enum IdentityError {
     #[error(transparent)]
     Locked(#[from] StorageError),
     /// A later version wrote it.
-    #[error("{} has format {found}, this rusd knows {FORMAT}. Start it with the version of rusd that wrote it", path.display())]
+    #[error("{} has format {found}, this rusd knows {FORMAT}. Start it with the version of rusd \
+         that wrote it", path.display())]
     UnknownFormat {
         /// The file.
         path: PathBuf,
@@ -156,7 +157,11 @@ fn first_eight(hash: Sha1) -> u64 {
 
 impl StoredIdentity {
     /// The identity of a member of the new cluster `cluster`; `None` if `name` isn't in it.
-    pub fn of_new_cluster(name: &str, cluster: &[(String, Vec<String>)], token: &str) -> Option<Self> {
+    pub fn of_new_cluster(
+        name: &str,
+        cluster: &[(String, Vec<String>)],
+        token: &str,
+    ) -> Option<Self> {
         let member = |(name, urls): &(String, Vec<String>)| InitialMember {
             id: member_id(urls, token, None),
             name: name.clone(),
@@ -186,7 +191,11 @@ impl StoredIdentity {
 
     /// Returns the ids.
     pub fn identity(&self) -> Identity {
-        Identity { member_id: self.member_id, cluster_id: self.cluster_id, data_dir_id: self.data_dir_id }
+        Identity {
+            member_id: self.member_id,
+            cluster_id: self.cluster_id,
+            data_dir_id: self.data_dir_id,
+        }
     }
 }
 
@@ -205,17 +214,28 @@ pub fn load(member_dir: &Path) -> Result<Option<StoredIdentity>, IdentityError> 
     let path = member_dir.join(FILE);
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return none_or_lost(member_dir, path),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(IdentityError::Damaged { path, detail: error.to_string() }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return none_or_lost(member_dir, path);
+        }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            return Err(IdentityError::Damaged { path, detail: error.to_string() });
+        }
         Err(error) => return Err(IdentityError::Io { action: "read", path, error }),
     };
     let damaged = |detail: String| IdentityError::Damaged { path: path.clone(), detail };
     // The format is checked first, because a later one may have other fields.
-    let value: serde_json::Value = serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-    if let Some(found) = value["identity"]["format"].as_u64().filter(|found| *found != u64::from(FORMAT)) {
-        return Err(IdentityError::UnknownFormat { path, found: u32::try_from(found).unwrap_or(u32::MAX) });
+    let value: serde_json::Value =
+        serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+    if let Some(found) =
+        value["identity"]["format"].as_u64().filter(|found| *found != u64::from(FORMAT))
+    {
+        return Err(IdentityError::UnknownFormat {
+            path,
+            found: u32::try_from(found).unwrap_or(u32::MAX),
+        });
     }
-    let sealed: IdentityFile = serde_json::from_value(value).map_err(|error| damaged(error.to_string()))?;
+    let sealed: IdentityFile =
+        serde_json::from_value(value).map_err(|error| damaged(error.to_string()))?;
     let sum = checksum(&sealed.identity);
     if sum != sealed.sha1 {
         return Err(damaged(format!("checksum mismatch: computed {sum}, stored {}", sealed.sha1)));
@@ -228,7 +248,10 @@ pub fn load(member_dir: &Path) -> Result<Option<StoredIdentity>, IdentityError> 
 /// votes and acknowledgements.
 fn none_or_lost(member_dir: &Path, path: PathBuf) -> Result<Option<StoredIdentity>, IdentityError> {
     match ["FORMAT", "CURRENT"].iter().find(|name| member_dir.join(name).exists()) {
-        Some(name) => Err(IdentityError::Damaged { path, detail: format!("it is missing, but {name} is there") }),
+        Some(name) => Err(IdentityError::Damaged {
+            path,
+            detail: format!("it is missing, but {name} is there"),
+        }),
         None => Ok(None),
     }
 }
@@ -244,7 +267,8 @@ pub fn create(member_dir: &Path, stored: &StoredIdentity) -> Result<(), Identity
 /// the file exists.
 pub fn save(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityError> {
     make_directory(member_dir)?;
-    let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
+    let (path, partial) =
+        (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
     block_etcd(&member_dir.join("snap"))?;
     etcd_markers::create(member_dir)?;
     let sealed = IdentityFile { identity: stored.clone(), sha1: checksum(stored) };
@@ -263,9 +287,13 @@ pub fn save(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityEr
 /// Atomically replaces the identity. Allowed only while the member has neither voted nor
 /// acknowledged anything.
 pub fn replace(member_dir: &Path, stored: &StoredIdentity) -> Result<(), IdentityError> {
-    let (path, partial) = (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
-    let text =
-        serde_json::to_vec_pretty(&IdentityFile { identity: stored.clone(), sha1: checksum(stored) }).expect("numbers and strings always encode");
+    let (path, partial) =
+        (member_dir.join(FILE), member_dir.join(format!("{FILE}.{}", std::process::id())));
+    let text = serde_json::to_vec_pretty(&IdentityFile {
+        identity: stored.clone(),
+        sha1: checksum(stored),
+    })
+    .expect("numbers and strings always encode");
     let written = write_synced(&partial, &text).and_then(|()| fs::rename(&partial, &path));
     written.map_err(|error| IdentityError::Io { action: "write", path, error })?;
     sync_dir(member_dir)
@@ -274,8 +302,13 @@ pub fn replace(member_dir: &Path, stored: &StoredIdentity) -> Result<(), Identit
 /// Keeps an etcd that is started on this data dir by mistake from bootstrapping a second cluster.
 /// etcd keeps its database in `member/snap`, and exits if a file has the name of either directory.
 pub fn block_etcd(path: &Path) -> Result<(), IdentityError> {
-    let text = "This directory belongs to a rusd. This file keeps an etcd from starting here by mistake.\n";
-    fs::write(path, text).map_err(|error| IdentityError::Io { action: "write", path: path.into(), error })
+    let text = "This directory belongs to a rusd. This file keeps an etcd from starting here by \
+         mistake.\n";
+    fs::write(path, text).map_err(|error| IdentityError::Io {
+        action: "write",
+        path: path.into(),
+        error,
+    })
 }
 
 /// Creates the directory and missing parents with mode 0700, and syncs each one's parent.
@@ -291,14 +324,22 @@ fn make_directory(directory: &Path) -> Result<(), IdentityError> {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(IdentityError::Directory { path: path.into(), error });
             }
-            _ => sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?,
+            _ => sync_dir(
+                path.parent()
+                    .filter(|parent| !parent.as_os_str().is_empty())
+                    .unwrap_or(Path::new(".")),
+            )?,
         }
     }
     Ok(())
 }
 
 fn sync_dir(directory: &Path) -> Result<(), IdentityError> {
-    sync_directory(directory).map_err(|error| IdentityError::Io { action: "sync the directory", path: directory.into(), error })
+    sync_directory(directory).map_err(|error| IdentityError::Io {
+        action: "sync the directory",
+        path: directory.into(),
+        error,
+    })
 }
 
 fn checksum(stored: &StoredIdentity) -> String {
@@ -321,13 +362,22 @@ mod tests {
             assert_eq!((id, cluster_id(&[id])), (member, cluster), "{url}");
         }
         let urls = |list: [&str; 2]| list.map(str::to_owned);
-        assert_eq!(member_id(&urls(["http://a:1", "http://b:1"]), "", None), member_id(&urls(["http://b:1", "http://a:1"]), "", None));
-        assert_ne!(member_id(&urls(["http://a:1", "http://b:1"]), "", Some(1)), member_id(&urls(["http://a:1", "http://b:1"]), "", None));
+        assert_eq!(
+            member_id(&urls(["http://a:1", "http://b:1"]), "", None),
+            member_id(&urls(["http://b:1", "http://a:1"]), "", None)
+        );
+        assert_ne!(
+            member_id(&urls(["http://a:1", "http://b:1"]), "", Some(1)),
+            member_id(&urls(["http://a:1", "http://b:1"]), "", None)
+        );
         assert_eq!(cluster_id(&[1, 2]), cluster_id(&[2, 1]));
     }
 
     fn sample() -> StoredIdentity {
-        let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()]), ("b".to_owned(), vec!["http://b:1".to_owned()])];
+        let cluster = [
+            ("a".to_owned(), vec!["http://a:1".to_owned()]),
+            ("b".to_owned(), vec!["http://b:1".to_owned()]),
+        ];
         StoredIdentity::of_new_cluster("b", &cluster, "t").expect("b is in it")
     }
 
@@ -344,7 +394,8 @@ mod tests {
         let other = StoredIdentity { joins: true, ..sample() };
         replace(&member, &other).expect("it replaces");
         assert_eq!(load(&member).expect("it loads"), Some(other));
-        let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
+        let mode =
+            |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
         assert_eq!((mode(&member), mode(&member.join(FILE))), (0o700, 0o600));
         assert_eq!(fs::read_dir(&member).expect("it lists").count(), 3, "no partial file stays");
     }
@@ -368,9 +419,15 @@ mod tests {
             let error = load(directory.path()).expect_err("it is torn").to_string();
             assert!(error.contains("is damaged"), "{error}");
         }
-        let later = String::from_utf8(good).expect("JSON").replace("\"format\": 1", "\"format\": 9");
+        let later =
+            String::from_utf8(good).expect("JSON").replace("\"format\": 1", "\"format\": 9");
         fs::write(&path, later).expect("it writes");
-        assert!(load(directory.path()).expect_err("unknown").to_string().contains("has format 9, this rusd knows 1"));
+        assert!(
+            load(directory.path())
+                .expect_err("unknown")
+                .to_string()
+                .contains("has format 9, this rusd knows 1")
+        );
     }
 
     fn load_from(text: &[u8]) -> StoredIdentity {

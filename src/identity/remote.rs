@@ -67,7 +67,11 @@ struct Versions {
 
 /// Queries the URLs in turn, each for at most `timeout`, and returns the first response, as etcd
 /// does.
-pub async fn first(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<RemoteCluster> {
+pub async fn first(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+) -> Option<RemoteCluster> {
     for url in peer_urls {
         if let Some(remote) = with_timeout(url, timeout, members(dialer, url)).await {
             return Some(remote);
@@ -89,7 +93,11 @@ pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Ve
 }
 
 /// Returns major and minor of the cluster version, from the first peer that knows a decided one.
-pub async fn cluster_version(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Option<(u64, u64)> {
+pub async fn cluster_version(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+) -> Option<(u64, u64)> {
     for url in peer_urls {
         let version = with_timeout(url, timeout, version(dialer, url)).await;
         if let Some(version) = version.and_then(|text| major_minor(&text)) {
@@ -110,7 +118,12 @@ pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Dura
 }
 
 /// Returns the body of `GET path`, from the first of these URLs that serves it.
-pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duration) -> Option<Bytes> {
+pub async fn page(
+    dialer: &Dialer,
+    urls: &[String],
+    path: &str,
+    timeout: Duration,
+) -> Option<Bytes> {
     for url in urls {
         if let Some(page) = with_timeout(url, timeout, get(dialer, url, path)).await {
             return Some(page.into_body());
@@ -121,9 +134,15 @@ pub async fn page(dialer: &Dialer, urls: &[String], path: &str, timeout: Duratio
 
 /// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
 /// `connect_timeout` applies to each URL.
-pub fn channel(endpoint: &Endpoint, dialer: Dialer, urls: Vec<String>, connect_timeout: Duration) -> Channel {
+pub fn channel(
+    endpoint: &Endpoint,
+    dialer: Dialer,
+    urls: Vec<String>,
+    connect_timeout: Duration,
+) -> Channel {
     let dialer = dialer.for_clients().with_connect_timeout(connect_timeout);
-    let total_timeout = connect_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+    let total_timeout =
+        connect_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
         async move {
@@ -152,11 +171,16 @@ pub fn urls_of(endpoints: &[String], has_tls: bool) -> Vec<String> {
 
 /// Returns the scheme of an endpoint, which may be empty, and the rest.
 fn parts(endpoint: &str) -> (&str, &str) {
-    let file = || endpoint.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
+    let file =
+        || endpoint.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
     endpoint.split_once("://").or_else(file).unwrap_or(("", endpoint))
 }
 
-async fn with_timeout<T>(url: &str, timeout: Duration, request: impl Future<Output = Result<T, PeerHttpError>>) -> Option<T> {
+async fn with_timeout<T>(
+    url: &str,
+    timeout: Duration,
+    request: impl Future<Output = Result<T, PeerHttpError>>,
+) -> Option<T> {
     match tokio::time::timeout(timeout, request).await {
         Ok(Ok(reply)) => return Some(reply),
         Ok(Err(error)) => tracing::debug!(url, %error, "HTTP request to a peer failed"),
@@ -194,7 +218,9 @@ pub enum PeerHttpError {
 pub async fn members(dialer: &Dialer, url: &str) -> Result<RemoteCluster, PeerHttpError> {
     let response = get(dialer, url, "/members").await?;
     let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
-    let cluster_id = text("X-Etcd-Cluster-ID").and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(PeerHttpError::NoClusterId)?;
+    let cluster_id = text("X-Etcd-Cluster-ID")
+        .and_then(|id| u64::from_str_radix(id, 16).ok())
+        .ok_or(PeerHttpError::NoClusterId)?;
     let protocol = text(PROTOCOL_HEADER).and_then(|range| {
         let (oldest, newest) = range.split_once('-')?;
         Some((oldest.parse().ok()?, newest.parse().ok()?))
@@ -220,10 +246,17 @@ fn innermost(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), innermost)
 }
 
-async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<Bytes>, PeerHttpError> {
+async fn get(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Result<http::Response<Bytes>, PeerHttpError> {
     let address = urls::parse(url)?;
     // A Unix socket has no host, but HTTP needs one.
-    let host = Some(address.url.authority()).filter(|host| !host.is_empty()).unwrap_or("localhost").to_owned();
+    let host = Some(address.url.authority())
+        .filter(|host| !host.is_empty())
+        .unwrap_or("localhost")
+        .to_owned();
     let (dialer, urls) = (dialer.clone(), [address.text]);
     let connector = tower::service_fn(move |_: Uri| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
@@ -235,7 +268,11 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<http::Response<By
         return Err(PeerHttpError::Status(response.status()));
     }
     let (parts, body) = response.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(PeerHttpError::Body)?.to_bytes();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES)
+        .collect()
+        .await
+        .map_err(PeerHttpError::Body)?
+        .to_bytes();
     Ok(http::Response::from_parts(parts, body))
 }
 
@@ -259,25 +296,38 @@ mod tests {
 
     #[test]
     fn endpoints_are_urls_that_agree_about_tls() {
-        let urls = |endpoints: &[&str], has_tls| urls_of(&endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(), has_tls).join(" ");
-        assert_eq!(urls(&["a:1", "https://b:1", "unix:x"], false), "http://a:1 http://b:1 unix://x");
-        assert_eq!(urls(&["a:1", "http://b:1", "unix:///x"], true), "https://a:1 https://b:1 unixs:///x");
+        let urls = |endpoints: &[&str], has_tls| {
+            urls_of(&endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(), has_tls)
+                .join(" ")
+        };
+        assert_eq!(
+            urls(&["a:1", "https://b:1", "unix:x"], false),
+            "http://a:1 http://b:1 unix://x"
+        );
+        assert_eq!(
+            urls(&["a:1", "http://b:1", "unix:///x"], true),
+            "https://a:1 https://b:1 unixs:///x"
+        );
         assert_eq!(urls(&["http://a:1", "[::1]:1"], true), "http://a:1 http://[::1]:1");
         assert_eq!(urls(&["unixs://x", "a:1"], false), "unixs://x https://a:1");
     }
 
     #[tokio::test]
     async fn the_first_valid_response_is_used() {
-        let good = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: cdf818194e3a8c32\r\nConnection: close\r\n\r\n\
-                    [{\"id\":10276657743932975437,\"peerURLs\":[\"http://localhost:2380\"],\"name\":\"default\"}]";
+        let good = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: cdf818194e3a8c32\r\nConnection: \
+             close\r\n\r\n[{\"id\":10276657743932975437,\"peerURLs\":[\"http://localhost:2380\"],\"name\":\"default\"}]";
         let urls = [
             peer("garbage").await,
             peer("HTTP/1.1 500 no\r\nContent-Length: 0\r\n\r\n").await,
             peer("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]").await,
             peer(good).await,
         ];
-        let remote = first(&Dialer::default(), &urls, Duration::from_secs(5)).await.expect("one responds");
-        assert_eq!((remote.cluster_id, remote.members[0].id), (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d));
+        let remote =
+            first(&Dialer::default(), &urls, Duration::from_secs(5)).await.expect("one responds");
+        assert_eq!(
+            (remote.cluster_id, remote.members[0].id),
+            (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d)
+        );
         assert!(remote.members[0].client_urls.is_empty() && !remote.members[0].is_learner);
         assert_eq!((remote.members[0].name.as_str(), remote.protocol), ("default", None));
         assert_eq!(first(&Dialer::default(), &urls[..3], Duration::from_secs(5)).await, None);
@@ -286,10 +336,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_version_counts_once_it_is_decided() {
-        let reply = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\"}";
-        let decided = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\"}";
+        let reply = "HTTP/1.1 200 OK\r\nConnection: \
+             close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\"}";
+        let decided = "HTTP/1.1 200 OK\r\nConnection: \
+             close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\"}";
         let urls = [peer("garbage").await, peer(reply).await, peer(decided).await];
-        assert_eq!(cluster_version(&Dialer::default(), &urls, Duration::from_secs(5)).await, Some((3, 7)));
-        assert_eq!(cluster_version(&Dialer::default(), &urls[..2], Duration::from_secs(5)).await, None);
+        assert_eq!(
+            cluster_version(&Dialer::default(), &urls, Duration::from_secs(5)).await,
+            Some((3, 7))
+        );
+        assert_eq!(
+            cluster_version(&Dialer::default(), &urls[..2], Duration::from_secs(5)).await,
+            None
+        );
     }
 }

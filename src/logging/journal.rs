@@ -36,7 +36,11 @@ impl Journal {
         let program = std::env::args().next().unwrap_or_default();
         let name = Path::new(&program).file_name().unwrap_or_default().to_string_lossy();
         // An unconnected socket survives a restart of journald.
-        Ok(Self { socket: UnixDatagram::unbound()?, path: path.into(), header: format!("SYSLOG_IDENTIFIER={name}\nMESSAGE=") })
+        Ok(Self {
+            socket: UnixDatagram::unbound()?,
+            path: path.into(),
+            header: format!("SYSLOG_IDENTIFIER={name}\nMESSAGE="),
+        })
     }
 
     /// Writes a line.
@@ -51,7 +55,8 @@ impl Journal {
 
 /// Returns the syslog priority of a line. A level that tracing lacks is fatal.
 fn priority(line: &[u8]) -> u8 {
-    let prefix = String::from_utf8_lossy(&line[..line.len().min(LEVEL_PREFIX_BYTES)]).to_lowercase();
+    let prefix =
+        String::from_utf8_lossy(&line[..line.len().min(LEVEL_PREFIX_BYTES)]).to_lowercase();
     let levels = [("debug", 7), ("info", 6), ("warn", 4), ("error", 3)];
     levels.into_iter().find(|(level, _)| prefix.contains(level)).map_or(2, |(_, priority)| priority)
 }
@@ -68,7 +73,11 @@ mod tests {
         let socket = UnixDatagram::bind(&path).expect("it binds");
         let journal = Journal::at(&path).expect("it is there");
         for (line, priority) in [
-            ("{\"level\":\"info\",\"ts\":\"2026-11-04T18:30:00.000000Z\",\"msg\":\"an error\"}\n", 6),
+            (
+                "{\"level\":\"info\",\"ts\":\"2026-11-04T18:30:00.000000Z\",\"msg\":\"an \
+                 error\"}\n",
+                6,
+            ),
             ("{\"level\":\"fatal\",\"ts\":\"2026-11-04T18:30:00.000000Z\"}\n", 2),
             ("18:30:00.000 WARN  what\n", 4),
         ] {
@@ -76,7 +85,10 @@ mod tests {
             let mut message = [0; 1000];
             let size = socket.recv(&mut message).expect("a message");
             let text = String::from_utf8_lossy(&message[..size]);
-            assert!(text.starts_with(&format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=")), "{text}");
+            assert!(
+                text.starts_with(&format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=")),
+                "{text}"
+            );
             assert!(text.ends_with(&format!("\nMESSAGE={line}")), "{text}");
         }
     }

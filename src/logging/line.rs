@@ -24,7 +24,13 @@ pub struct Line {
 impl Line {
     /// Creates a record with the current time.
     pub fn new(level: &'static str, caller: &str, message: &str) -> Self {
-        Self { level, time: Local::now(), caller: caller.into(), message: message.into(), fields: Map::new() }
+        Self {
+            level,
+            time: Local::now(),
+            caller: caller.into(),
+            message: message.into(),
+            fields: Map::new(),
+        }
     }
 
     /// Converts a tracing event.
@@ -46,14 +52,18 @@ impl Line {
     /// order.
     pub fn to_json(&self) -> String {
         let string = |text: &str| Value::from(text).to_string();
-        let (level, time, caller, message) = (self.level, timestamp(&self.time), string(&self.caller), string(&self.message));
-        let mut line = format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#);
+        let (level, time, caller, message) =
+            (self.level, timestamp(&self.time), string(&self.caller), string(&self.message));
+        let mut line =
+            format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#);
         for (name, value) in &self.fields {
             // Writing to a String can't fail.
             let _ = write!(line, ",{}:{value}", string(name));
             // Collectors rely on the id field, so the name goes into a separate one.
             let name_field = format!("{}-name", name.strip_suffix("-id").unwrap_or(name));
-            if let Some(known) = member_names::names_of(value).filter(|_| !self.fields.contains_key(&name_field)) {
+            if let Some(known) =
+                member_names::names_of(value).filter(|_| !self.fields.contains_key(&name_field))
+            {
                 let _ = write!(line, ",{}:{}", string(&name_field), string(&known));
             }
         }
@@ -65,11 +75,21 @@ impl Line {
     pub fn to_console(&self, member_name: Option<&str>) -> String {
         let message = member_names::annotate_ids(&self.message);
         let message = message.as_ref().unwrap_or(&self.message).replace('\n', " ");
-        let member_name = member_name.map(|name| format!("[{}] ", member_names::quote_name(name))).unwrap_or_default();
-        let mut line = format!("{} {:<5} {member_name}{message}", self.time.format("%H:%M:%S%.3f"), self.level.to_uppercase());
+        let member_name = member_name
+            .map(|name| format!("[{}] ", member_names::quote_name(name)))
+            .unwrap_or_default();
+        let mut line = format!(
+            "{} {:<5} {member_name}{message}",
+            self.time.format("%H:%M:%S%.3f"),
+            self.level.to_uppercase()
+        );
         for (name, value) in &self.fields {
             // Other fields may hold user data.
-            let error = value.as_str().filter(|_| name == "error").and_then(member_names::annotate_ids).map(Value::from);
+            let error = value
+                .as_str()
+                .filter(|_| name == "error")
+                .and_then(member_names::annotate_ids)
+                .map(Value::from);
             let _ = write!(line, "  {name}={}", console_value(error.as_ref().unwrap_or(value)));
         }
         let _ = write!(line, "  ({})", self.caller);
@@ -80,14 +100,20 @@ impl Line {
         let name = field.name();
         match (name, value) {
             ("message", Value::String(text)) => self.message = text,
-            ("fatal", Value::Bool(is_fatal)) => self.level = if is_fatal { "fatal" } else { self.level },
+            ("fatal", Value::Bool(is_fatal)) => {
+                self.level = if is_fatal { "fatal" } else { self.level }
+            }
             // Events of the `log` crate carry their source location as fields.
             ("log.file", Value::String(file)) => self.caller = file,
             (_, _) if name.starts_with("log.") => {}
             // A field must not shadow one of the four keys. Raw identifiers lose their `r#`, and
             // underscores become dashes, as in etcd.
-            ("level" | "ts" | "caller" | "msg", value) => drop(self.fields.insert(format!("{name}_"), value)),
-            (_, value) => drop(self.fields.insert(name.trim_start_matches("r#").replace('_', "-"), value)),
+            ("level" | "ts" | "caller" | "msg", value) => {
+                drop(self.fields.insert(format!("{name}_"), value))
+            }
+            (_, value) => {
+                drop(self.fields.insert(name.trim_start_matches("r#").replace('_', "-"), value))
+            }
         }
     }
 }
@@ -99,7 +125,12 @@ fn console_value(value: &Value) -> String {
         return member_names::annotate_ids(&ids).unwrap_or(ids);
     }
     match value {
-        Value::String(text) if !text.is_empty() && !text.contains(|character: char| character.is_whitespace() || character.is_control()) => {
+        Value::String(text)
+            if !text.is_empty()
+                && !text.contains(|character: char| {
+                    character.is_whitespace() || character.is_control()
+                }) =>
+        {
             text.clone()
         }
         other => other.to_string(),
@@ -126,7 +157,8 @@ fn level_name(level: tracing::Level) -> &'static str {
 
 /// Returns the event's source location with one directory, as in etcd's `embed/etcd.go:65`.
 fn caller(event: &Event<'_>) -> String {
-    let (file, line) = (event.metadata().file().unwrap_or("unknown"), event.metadata().line().unwrap_or(0));
+    let (file, line) =
+        (event.metadata().file().unwrap_or("unknown"), event.metadata().line().unwrap_or(0));
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
     format!("{}:{line}", &file[start..])
 }
@@ -173,16 +205,22 @@ mod tests {
         let (b, unknown) = (0xb000_0000_1234_5678_u64, "c000000012345678");
         member_names::register_members([(b, "b".to_owned())]);
         let mut line = Line::new("warn", "src/x.rs:1", &format!("{b:x} can't be reached"));
-        let fields =
-            [("peer", format!("{b:x}")), ("remote-peer-id", format!("{b:x}")), ("leader", unknown.into()), ("error", "a b".into())];
-        line.fields = fields.map(|(name, text)| (name.to_owned(), Value::String(text))).into_iter().collect();
+        let fields = [
+            ("peer", format!("{b:x}")),
+            ("remote-peer-id", format!("{b:x}")),
+            ("leader", unknown.into()),
+            ("error", "a b".into()),
+        ];
+        line.fields =
+            fields.map(|(name, text)| (name.to_owned(), Value::String(text))).into_iter().collect();
         let json: Map<String, Value> = serde_json::from_str(&line.to_json()).expect("JSON");
         assert_eq!(json["msg"], format!("{b:x} can't be reached"), "the JSON message is unchanged");
         assert_eq!((&json["peer"], &json["peer-name"]), (&format!("{b:x}").into(), &"b".into()));
         assert_eq!((&json["remote-peer-name"], json.get("leader-name")), (&"b".into(), None));
         let text = line.to_console(Some("a"));
         let expected = format!(
-            "WARN  [a] b ({b:x}) can't be reached  error=\"a b\"  leader={unknown}  peer=b ({b:x})  remote-peer-id=b ({b:x})  (src/x.rs:1)"
+            "WARN  [a] b ({b:x}) can't be reached  error=\"a b\"  leader={unknown}  peer=b \
+             ({b:x})  remote-peer-id=b ({b:x})  (src/x.rs:1)"
         );
         assert!(text.ends_with(&expected), "{text}");
         assert!(line.to_console(None).contains("WARN  b ("), "no prefix without a member name");

@@ -50,13 +50,25 @@ impl LogFile {
             let (cleaner, requests) = sync_channel(1);
             let older = RotatedFiles::of(&log.path, rotation);
             let work = move || requests.iter().for_each(|()| older.clean());
-            log.cleaner = std::thread::Builder::new().name("log files".into()).spawn(work).ok().map(|_| cleaner);
+            log.cleaner = std::thread::Builder::new()
+                .name("log files".into())
+                .spawn(work)
+                .ok()
+                .map(|_| cleaner);
         }
         log
     }
 
     fn closed(path: &str) -> Self {
-        Self { path: path.into(), file: None, bytes: 0, rotation: None, cleaner: None, torn: false, failing: false }
+        Self {
+            path: path.into(),
+            file: None,
+            bytes: 0,
+            rotation: None,
+            cleaner: None,
+            torn: false,
+            failing: false,
+        }
     }
 
     /// Returns the file's path.
@@ -97,7 +109,9 @@ impl LogFile {
     fn rotate_if_needed(&mut self, more: u64) -> io::Result<()> {
         let Some(rotation) = self.rotation else { return Ok(()) };
         if self.file.is_none() {
-            let Ok(file) = OpenOptions::new().append(true).open(&self.path) else { return self.rotate(rotation) };
+            let Ok(file) = OpenOptions::new().append(true).open(&self.path) else {
+                return self.rotate(rotation);
+            };
             let metadata = file.metadata()?;
             (self.file, self.bytes) = (Some(file), metadata.len());
             if !metadata.is_file() {
@@ -170,7 +184,12 @@ impl RotatedFiles {
     fn of(log: &Path, rotation: Rotation) -> Self {
         let name = log.file_name().unwrap_or_default().to_string_lossy();
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
-        Self { directory: directory(log).into(), stem: stem.into(), extension: extension.into(), rotation }
+        Self {
+            directory: directory(log).into(),
+            stem: stem.into(),
+            extension: extension.into(),
+            rotation,
+        }
     }
 
     fn name(&self, time: NaiveDateTime) -> PathBuf {
@@ -194,12 +213,16 @@ impl RotatedFiles {
 
     fn try_clean(&self) -> io::Result<()> {
         let Rotation { days_max, files_max, compress, .. } = self.rotation;
-        let oldest = now(self.rotation).checked_sub_days(Days::new(days_max.into())).filter(|_| days_max > 0);
+        let oldest = now(self.rotation)
+            .checked_sub_days(Days::new(days_max.into()))
+            .filter(|_| days_max > 0);
         let (mut count, mut last) = (0, None);
         for file in self.files()? {
             // A file whose compression was interrupted exists twice, and counts once.
             count += usize::from(last.replace(file.time) != Some(file.time));
-            if (files_max > 0 && count > files_max) || oldest.is_some_and(|oldest| file.time < oldest) {
+            if (files_max > 0 && count > files_max)
+                || oldest.is_some_and(|oldest| file.time < oldest)
+            {
                 fs::remove_file(&file.path)?;
             } else if compress && !file.compressed {
                 compress_file(&file.path)?;
@@ -213,7 +236,9 @@ impl RotatedFiles {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
-            if let Some((time, compressed)) = path.file_name().and_then(|name| self.read(name.to_str()?)) {
+            if let Some((time, compressed)) =
+                path.file_name().and_then(|name| self.read(name.to_str()?))
+            {
                 files.push(RotatedFile { time, path, compressed });
             }
         }
@@ -223,8 +248,10 @@ impl RotatedFiles {
 
     /// Parses the name of a rotated file. Other files are never touched.
     fn read(&self, name: &str) -> Option<(NaiveDateTime, bool)> {
-        let (plain, compressed) = name.strip_suffix(COMPRESSED_SUFFIX).map_or((name, false), |plain| (plain, true));
-        let time = plain.strip_prefix(&self.stem)?.strip_prefix('-')?.strip_suffix(&self.extension)?;
+        let (plain, compressed) =
+            name.strip_suffix(COMPRESSED_SUFFIX).map_or((name, false), |plain| (plain, true));
+        let time =
+            plain.strip_prefix(&self.stem)?.strip_prefix('-')?.strip_suffix(&self.extension)?;
         Some((NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?, compressed))
     }
 }
@@ -237,7 +264,12 @@ fn compress_file(path: &Path) -> io::Result<()> {
         let mut plain = File::open(path)?;
         let metadata = plain.metadata()?;
         let mode = metadata.mode() & 0o7777;
-        let target = OpenOptions::new().create(true).write(true).truncate(true).mode(mode).open(&compressed_path)?;
+        let target = OpenOptions::new()
+            .create(true)
+            .write(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&compressed_path)?;
         let _ = fchown(&target, Some(metadata.uid()), Some(metadata.gid()));
         let mut encoder = GzEncoder::new(target, Compression::default());
         io::copy(&mut plain, &mut encoder)?;
@@ -257,11 +289,14 @@ mod tests {
     use super::*;
     use std::io::Read;
 
-    const ROTATION: Rotation = Rotation { bytes_max: 1000, days_max: 0, files_max: 0, local_time: false, compress: false };
+    const ROTATION: Rotation =
+        Rotation { bytes_max: 1000, days_max: 0, files_max: 0, local_time: false, compress: false };
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("it is there");
-        let mut names: Vec<String> = entries.map(|entry| entry.expect("an entry").file_name().into_string().expect("UTF-8")).collect();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.expect("an entry").file_name().into_string().expect("UTF-8"))
+            .collect();
         names.sort();
         names
     }
@@ -281,14 +316,21 @@ mod tests {
         assert!(older.read(&names[0]).is_some(), "{names:?}");
         assert_eq!(fs::metadata(&path).expect("it is there").len(), 400);
         assert_eq!(fs::metadata(&path).expect("it is there").mode() & 0o777, 0o600);
-        for other in ["x.log", "x-1.log", "y-2026-11-04T18-30-00.000.log", "x-2026-11-04T18-30-00.000.txt"] {
+        for other in
+            ["x.log", "x-1.log", "y-2026-11-04T18-30-00.000.log", "x-2026-11-04T18-30-00.000.txt"]
+        {
             assert!(older.read(other).is_none(), "{other}");
         }
         // A restart appends to the existing file, and an oversized line gets a file of its own.
         let mut next = LogFile::rotated(path.to_str().expect("UTF-8"), ROTATION);
         assert!(next.write(&line).is_none() && next.write(&[b'y'; 2000]).is_none());
         assert_eq!(fs::metadata(&path).expect("it is there").len(), 2000);
-        let total: u64 = older.files().expect("it reads").iter().map(|file| fs::metadata(&file.path).expect("it is there").len()).sum();
+        let total: u64 = older
+            .files()
+            .expect("it reads")
+            .iter()
+            .map(|file| fs::metadata(&file.path).expect("it is there").len())
+            .sum();
         assert_eq!(total, 1600);
     }
 
@@ -296,8 +338,12 @@ mod tests {
     fn older_files_are_compressed_and_removed() {
         let place = tempfile::tempdir().expect("a directory");
         let log = place.path().join("x.log");
-        let older = RotatedFiles::of(&log, Rotation { days_max: 10, files_max: 3, compress: true, ..ROTATION });
-        let day = |days: u64| older.name(now(ROTATION).checked_sub_days(Days::new(days)).expect("a day"));
+        let older = RotatedFiles::of(
+            &log,
+            Rotation { days_max: 10, files_max: 3, compress: true, ..ROTATION },
+        );
+        let day =
+            |days: u64| older.name(now(ROTATION).checked_sub_days(Days::new(days)).expect("a day"));
         for days in [1, 2, 3, 4, 20] {
             fs::write(day(days), format!("{days}")).expect("it writes");
         }
@@ -310,11 +356,17 @@ mod tests {
         assert_eq!(all.len(), 5, "{all:?}");
         let newest = older.files().expect("it reads").remove(0).path;
         let mut text = String::new();
-        flate2::read::GzDecoder::new(File::open(newest).expect("it opens")).read_to_string(&mut text).expect("it is whole");
+        flate2::read::GzDecoder::new(File::open(newest).expect("it opens"))
+            .read_to_string(&mut text)
+            .expect("it is whole");
         assert_eq!((text.as_str(), kept.exists()), ("1", false));
         let young = RotatedFiles::of(&log, Rotation { days_max: 2, ..ROTATION });
         young.clean();
-        assert_eq!(young.files().expect("it reads").len(), 1, "those of two days and more are gone");
+        assert_eq!(
+            young.files().expect("it reads").len(),
+            1,
+            "those of two days and more are gone"
+        );
     }
 
     /// Every write to `/dev/full` fails.

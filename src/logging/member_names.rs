@@ -74,7 +74,9 @@ fn member<'a>(known: &'a BTreeMap<u64, String>, word: &str) -> Option<(u64, &'a 
 
 /// Quotes a name if its end would otherwise be ambiguous.
 pub(super) fn quote_name(name: &str) -> String {
-    let is_plain = |character: char| !character.is_whitespace() && !character.is_control() && !"\"()[]".contains(character);
+    let is_plain = |character: char| {
+        !character.is_whitespace() && !character.is_control() && !"\"()[]".contains(character)
+    };
     if name.chars().all(is_plain) { name.to_owned() } else { Value::from(name).to_string() }
 }
 
@@ -89,14 +91,28 @@ mod tests {
         register_members([(b, String::new())]);
         let annotated = |text: &str| annotate_ids(text).unwrap_or_else(|| "none".into());
         assert_eq!(annotated(&format!("{b:x}")), format!("b ({b:x})"));
-        assert_eq!(annotated(&format!("lost {b:x}, {c:x}.")), format!("lost b ({b:x}), \"my c\" ({c:x})."));
-        assert_eq!(annotated(&format!("[{b}]")), format!("[b ({b:x})]"), "Rust's own lists are decimal");
+        assert_eq!(
+            annotated(&format!("lost {b:x}, {c:x}.")),
+            format!("lost b ({b:x}), \"my c\" ({c:x}).")
+        );
+        assert_eq!(
+            annotated(&format!("[{b}]")),
+            format!("[b ({b:x})]"),
+            "Rust's own lists are decimal"
+        );
         assert_eq!(annotated(&format!("{}", b + 1)), "none");
-        assert_eq!(annotate_ids(&format!("b ({b:x}) has other data")), None, "it has its name already");
+        assert_eq!(
+            annotate_ids(&format!("b ({b:x}) has other data")),
+            None,
+            "it has its name already"
+        );
         assert_eq!(annotate_ids("café 12345678"), None);
 
         assert_eq!(names_of(&format!("{b:x},{c:x}").into()), Some("b, my c".into()));
-        assert_eq!((names_of(&b.into()), names_of(&7.into()), names_of(&true.into())), (Some("b".into()), None, None));
+        assert_eq!(
+            (names_of(&b.into()), names_of(&7.into()), names_of(&true.into())),
+            (Some("b".into()), None, None)
+        );
         assert_eq!((names_of(&format!("from {b:x}").into()), names_of(&"".into())), (None, None));
     }
 }

@@ -32,7 +32,10 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Integers from here on are taken for ids: no quantity gets this large.
 const MIN_ID: u64 = 1 << 53;
 /// Unit suffixes of quantities.
-const UNITS: &[&str] = &["", "ns", "µs", "us", "ms", "s", "m", "h", "B", "kB", "KB", "MB", "GB", "KiB", "MiB", "GiB", "%"];
+const UNITS: &[&str] = &[
+    "", "ns", "µs", "us", "ms", "s", "m", "h", "B", "kB", "KB", "MB", "GB", "KiB", "MiB", "GiB",
+    "%",
+];
 
 /// A burst size, and the refill interval per line.
 struct RateLimit {
@@ -111,7 +114,15 @@ impl LogRateLimiter {
     /// Returns the line if it may be written now. Otherwise it is suppressed and counted.
     pub fn admit(&mut self, digest: u64, line: Line, now: Instant) -> Option<Line> {
         if !self.sites.contains_key(&line.caller) {
-            self.sites.insert(line.caller.clone(), CallSite { bucket: TokenBucket(now), kinds: Vec::new(), suppressed: None, due: now });
+            self.sites.insert(
+                line.caller.clone(),
+                CallSite {
+                    bucket: TokenBucket(now),
+                    kinds: Vec::new(),
+                    suppressed: None,
+                    due: now,
+                },
+            );
         }
         let site = self.sites.get_mut(&line.caller)?;
         let kind = site.kinds.iter_mut().find(|kind| kind.digest == digest);
@@ -155,8 +166,14 @@ impl LogRateLimiter {
     /// Returns each pending summary's remaining delay and original time.
     fn waits(&self, now: Instant) -> impl Iterator<Item = (Duration, DateTime<Local>)> {
         self.sites.values().flat_map(move |site| {
-            let kinds = site.kinds.iter().filter_map(move |kind| Some((kind.bucket.wait(&KIND_LIMIT, now), kind.suppressed.as_ref()?.line.time)));
-            kinds.chain(site.suppressed.as_ref().map(|suppressed| (site.due.saturating_duration_since(now), suppressed.line.time)))
+            let kinds = site.kinds.iter().filter_map(move |kind| {
+                Some((kind.bucket.wait(&KIND_LIMIT, now), kind.suppressed.as_ref()?.line.time))
+            });
+            kinds.chain(
+                site.suppressed.as_ref().map(|suppressed| {
+                    (site.due.saturating_duration_since(now), suppressed.line.time)
+                }),
+            )
         })
     }
 
@@ -164,12 +181,18 @@ impl LogRateLimiter {
         let mut lines = Vec::new();
         for site in self.sites.values_mut() {
             for kind in &mut site.kinds {
-                if let Some(suppressed) = kind.suppressed.take_if(|suppressed| is_wanted(suppressed.line.time)) {
+                if let Some(suppressed) =
+                    kind.suppressed.take_if(|suppressed| is_wanted(suppressed.line.time))
+                {
                     kind.bucket.spend(&KIND_LIMIT, now);
                     lines.push(suppressed.into_line(REPEATED));
                 }
             }
-            lines.extend(site.suppressed.take_if(|suppressed| is_wanted(suppressed.line.time)).map(|suppressed| suppressed.into_line(LEFT_OUT)));
+            lines.extend(
+                site.suppressed
+                    .take_if(|suppressed| is_wanted(suppressed.line.time))
+                    .map(|suppressed| suppressed.into_line(LEFT_OUT)),
+            );
         }
         lines.sort_by_key(|line| line.time);
         lines
@@ -201,7 +224,9 @@ pub fn digest(line: &Line) -> u64 {
         name.hash(&mut hasher);
         match value {
             Value::String(text) => digest_text(text, &mut hasher),
-            Value::Number(number) => number.as_u64().filter(|number| *number >= MIN_ID).hash(&mut hasher),
+            Value::Number(number) => {
+                number.as_u64().filter(|number| *number >= MIN_ID).hash(&mut hasher)
+            }
             other => other.to_string().hash(&mut hasher),
         }
     }
@@ -209,9 +234,11 @@ pub fn digest(line: &Line) -> u64 {
 }
 
 fn digest_text(text: &str, hasher: &mut DefaultHasher) {
-    let is_separator = |character: char| character.is_whitespace() || "\"'`,;()=>".contains(character);
+    let is_separator =
+        |character: char| character.is_whitespace() || "\"'`,;()=>".contains(character);
     for word in text.split(is_separator).map(|word| word.trim_end_matches([':', '.', '-'])) {
-        let may_vary = word.starts_with(|character: char| character.is_ascii_digit() || character == '[');
+        let may_vary =
+            word.starts_with(|character: char| character.is_ascii_digit() || character == '[');
         match may_vary.then(|| word.parse::<SocketAddr>().ok()).flatten() {
             Some(address) => address.ip().hash(hasher),
             None if may_vary && is_quantity(word) => "1".hash(hasher),
@@ -223,15 +250,23 @@ fn digest_text(text: &str, hasher: &mut DefaultHasher) {
 /// Whether a token that begins with a digit is a number with a unit, several of them (`1m2.5s`), or
 /// a time of day.
 fn is_quantity(word: &str) -> bool {
-    let is_id = word.parse::<u64>().is_ok_and(|number| number >= MIN_ID) || word.parse::<IpAddr>().is_ok();
+    let is_id =
+        word.parse::<u64>().is_ok_and(|number| number >= MIN_ID) || word.parse::<IpAddr>().is_ok();
     let is_part = |character: char| character.is_ascii_digit() || character == '.';
-    let is_time = word.matches(':').count() == 2 && word.chars().all(|character| character.is_ascii_digit() || ":.-+TZ".contains(character));
-    !is_id && (is_time || word.matches('.').count() < 2 && word.split(is_part).all(|unit| UNITS.contains(&unit)))
+    let is_time = word.matches(':').count() == 2
+        && word.chars().all(|character| character.is_ascii_digit() || ":.-+TZ".contains(character));
+    !is_id
+        && (is_time
+            || word.matches('.').count() < 2
+                && word.split(is_part).all(|unit| UNITS.contains(&unit)))
 }
 
 /// Truncates long strings, because many lines may be suppressed at once.
 fn truncated(mut line: Line) -> Line {
-    let texts = line.fields.values_mut().filter_map(|value| if let Value::String(text) = value { Some(text) } else { None });
+    let texts = line
+        .fields
+        .values_mut()
+        .filter_map(|value| if let Value::String(text) = value { Some(text) } else { None });
     for text in texts.chain([&mut line.message]).filter(|text| text.len() > MAX_RETAINED_BYTES) {
         text.truncate(text.floor_char_boundary(MAX_RETAINED_BYTES));
         text.push_str("...");
@@ -245,7 +280,8 @@ mod tests {
     use super::*;
 
     fn line(message: &str, fields: &[(&str, Value)]) -> Line {
-        let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        let fields =
+            fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         Line { fields, ..Line::new("warn", "src/x.rs:1", message) }
     }
 
@@ -256,8 +292,13 @@ mod tests {
 
     /// Logs `count` messages, polling for summaries as the writer does. Returns the lines written
     /// meanwhile, and those of the following minute.
-    fn flood(count: u32, interval: Duration, message: impl Fn(u32) -> String) -> (Vec<Line>, Vec<Line>) {
-        let (mut repeats, begin, mut written) = (LogRateLimiter::default(), Instant::now(), Vec::new());
+    fn flood(
+        count: u32,
+        interval: Duration,
+        message: impl Fn(u32) -> String,
+    ) -> (Vec<Line>, Vec<Line>) {
+        let (mut repeats, begin, mut written) =
+            (LogRateLimiter::default(), Instant::now(), Vec::new());
         for number in 0..count {
             let now = begin + interval * number;
             written.extend(repeats.due(now).0);
@@ -265,14 +306,22 @@ mod tests {
             written.extend(repeats.admit(digest(&line), line, now));
         }
         let (rest, next) = repeats.due(begin + interval * count + SUMMARY_INTERVAL);
-        assert!(next.is_none() && repeats.all().is_empty(), "nothing waits for longer than a minute");
-        assert_eq!(written.iter().chain(&rest).map(events).sum::<u64>(), u64::from(count), "each is counted, and once");
+        assert!(
+            next.is_none() && repeats.all().is_empty(),
+            "nothing waits for longer than a minute"
+        );
+        assert_eq!(
+            written.iter().chain(&rest).map(events).sum::<u64>(),
+            u64::from(count),
+            "each is counted, and once"
+        );
         (written, rest)
     }
 
     #[test]
     fn repeats_are_logged_ten_times_and_then_once_a_minute() {
-        let (written, rest) = flood(12 * 600, Duration::from_secs(1) / 12, |number| format!("it took {number}ms"));
+        let (written, rest) =
+            flood(12 * 600, Duration::from_secs(1) / 12, |number| format!("it took {number}ms"));
         assert_eq!((written.len(), rest.len()), (10 + 9, 1), "in ten minutes");
         assert!(written[..10].iter().all(|line| events(line) == 1) && events(&written[10]) > 600);
         // A line that comes at most once a minute is never suppressed.
@@ -282,10 +331,13 @@ mod tests {
 
     #[test]
     fn different_lines_have_separate_limits() {
-        let (written, rest) = flood(60, Duration::from_millis(1), |number| format!("slow: \"/registry/pods/p{number}\""));
+        let (written, rest) = flood(60, Duration::from_millis(1), |number| {
+            format!("slow: \"/registry/pods/p{number}\"")
+        });
         assert_eq!((written.len(), rest.len()), (60, 0), "every slow key is logged");
         // A client sends a new string for each of 100,000 lines in 100 s.
-        let (written, rest) = flood(100_000, Duration::from_millis(1), |number| format!("server name x{number}"));
+        let (written, rest) =
+            flood(100_000, Duration::from_millis(1), |number| format!("server name x{number}"));
         assert!((150..250).contains(&written.len()), "{} lines", written.len());
         assert_eq!(rest.len(), 1);
     }
@@ -301,7 +353,10 @@ mod tests {
         }
         assert_eq!(written.len(), 20);
         let (rest, _) = repeats.due(begin + SUMMARY_INTERVAL);
-        assert_eq!(rest.iter().map(|line| line.message.as_str()).collect::<Vec<_>>(), ["there is a leader", "the leader is lost"]);
+        assert_eq!(
+            rest.iter().map(|line| line.message.as_str()).collect::<Vec<_>>(),
+            ["there is a leader", "the leader is lost"]
+        );
     }
 
     #[test]
@@ -313,8 +368,14 @@ mod tests {
             repeats.admit(digest(&line), line, now);
             assert!(repeats.sites["src/x.rs:1"].kinds.len() <= MAX_KINDS_PER_SITE);
         }
-        let long = truncated(line(&"ä".repeat(MAX_RETAINED_BYTES), &[("key", "k".repeat(1 << 20).into())]));
-        assert!(long.message.len() + long.fields["key"].as_str().expect("a text").len() < 3 * MAX_RETAINED_BYTES);
+        let long = truncated(line(
+            &"ä".repeat(MAX_RETAINED_BYTES),
+            &[("key", "k".repeat(1 << 20).into())],
+        ));
+        assert!(
+            long.message.len() + long.fields["key"].as_str().expect("a text").len()
+                < 3 * MAX_RETAINED_BYTES
+        );
     }
 
     #[test]

@@ -5,10 +5,10 @@ use super::line::Line;
 use super::log_file::LogFile;
 use crate::config::Rotation;
 use crate::config::text::os_error_text;
-use rusd_gocompat::quote;
 use crate::config::urls::UrlParts;
 use crate::logging::LoggingError;
 use parking_lot::Mutex;
+use rusd_gocompat::quote;
 use std::io::{self, Write};
 
 /// The output name that selects journald.
@@ -32,7 +32,11 @@ impl Sink {
             (path, Some(rotation)) => Ok(Self::File(Mutex::new(LogFile::rotated(path, rotation)))),
             (output, None) => {
                 let path = path_of(output)?;
-                let file = LogFile::open(&path).map_err(|error| LoggingError::Open { output: output.into(), path, error })?;
+                let file = LogFile::open(&path).map_err(|error| LoggingError::Open {
+                    output: output.into(),
+                    path,
+                    error,
+                })?;
                 Ok(Self::File(Mutex::new(file)))
             }
         }
@@ -57,7 +61,11 @@ impl Sink {
 
 /// Reports on stderr that a log file can't be written.
 fn report_write_error(file: &LogFile, error: &io::Error) {
-    let mut line = Line::new("error", "src/logging.rs", "log file write failed; lines are dropped until it is writable again");
+    let mut line = Line::new(
+        "error",
+        "src/logging.rs",
+        "log file write failed; lines are dropped until it is writable again",
+    );
     line.fields.insert("path".into(), file.path().display().to_string().into());
     line.fields.insert("error".into(), os_error_text(error).into());
     let _ = writeln!(io::stderr(), "{}", line.to_json());
@@ -69,10 +77,13 @@ fn path_of(output: &str) -> Result<String, LoggingError> {
         return Ok(output.into());
     }
     let no_sink = |why| LoggingError::NoSink { output: output.into(), why };
-    let (url, text) = UrlParts::read(output).map_err(|error| no_sink(format!("can't parse {} as a URL: {error}", quote(output))))?;
+    let (url, text) = UrlParts::read(output)
+        .map_err(|error| no_sink(format!("can't parse {} as a URL: {error}", quote(output))))?;
     match (url.scheme(), url.authority()) {
         ("", _) | ("file", "" | "localhost") => Ok(url.path().into()),
-        ("file", _) => Err(no_sink(format!("file URLs must leave host empty or use localhost: got {text}"))),
+        ("file", _) => {
+            Err(no_sink(format!("file URLs must leave host empty or use localhost: got {text}")))
+        }
         (other, _) => Err(no_sink(format!("no sink found for scheme {}", quote(other)))),
     }
 }
@@ -84,14 +95,19 @@ mod tests {
     #[test]
     fn a_log_file_may_be_a_url() {
         let path = |output: &str| path_of(output).map_err(|error| error.to_string());
-        for (output, expected) in
-            [("/a b%20", "/a b%20"), ("a.log", "a.log"), ("file:///var/log/a%20b", "/var/log/a b"), ("file://localhost/a", "/a")]
-        {
+        for (output, expected) in [
+            ("/a b%20", "/a b%20"),
+            ("a.log", "a.log"),
+            ("file:///var/log/a%20b", "/var/log/a b"),
+            ("file://localhost/a", "/a"),
+        ] {
             assert_eq!(path(output), Ok(expected.into()));
         }
         assert_eq!(
             path("file://a/b"),
-            Err("open sink \"file://a/b\": file URLs must leave host empty or use localhost: got file://a/b".into())
+            Err("open sink \"file://a/b\": file URLs must leave host empty or use localhost: \
+                 got file://a/b"
+                .into())
         );
     }
 }

@@ -14,7 +14,8 @@ const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:250,backgrou
 // pointer that C expects.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static CONFIGURATION: &[u8; SETTINGS.len()] = SETTINGS.first_chunk().expect("the length is its own");
+static CONFIGURATION: &[u8; SETTINGS.len()] =
+    SETTINGS.first_chunk().expect("the length is its own");
 
 #[test]
 #[allow(unsafe_code)]
@@ -22,6 +23,14 @@ fn settings_are_in_force() {
     let (mut millis, mut bytes) = (0_isize, size_of::<isize>());
     let name = c"opt.dirty_decay_ms";
     // SAFETY: the name is a C string, and jemalloc writes at most `bytes` bytes.
-    let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut millis).cast(), &raw mut bytes, std::ptr::null_mut(), 0) };
+    let error = unsafe {
+        tikv_jemalloc_sys::mallctl(
+            name.as_ptr(),
+            (&raw mut millis).cast(),
+            &raw mut bytes,
+            std::ptr::null_mut(),
+            0,
+        )
+    };
     assert_eq!((error, millis), (0, 250));
 }

@@ -1,9 +1,9 @@
 //! `memcpy`, `memmove` and `memcmp` for the static x86-64 build.
 //!
-//! musl's versions (`rep movsq`, and byte by byte) cost a range request a tenth more CPU. The linker
-//! prefers these, also for C code. They need only SSE2. Short inputs are read completely before any
-//! write and long ones are copied in the safe direction, so `memmove` is the same as `memcpy`.
-//! Tests link them on every x86-64 target.
+//! musl's versions (`rep movsq`, and byte by byte) cost a range request a tenth more CPU. The
+//! linker prefers these, also for C code. They need only SSE2. Short inputs are read completely
+//! before any write and long ones are copied in the safe direction, so `memmove` is the same as
+//! `memcpy`. Tests link them on every x86-64 target.
 #![allow(unsafe_code)] // Assembly; the tests below cover all size classes, alignments and overlaps.
 
 use std::arch::global_asm;
@@ -273,18 +273,29 @@ mod tests {
         let copy = black_box(memmove as Copy);
         let mut buffer: Vec<u8> = (0..3 * MAX_LENGTH + 8 * ALIGNMENTS).map(pattern).collect();
         let middle = MAX_LENGTH + 3 * ALIGNMENTS;
-        for (length, source) in (0..=MAX_LENGTH).flat_map(|length| (middle..middle + ALIGNMENTS).map(move |source| (length, source))) {
+        for (length, source) in (0..=MAX_LENGTH)
+            .flat_map(|length| (middle..middle + ALIGNMENTS).map(move |source| (length, source)))
+        {
             // From disjoint below the source, through every overlap, to disjoint above it.
             for target in source - length - ALIGNMENTS..=source + length + ALIGNMENTS {
                 let base = buffer.as_mut_ptr();
                 // SAFETY: both ranges are inside the buffer.
-                unsafe { assert_eq!(copy(base.add(target), base.add(source), length), base.add(target)) };
+                unsafe {
+                    assert_eq!(copy(base.add(target), base.add(source), length), base.add(target))
+                };
                 let mut index = target - 2 * ALIGNMENTS;
                 while index < target + length + 2 * ALIGNMENTS {
-                    let origin = if index >= target && index < target + length { index - target + source } else { index };
+                    let origin = if index >= target && index < target + length {
+                        index - target + source
+                    } else {
+                        index
+                    };
                     // SAFETY: the margins are inside the buffer.
                     let found = unsafe { base.add(index).replace(pattern(index)) };
-                    assert!(found == pattern(origin), "{length} bytes from {source} to {target}: byte {index}");
+                    assert!(
+                        found == pattern(origin),
+                        "{length} bytes from {source} to {target}: byte {index}"
+                    );
                     index += 1;
                 }
             }
@@ -294,18 +305,29 @@ mod tests {
     #[test]
     fn compares_every_length_alignment_and_position() {
         let compare = black_box(memcmp as Compare);
-        for (length, shift) in (0..=MAX_LENGTH).flat_map(|length| (0..ALIGNMENTS).map(move |shift| (length, shift))) {
+        for (length, shift) in
+            (0..=MAX_LENGTH).flat_map(|length| (0..ALIGNMENTS).map(move |shift| (length, shift)))
+        {
             // The bytes around the ranges differ, and must not count.
-            let framed = |before: usize, fill: u8| [vec![fill; before], (0..length).map(pattern).collect(), vec![fill; 32]].concat();
+            let framed = |before: usize, fill: u8| {
+                [vec![fill; before], (0..length).map(pattern).collect(), vec![fill; 32]].concat()
+            };
             let (mut left, mut right) = (framed(shift, 0), framed(1, 255));
             // SAFETY: both ranges are inside their buffers.
-            let order = |left: &[u8], right: &[u8]| unsafe { compare(left[shift..].as_ptr(), right[1..].as_ptr(), length) }.signum();
+            let order = |left: &[u8], right: &[u8]| {
+                unsafe { compare(left[shift..].as_ptr(), right[1..].as_ptr(), length) }.signum()
+            };
             assert_eq!(order(&left, &right), 0, "{length} bytes");
             // Backwards, with alternating signs: the first difference must win, compared unsigned.
             for position in (0..length).rev() {
-                let (one, other, expected) = if position % 2 == 0 { (0x7f, 0x80, -1) } else { (0xff, 0, 1) };
+                let (one, other, expected) =
+                    if position % 2 == 0 { (0x7f, 0x80, -1) } else { (0xff, 0, 1) };
                 (left[shift + position], right[1 + position]) = (one, other);
-                assert_eq!(order(&left, &right), expected, "{length} bytes, first difference at {position}");
+                assert_eq!(
+                    order(&left, &right),
+                    expected,
+                    "{length} bytes, first difference at {position}"
+                );
             }
         }
     }

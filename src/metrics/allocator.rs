@@ -32,8 +32,12 @@ impl AllocatorStats {
     /// without statistics.
     pub fn now() -> Option<Self> {
         refresh();
-        let sum =
-            |what: &str| Some(statistic::<u64>(&format!("{ALL_ARENAS}.small.{what}"))? + statistic::<u64>(&format!("{ALL_ARENAS}.large.{what}"))?);
+        let sum = |what: &str| {
+            Some(
+                statistic::<u64>(&format!("{ALL_ARENAS}.small.{what}"))?
+                    + statistic::<u64>(&format!("{ALL_ARENAS}.large.{what}"))?,
+            )
+        };
         Some(Self {
             allocated: statistic::<u64>("stats.allocated")?,
             active: statistic::<u64>("stats.active")?,
@@ -53,7 +57,11 @@ fn allocated_total() -> Option<u64> {
         let count = statistic::<u64>(&format!("{ALL_ARENAS}.{sizes}s.{at}.nmalloc"))?;
         Some(statistic::<u64>(&format!("arenas.{sizes}.{at}.size"))?.saturating_mul(count))
     };
-    let of_all = |sizes: &str| (0..statistic::<u32>(&format!("arenas.n{sizes}s"))?).map(|at| of_size(sizes, at)).sum::<Option<u64>>();
+    let of_all = |sizes: &str| {
+        (0..statistic::<u32>(&format!("arenas.n{sizes}s"))?)
+            .map(|at| of_size(sizes, at))
+            .sum::<Option<u64>>()
+    };
     Some(of_all("bin")? + of_all("lextent")?)
 }
 
@@ -64,7 +72,13 @@ fn refresh() {
     // old statistics remain.
     #[allow(unsafe_code)]
     unsafe {
-        tikv_jemalloc_sys::mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut epoch).cast(), size_of::<u64>());
+        tikv_jemalloc_sys::mallctl(
+            c"epoch".as_ptr(),
+            null_mut(),
+            null_mut(),
+            (&raw mut epoch).cast(),
+            size_of::<u64>(),
+        );
     }
 }
 
@@ -75,7 +89,15 @@ fn statistic<T: Copy + Default + Into<u64>>(name: &str) -> Option<u64> {
     // SAFETY: the name is a C string, and jemalloc writes at most `bytes` bytes. `T` is a plain
     // integer, so any bit pattern is valid.
     #[allow(unsafe_code)]
-    let error = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut bytes, null_mut(), 0) };
+    let error = unsafe {
+        tikv_jemalloc_sys::mallctl(
+            name.as_ptr(),
+            (&raw mut value).cast(),
+            &raw mut bytes,
+            null_mut(),
+            0,
+        )
+    };
     (error == 0).then(|| value.into())
 }
 
@@ -96,7 +118,15 @@ mod tests {
             after.expect("jemalloc has statistics")
         };
         assert!(after.allocated >= before.allocated + (10 << 20), "{before:?}, {after:?}");
-        assert!(after.allocated_total >= before.allocated_total + (10 << 20), "{before:?}, {after:?}");
-        assert!(after.allocations > before.allocations && after.reserved >= after.active && after.active >= after.allocated, "{after:?}");
+        assert!(
+            after.allocated_total >= before.allocated_total + (10 << 20),
+            "{before:?}, {after:?}"
+        );
+        assert!(
+            after.allocations > before.allocations
+                && after.reserved >= after.active
+                && after.active >= after.allocated,
+            "{after:?}"
+        );
     }
 }

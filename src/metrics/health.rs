@@ -37,17 +37,34 @@ impl Health {
     }
 
     pub(super) fn read(&self, page: &mut Page) {
-        page.counter("etcd_server_health_failures", "The total number of failed health checks", &self.failures);
-        page.counter("etcd_server_health_success", "The total number of successful health checks", &self.successes);
+        page.counter(
+            "etcd_server_health_failures",
+            "The total number of failed health checks",
+            &self.failures,
+        );
+        page.counter(
+            "etcd_server_health_success",
+            "The total number of successful health checks",
+            &self.successes,
+        );
         let checks = self.checks.lock();
-        let mut family = page.gauges("etcd_server_healthcheck", "The result of each kind of healthcheck.");
+        let mut family =
+            page.gauges("etcd_server_healthcheck", "The result of each kind of healthcheck.");
         for ((check, path), count_check) in checks.iter() {
-            family.add(&[("name", check), ("type", path)], f64::from(u8::from(count_check.passed_last)));
+            family.add(
+                &[("name", check), ("type", path)],
+                f64::from(u8::from(count_check.passed_last)),
+            );
         }
         drop(family);
-        let mut family = page.counters("etcd_server_healthchecks_total", "The total number of each kind of healthcheck.");
+        let mut family = page.counters(
+            "etcd_server_healthchecks_total",
+            "The total number of each kind of healthcheck.",
+        );
         for ((check, path), count_check) in checks.iter() {
-            for (status, count) in [("error", count_check.errors), ("success", count_check.successes)] {
+            for (status, count) in
+                [("error", count_check.errors), ("success", count_check.successes)]
+            {
                 if count > 0 {
                     family.add(&[("name", check), ("status", status), ("type", path)], count);
                 }

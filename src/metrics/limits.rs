@@ -24,8 +24,13 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &ClientStats) {
     for (limit, count) in callers.refusals.all() {
         *refused.entry((kind_name(limit.kind), name(&limit))).or_default() += count;
     }
-    let mut family = page.counters("rusd_limit_refusals_total", "Number of requests rejected because a limit was exceeded.");
-    refused.iter().for_each(|((kind, name), count)| family.add(&[("kind", kind), ("name", name)], *count));
+    let mut family = page.counters(
+        "rusd_limit_refusals_total",
+        "Number of requests rejected because a limit was exceeded.",
+    );
+    refused
+        .iter()
+        .for_each(|((kind, name), count)| family.add(&[("kind", kind), ("name", name)], *count));
     drop(family);
     let mut shares: BTreeMap<(&str, String), f64> = BTreeMap::new();
     let hidden = |kind| auth_enabled && matches!(kind, Kind::Size | Kind::Writes);
@@ -33,7 +38,10 @@ pub(super) fn read(page: &mut Page, server: &Server, callers: &ClientStats) {
         let share = shares.entry((kind_name(used.limit.kind), name(&used.limit))).or_default();
         *share = share.max(used.used as f64 / used.max.max(1) as f64);
     }
-    let help = "Utilization of a limit, where 1 is fully used; for unnamed limits, the maximum per kind.";
+    let help =
+        "Utilization of a limit, where 1 is fully used; for unnamed limits, the maximum per kind.";
     let mut family = page.gauges("rusd_limit_used_ratio", help);
-    shares.iter().for_each(|((kind, name), share)| family.add(&[("kind", kind), ("name", name)], *share));
+    shares
+        .iter()
+        .for_each(|((kind, name), share)| family.add(&[("kind", kind), ("name", name)], *share));
 }

@@ -58,7 +58,13 @@ impl Page {
     }
 
     fn family(&mut self, name: &str, help: &str, kind: &'static str) -> Family<'_> {
-        Family { page: self, name: name.into(), help: escaped(help, false), kind, series: Vec::new() }
+        Family {
+            page: self,
+            name: name.into(),
+            help: escaped(help, false),
+            kind,
+            series: Vec::new(),
+        }
     }
 }
 
@@ -75,7 +81,10 @@ struct Family<'a> {
 impl Family<'_> {
     /// Begins a series. It has at least one sample.
     fn series(&mut self, labels: Labels<'_>) -> Series<'_> {
-        let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value, true))).collect();
+        let labels: Vec<String> = labels
+            .iter()
+            .map(|(name, value)| format!("{name}=\"{}\"", escaped(value, true)))
+            .collect();
         self.series.push((labels.join(","), String::new()));
         let (labels, text) = self.series.last_mut().expect("it was added just now");
         Series { name: &self.name, labels, text }
@@ -108,7 +117,11 @@ impl Series<'_> {
         let comma = if self.labels.is_empty() { "" } else { "," };
         // Writing to a string can't fail.
         let _ = match label {
-            Some((name, label)) => writeln!(self.text, "{}{suffix}{{{}{comma}{name}=\"{label}\"}} {value}", self.name, self.labels),
+            Some((name, label)) => writeln!(
+                self.text,
+                "{}{suffix}{{{}{comma}{name}=\"{label}\"}} {value}",
+                self.name, self.labels
+            ),
             None if self.labels.is_empty() => writeln!(self.text, "{}{suffix} {value}", self.name),
             None => writeln!(self.text, "{}{suffix}{{{}}} {value}", self.name, self.labels),
         };
@@ -181,7 +194,8 @@ mod tests {
         drop(family);
         page.counters("empty_total", "Nothing.");
         page.gauge("a", "A part.", 0.25);
-        let observed = HistogramSnapshot { buckets: vec![(0.005, 1), (1.0, 3)], count: 4, sum: 7.5 };
+        let observed =
+            HistogramSnapshot { buckets: vec![(0.005, 1), (1.0, 3)], count: 4, sum: 7.5 };
         page.histograms("c_seconds", "Plain.").add(&[], &observed);
         page.histograms("d_seconds", "Labelled.").add(&[("of", "x")], &observed);
         page.empty_summary("e", "Nothing.");

@@ -20,16 +20,27 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     // A key and the prefix of the same name are summed.
     let mut by_prefix: BTreeMap<String, KeyTotals> = BTreeMap::new();
     for (rank, part) in parts.into_iter().enumerate() {
-        let name = if rank < MAX_LISTED { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
+        let name =
+            if rank < MAX_LISTED { part.name.escape_ascii().to_string() } else { OTHER.to_owned() };
         *by_prefix.entry(name).or_default() += part.sum;
     }
     let families: [(&str, &str, Selector); 3] = [
-        ("rusd_prefix_keys", "Number of keys with this prefix, for the largest prefixes.", |sum| sum.keys as u64),
-        ("rusd_prefix_size_bytes", "Bytes of the live keys and values with this prefix.", |sum| sum.bytes),
-        ("rusd_prefix_history_size_bytes", "Bytes of all uncompacted revisions with this prefix.", |sum| sum.history),
+        ("rusd_prefix_keys", "Number of keys with this prefix, for the largest prefixes.", |sum| {
+            sum.keys as u64
+        }),
+        ("rusd_prefix_size_bytes", "Bytes of the live keys and values with this prefix.", |sum| {
+            sum.bytes
+        }),
+        (
+            "rusd_prefix_history_size_bytes",
+            "Bytes of all uncompacted revisions with this prefix.",
+            |sum| sum.history,
+        ),
     ];
     for (name, help, select) in families {
         let mut family = page.gauges(name, help);
-        by_prefix.iter().for_each(|(prefix, sum)| family.add(&[("prefix", prefix)], select(sum) as f64));
+        by_prefix
+            .iter()
+            .for_each(|(prefix, sum)| family.add(&[("prefix", prefix)], select(sum) as f64));
     }
 }

@@ -33,23 +33,49 @@ pub(super) fn read(page: &mut Page) {
         page.gauge("process_max_fds", "Maximum number of open file descriptors.", limit);
     }
     if let Some(limit) = limit(&limits, "Max address space") {
-        page.gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory available in bytes.", limit);
+        page.gauge(
+            "process_virtual_memory_max_bytes",
+            "Maximum amount of virtual memory available in bytes.",
+            limit,
+        );
     }
     if let Some(usage) = Usage::of(&read_or_empty("/proc/self/stat")) {
-        page.counters("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.").add_float(&[], usage.cpu_secs);
-        page.gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", usage.virtual_bytes);
+        page.counters(
+            "process_cpu_seconds_total",
+            "Total user and system CPU time spent in seconds.",
+        )
+        .add_float(&[], usage.cpu_secs);
+        page.gauge(
+            "process_virtual_memory_bytes",
+            "Virtual memory size in bytes.",
+            usage.virtual_bytes,
+        );
         page.gauge("go_threads", "Number of threads.", usage.threads);
         if let Some(boot) = boot_time() {
-            page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", boot + usage.start_secs);
+            page.gauge(
+                "process_start_time_seconds",
+                "Start time of the process since unix epoch in seconds.",
+                boot + usage.start_secs,
+            );
         }
     }
     if let Some(bytes) = resident_bytes(&read_or_empty("/proc/self/status")) {
         page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
     }
     let traffic = read_or_empty("/proc/self/net/netstat");
-    if let (Some(received), Some(sent)) = (octets(&traffic, "InOctets"), octets(&traffic, "OutOctets")) {
-        page.count("process_network_receive_bytes_total", "Number of bytes received by the process over the network.", received);
-        page.count("process_network_transmit_bytes_total", "Number of bytes sent by the process over the network.", sent);
+    if let (Some(received), Some(sent)) =
+        (octets(&traffic, "InOctets"), octets(&traffic, "OutOctets"))
+    {
+        page.count(
+            "process_network_receive_bytes_total",
+            "Number of bytes received by the process over the network.",
+            received,
+        );
+        page.count(
+            "process_network_transmit_bytes_total",
+            "Number of bytes sent by the process over the network.",
+            sent,
+        );
     }
 }
 
@@ -88,13 +114,15 @@ fn boot_time() -> Option<f64> {
 }
 
 fn resident_bytes(status: &str) -> Option<f64> {
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix(" kB")?;
+    let kib =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix(" kB")?;
     Some(kib.parse::<f64>().ok()? * 1024.0)
 }
 
 /// Returns the soft limit; `u64::MAX` if unlimited.
 fn limit(limits: &str, name: &str) -> Option<f64> {
-    let soft = limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
+    let soft =
+        limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?;
     if soft == "unlimited" { Some(u64::MAX as f64) } else { soft.parse().ok() }
 }
 
@@ -112,16 +140,24 @@ mod tests {
 
     #[test]
     fn what_linux_writes() {
-        let limits =
-            "Limit  Soft Limit  Hard Limit  Units\nMax open files  1024  4096  files\nMax address space  unlimited  unlimited  bytes\n";
+        let limits = "Limit  Soft Limit  Hard Limit  Units\nMax open files  1024  4096  files\nMax \
+             address space  unlimited  unlimited  bytes\n";
         assert_eq!(limit(limits, "Max open files"), Some(1024.0));
         assert_eq!(limit(limits, "Max address space"), Some(u64::MAX as f64));
         assert_eq!(limit(limits, "Max nothing"), None);
-        let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 9 0 0 0 150 50 0 0 20 0 12 0 300 4096 5 18446744073709551615 1";
-        assert_eq!(Usage::of(stat), Some(Usage { cpu_secs: 2.0, threads: 12.0, start_secs: 3.0, virtual_bytes: 4096.0 }));
+        let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 9 0 0 0 150 50 0 0 20 0 12 0 300 4096 5 \
+             18446744073709551615 1";
+        assert_eq!(
+            Usage::of(stat),
+            Some(Usage { cpu_secs: 2.0, threads: 12.0, start_secs: 3.0, virtual_bytes: 4096.0 })
+        );
         assert_eq!(Usage::of("7 (rusd) S 1"), None);
         assert_eq!(resident_bytes("VmPeak:\t 9 kB\nVmRSS:\t   20 kB\n"), Some(20480.0));
-        let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 0 70 80\n";
-        assert_eq!((octets(netstat, "InOctets"), octets(netstat, "OutOctets"), octets(netstat, "X")), (Some(70), Some(80), None));
+        let netstat =
+            "TcpExt: A B\nTcpExt: 1 2\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 0 70 80\n";
+        assert_eq!(
+            (octets(netstat, "InOctets"), octets(netstat, "OutOctets"), octets(netstat, "X")),
+            (Some(70), Some(80), None)
+        );
     }
 }

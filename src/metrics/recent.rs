@@ -80,7 +80,11 @@ struct Totals {
 impl Totals {
     fn now(metrics: &Metrics, server: &Server) -> Self {
         let (mut reads, mut writes, mut failed) = (0, 0, 0);
-        for method in metrics.methods.values().filter(|method| method.writes || READS.contains(&&method.path[..])) {
+        for method in metrics
+            .methods
+            .values()
+            .filter(|method| method.writes || READS.contains(&&method.path[..]))
+        {
             let (ended, refused) = method.completed_counts();
             *(if method.writes { &mut writes } else { &mut reads }) += ended;
             failed += refused;
@@ -100,10 +104,15 @@ impl Totals {
 
     /// Fills a sample with the deltas since `before`.
     fn since(&self, before: &Self, state: Sample) -> Sample {
-        let (reads, writes) = (self.reads.saturating_sub(before.reads), self.writes.saturating_sub(before.writes));
+        let (reads, writes) =
+            (self.reads.saturating_sub(before.reads), self.writes.saturating_sub(before.writes));
         // The member also reads and writes internally. Report no latency if no client did.
-        let read = |fraction| if reads == 0 { 0 } else { quantile(&before.read_times, &self.read_times, fraction) };
-        let write = |fraction| if writes == 0 { 0 } else { quantile(&before.write_times, &self.write_times, fraction) };
+        let read = |fraction| {
+            if reads == 0 { 0 } else { quantile(&before.read_times, &self.read_times, fraction) }
+        };
+        let write = |fraction| {
+            if writes == 0 { 0 } else { quantile(&before.write_times, &self.write_times, fraction) }
+        };
         Sample {
             reads,
             writes,
@@ -121,7 +130,10 @@ impl Totals {
 
 /// Adds up histograms with the same bounds.
 fn merge(all: &[&Outcomes]) -> HistogramSnapshot {
-    let observed = all.iter().flat_map(|outcomes| [&outcomes.success, &outcomes.failure]).map(Histogram::observed);
+    let observed = all
+        .iter()
+        .flat_map(|outcomes| [&outcomes.success, &outcomes.failure])
+        .map(Histogram::observed);
     let sum = observed.reduce(|mut sum, more| {
         sum.buckets.iter_mut().zip(&more.buckets).for_each(|((_, sum), (_, more))| *sum += more);
         sum.count += more.count;
@@ -139,7 +151,8 @@ fn quantile(before: &HistogramSnapshot, now: &HistogramSnapshot, fraction: f64) 
         return 0;
     }
     for (position, (bound, count)) in now.buckets.iter().enumerate() {
-        let upto = count.saturating_sub(before.buckets.get(position).map_or(0, |(_, count)| *count)) as f64;
+        let upto = count.saturating_sub(before.buckets.get(position).map_or(0, |(_, count)| *count))
+            as f64;
         if upto >= wanted {
             lower += (bound - lower) * (wanted - below) / (upto - below);
             break;
@@ -168,7 +181,11 @@ mod tests {
         assert_eq!(quantile(&before, &now, 0.375), 1500);
         assert_eq!(quantile(&before, &now, 1.0), 4000);
         outcomes.failure.took(Duration::from_secs(1));
-        assert_eq!(quantile(&now, &merge(&[&outcomes]), 0.5), 8000, "beyond the last bound nothing is known");
+        assert_eq!(
+            quantile(&now, &merge(&[&outcomes]), 0.5),
+            8000,
+            "beyond the last bound nothing is known"
+        );
     }
 
     #[test]

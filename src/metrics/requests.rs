@@ -7,16 +7,30 @@ use rusd_storage::measure::{CommandKind, Counter};
 use std::collections::BTreeMap;
 
 pub(super) fn read(page: &mut Page, requests: &RequestMetrics, clients: &ClientVersions) {
-    page.gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit.", requests.pending.get() as f64);
-    page.counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen.", &requests.failed);
-    let mut family = page.histograms("etcd_server_request_duration_seconds", "Response latency distribution in seconds for each type.");
+    page.gauge(
+        "etcd_server_proposals_pending",
+        "The current number of pending proposals to commit.",
+        requests.pending.get() as f64,
+    );
+    page.counter(
+        "etcd_server_proposals_failed_total",
+        "The total number of failed proposals seen.",
+        &requests.failed,
+    );
+    let mut family = page.histograms(
+        "etcd_server_request_duration_seconds",
+        "Response latency distribution in seconds for each type.",
+    );
     let kinds = CommandKind::ALL.iter().map(|kind| kind.name()).zip(&requests.proposals);
-    for (kind, outcomes) in kinds.chain([("Range", &requests.range), ("ReadonlyTxn", &requests.read_only_txn)]) {
+    for (kind, outcomes) in
+        kinds.chain([("Range", &requests.range), ("ReadonlyTxn", &requests.read_only_txn)])
+    {
         family.add_if_observed(&[("success", "false"), ("type", kind)], &outcomes.failure);
         family.add_if_observed(&[("success", "true"), ("type", kind)], &outcomes.success);
     }
     drop(family);
-    let mut family = page.histograms("etcd_server_range_duration_seconds", "The latency distributions of txn.Range");
+    let mut family = page
+        .histograms("etcd_server_range_duration_seconds", "The latency distributions of txn.Range");
     family.add_if_observed(&[("success", "false")], &requests.reading.failure);
     family.add_if_observed(&[("success", "true")], &requests.reading.success);
     drop(family);
@@ -73,15 +87,25 @@ impl ClientVersions {
         if let Some(counts) = others.get(version) {
             return counts.of(unary).inc();
         }
-        let has_own_series = others.len() < MAX_OTHER_VERSIONS && version.len() <= MAX_VERSION_BYTES;
-        others.entry(if has_own_series { version } else { OVERFLOW_LABEL }.to_string()).or_default().of(unary).inc();
+        let has_own_series =
+            others.len() < MAX_OTHER_VERSIONS && version.len() <= MAX_VERSION_BYTES;
+        others
+            .entry(if has_own_series { version } else { OVERFLOW_LABEL }.to_string())
+            .or_default()
+            .of(unary)
+            .inc();
     }
 
     fn read(&self, page: &mut Page) {
-        let mut family = page.counters("etcd_server_client_requests_total", "The total number of client requests per client version.");
+        let mut family = page.counters(
+            "etcd_server_client_requests_total",
+            "The total number of client requests per client version.",
+        );
         let others = self.others.lock();
         let known = KNOWN_VERSIONS.into_iter().zip(&self.known);
-        for (version, counts) in known.chain(others.iter().map(|(version, counts)| (version.as_str(), counts))) {
+        for (version, counts) in
+            known.chain(others.iter().map(|(version, counts)| (version.as_str(), counts)))
+        {
             for (kind, counter) in [("stream", &counts.stream), ("unary", &counts.unary)] {
                 if counter.get() > 0 {
                     family.add(&[("client_api_version", version), ("type", kind)], counter.get());

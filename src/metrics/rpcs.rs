@@ -36,7 +36,8 @@ const CODES: [&str; 17] = [
 const HANDLING_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The methods that may change keys.
-const WRITES: [&str; 3] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn"];
+const WRITES: [&str; 3] =
+    ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn"];
 /// The RPCs that identify or log their client.
 const NEEDS_CALLER: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"];
 
@@ -90,7 +91,8 @@ pub struct Method {
 impl Method {
     /// Returns its labels, in order.
     fn labels(&self) -> [(&'static str, &str); 3] {
-        let (service, name) = self.path[1..].split_once('/').expect("a path has a service and a method");
+        let (service, name) =
+            self.path[1..].split_once('/').expect("a path has a service and a method");
         [("grpc_method", name), ("grpc_service", service), ("grpc_type", self.kind.name())]
     }
 
@@ -164,24 +166,32 @@ impl HandlingTimer {
 impl InFlightRpc {
     /// Starts tracking an RPC.
     pub fn new(method: Arc<Method>, deadline: Option<Instant>) -> Self {
-        let handling = method.took.is_some().then(|| HandlingTimer { before: Duration::ZERO, since: Some(Instant::now()) });
+        let handling = method
+            .took
+            .is_some()
+            .then(|| HandlingTimer { before: Duration::ZERO, since: Some(Instant::now()) });
         Self { method, handling, deadline }
     }
 
     /// Returns the status code for an RPC that its client abandoned: timed out or cancelled.
     pub fn cancellation_code(&self) -> Code {
-        let is_late = self.deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < DEADLINE_SLACK);
+        let is_late = self.deadline.is_some_and(|deadline| {
+            deadline.saturating_duration_since(Instant::now()) < DEADLINE_SLACK
+        });
         if is_late { Code::DeadlineExceeded } else { Code::Cancelled }
     }
 
     /// Counts the RPC as completed.
     pub fn ended(&self, code: Code) {
-        self.method.ended(code, self.handling.as_ref().map_or(Duration::ZERO, HandlingTimer::total));
+        self.method
+            .ended(code, self.handling.as_ref().map_or(Duration::ZERO, HandlingTimer::total));
     }
 
     /// Called when the connection has taken a chunk of the response.
     pub fn pause_timer(&mut self) {
-        if let Some(handling) = self.handling.as_mut().filter(|_| self.method.kind == CallKind::Unary) {
+        if let Some(handling) =
+            self.handling.as_mut().filter(|_| self.method.kind == CallKind::Unary)
+        {
             *handling = HandlingTimer { before: handling.total(), since: None };
         }
     }
@@ -204,7 +214,8 @@ impl Deref for InFlightRpc {
 
 /// Makes the counters for every method of every service.
 pub(super) fn methods(extensive: bool) -> HashMap<String, Arc<Method>> {
-    let set = prost_types::FileDescriptorSet::decode(pb::DESCRIPTORS).expect("the descriptors are valid");
+    let set =
+        prost_types::FileDescriptorSet::decode(pb::DESCRIPTORS).expect("the descriptors are valid");
     let mut methods = HashMap::new();
     for file in set.file {
         for service in &file.service {
@@ -237,7 +248,10 @@ pub(super) fn read(page: &mut Page, methods: &HashMap<String, Arc<Method>>) {
     let write = |mut family: Counters<'_>, counter: fn(&Method) -> &Counter| {
         methods.values().for_each(|method| family.add(&method.labels(), counter(method).get()));
     };
-    write(page.counters("grpc_server_started_total", "Total number of RPCs started on the server."), |method| &method.started);
+    write(
+        page.counters("grpc_server_started_total", "Total number of RPCs started on the server."),
+        |method| &method.started,
+    );
     let help = "Total number of RPC stream messages received on the server.";
     write(page.counters("grpc_server_msg_received_total", help), |method| &method.received);
     let help = "Total number of gRPC stream messages sent by the server.";
@@ -251,7 +265,8 @@ pub(super) fn read(page: &mut Page, methods: &HashMap<String, Arc<Method>>) {
         }
     }
     drop(family);
-    let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.";
+    let help = "Histogram of response latency (seconds) of gRPC that had been application-level \
+         handled by the server.";
     let mut family = page.histograms("grpc_server_handling_seconds", help);
     for method in methods.values() {
         if let Some(took) = &method.took {
@@ -269,21 +284,35 @@ mod tests {
     fn cancellation_at_the_deadline_is_deadline_exceeded() {
         let metrics = Metrics::new(false, Vec::new());
         let method = metrics.method("/etcdserverpb.KV/Range").expect("it is etcd's");
-        let cancellation_code = |deadline| InFlightRpc::new(method.clone(), deadline).cancellation_code();
+        let cancellation_code =
+            |deadline| InFlightRpc::new(method.clone(), deadline).cancellation_code();
         assert_eq!(cancellation_code(None), Code::Cancelled);
-        assert_eq!(cancellation_code(Some(Instant::now() + Duration::from_secs(60))), Code::Cancelled);
+        assert_eq!(
+            cancellation_code(Some(Instant::now() + Duration::from_secs(60))),
+            Code::Cancelled
+        );
         assert_eq!(cancellation_code(Some(Instant::now())), Code::DeadlineExceeded);
     }
 
     #[test]
     fn a_slow_client_counts_for_streams_only() {
         let metrics = Metrics::new(true, Vec::new());
-        for (path, counts) in [("/etcdserverpb.KV/Range", false), ("/etcdserverpb.Watch/Watch", true)] {
-            let mut call = InFlightRpc::new(metrics.method(path).expect("it is etcd's").clone(), None);
+        for (path, counts) in
+            [("/etcdserverpb.KV/Range", false), ("/etcdserverpb.Watch/Watch", true)]
+        {
+            let mut call =
+                InFlightRpc::new(metrics.method(path).expect("it is etcd's").clone(), None);
             call.resume_timer();
-            assert!(call.handling.as_ref().is_some_and(|handling| handling.since.is_some()), "{path}");
+            assert!(
+                call.handling.as_ref().is_some_and(|handling| handling.since.is_some()),
+                "{path}"
+            );
             call.pause_timer();
-            assert_eq!(call.handling.as_ref().is_some_and(|handling| handling.since.is_some()), counts, "{path}");
+            assert_eq!(
+                call.handling.as_ref().is_some_and(|handling| handling.since.is_some()),
+                counts,
+                "{path}"
+            );
             call.ended(Code::Ok);
             assert_eq!(call.took.as_ref().map(|took| took.observed().count), Some(1), "{path}");
         }

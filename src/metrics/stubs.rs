@@ -7,7 +7,10 @@ use super::page::Page;
 pub(super) fn read(page: &mut Page) {
     for (name, help) in [
         ("etcd_debugging_store_expires_total", "Total number of expired keys."),
-        ("etcd_debugging_store_watch_requests_total", "Total number of incoming watch requests (new or reestablished)."),
+        (
+            "etcd_debugging_store_watch_requests_total",
+            "Total number of incoming watch requests (new or reestablished).",
+        ),
         ("etcd_grpc_proxy_events_coalescing_total", "Total number of events coalescing"),
     ] {
         page.count(name, help, 0);
@@ -17,14 +20,22 @@ pub(super) fn read(page: &mut Page) {
         ("etcd_grpc_proxy_cache_hits_total", "Total number of cache hits"),
         ("etcd_grpc_proxy_cache_keys_total", "Total number of keys/ranges cached"),
         ("etcd_grpc_proxy_cache_misses_total", "Total number of cache misses"),
-        ("etcd_grpc_proxy_watchers_coalescing_total", "Total number of current watchers coalescing"),
+        (
+            "etcd_grpc_proxy_watchers_coalescing_total",
+            "Total number of current watchers coalescing",
+        ),
     ] {
         page.gauge(name, help, 0.0);
     }
-    page.counters("etcd_debugging_store_reads_total", "Total number of reads action by (get/getRecursive), local to this member.")
-        .add(&[("action", "getRecursive")], 0);
-    let mut writes =
-        page.counters("etcd_debugging_store_writes_total", "Total number of writes (e.g. set/compareAndDelete) seen by this member.");
+    page.counters(
+        "etcd_debugging_store_reads_total",
+        "Total number of reads action by (get/getRecursive), local to this member.",
+    )
+    .add(&[("action", "getRecursive")], 0);
+    let mut writes = page.counters(
+        "etcd_debugging_store_writes_total",
+        "Total number of writes (e.g. set/compareAndDelete) seen by this member.",
+    );
     writes.add(&[("action", "create")], 0);
     writes.add(&[("action", "set")], 0);
 }

@@ -32,7 +32,9 @@ impl<T, U> Default for Codec<T, U> {
     }
 }
 
-impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> codec::Codec for Codec<T, U> {
+impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> codec::Codec
+    for Codec<T, U>
+{
     type Encode = T;
     type Decode = U;
     type Encoder = Encoder<T>;
@@ -83,7 +85,11 @@ impl<U: Message + Default> codec::Decoder for Decoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        if buffer.remaining() >= BLOCKING_DECODE_BYTES { run_blocking(|| self.0.decode(buffer)) } else { self.0.decode(buffer) }
+        if buffer.remaining() >= BLOCKING_DECODE_BYTES {
+            run_blocking(|| self.0.decode(buffer))
+        } else {
+            self.0.decode(buffer)
+        }
     }
 
     fn buffer_settings(&self) -> BufferSettings {

@@ -45,15 +45,15 @@ pub mod limits {
 /// Encoded descriptors of all of the above, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.descriptors.bin"));
 
-mod response;
 mod codec;
-mod validation_error;
 mod request;
+mod response;
+mod validation_error;
 
 /// A nested transaction, decoded with a depth limit.
 pub type NestedTxn = rusd_storage::command::Nested<etcdserverpb::TxnRequest>;
 
-pub use response::{members, put_response, txn_op};
 pub use codec::Codec;
-pub use validation_error::ValidationError;
 pub use request::txn;
+pub use response::{members, put_response, txn_op};
+pub use validation_error::ValidationError;

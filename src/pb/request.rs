@@ -6,7 +6,9 @@
 
 use super::ValidationError;
 use super::etcdserverpb as pb;
-use rusd_storage::command::{Compare, DeleteRange, NESTED_MAX, Nested, Operation, Put, Range, Txn, compare, operation};
+use rusd_storage::command::{
+    Compare, DeleteRange, NESTED_MAX, Nested, Operation, Put, Range, Txn, compare, operation,
+};
 use rusd_storage::mvcc::Spans;
 use std::collections::BTreeSet;
 
@@ -92,7 +94,11 @@ fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, 
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(ValidationError::EmptyKey);
     }
-    let branch = |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| operation_of(op, ops_left, level + 1)).collect::<Result<Vec<_>, _>>();
+    let branch = |ops: Vec<pb::RequestOp>| {
+        ops.into_iter()
+            .map(|op| operation_of(op, ops_left, level + 1))
+            .collect::<Result<Vec<_>, _>>()
+    };
     Ok(Txn {
         success: branch(request.success)?,
         failure: branch(request.failure)?,
@@ -100,13 +106,21 @@ fn txn_of(request: pb::TxnRequest, ops_max: usize, level: usize) -> Result<Txn, 
     })
 }
 
-fn operation_of(op: pb::RequestOp, ops_max: usize, level: usize) -> Result<Operation, ValidationError> {
+fn operation_of(
+    op: pb::RequestOp,
+    ops_max: usize,
+    level: usize,
+) -> Result<Operation, ValidationError> {
     use pb::request_op::Request;
     let operation = match op.request.ok_or(ValidationError::EmptyOperation)? {
         Request::RequestRange(range) => operation::Operation::Range(range.try_into()?),
         Request::RequestPut(put) => operation::Operation::Put(put.try_into()?),
-        Request::RequestDeleteRange(delete) => operation::Operation::DeleteRange(delete.try_into()?),
-        Request::RequestTxn(txn) => operation::Operation::Txn(Nested(txn_of(txn.0, ops_max, level)?)),
+        Request::RequestDeleteRange(delete) => {
+            operation::Operation::DeleteRange(delete.try_into()?)
+        }
+        Request::RequestTxn(txn) => {
+            operation::Operation::Txn(Nested(txn_of(txn.0, ops_max, level)?))
+        }
     };
     Ok(Operation { operation: Some(operation) })
 }
@@ -138,7 +152,12 @@ fn compare_of(request: pb::Compare) -> Compare {
         }),
         Err(_) => compare::Target::AlwaysEqual(true),
     };
-    Compare { result: request.result, key: request.key, range_end: request.range_end, target: Some(target) }
+    Compare {
+        result: request.result,
+        key: request.key,
+        range_end: request.range_end,
+        target: Some(target),
+    }
 }
 
 /// What one branch writes, nested txns included.
@@ -150,7 +169,8 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn collide(&self, puts: &BTreeSet<&'a [u8]>) -> bool {
-        let (few, many) = if puts.len() < self.puts.len() { (puts, &self.puts) } else { (&self.puts, puts) };
+        let (few, many) =
+            if puts.len() < self.puts.len() { (puts, &self.puts) } else { (&self.puts, puts) };
         few.iter().any(|key| many.contains(key)) || self.deletes.intersects(puts)
     }
 
@@ -213,7 +233,11 @@ mod tests {
         op(Request::RequestPut(pb::PutRequest { key: Bytes::from(key), ..Default::default() }))
     }
     fn delete(key: &'static str, end: &'static str) -> pb::RequestOp {
-        let request = pb::DeleteRangeRequest { key: Bytes::from(key), range_end: Bytes::from(end), ..Default::default() };
+        let request = pb::DeleteRangeRequest {
+            key: Bytes::from(key),
+            range_end: Bytes::from(end),
+            ..Default::default()
+        };
         op(Request::RequestDeleteRange(request))
     }
     fn get(key: &'static str) -> pb::RequestOp {
@@ -225,7 +249,10 @@ mod tests {
     fn op(request: Request) -> pb::RequestOp {
         pb::RequestOp { request: Some(request) }
     }
-    fn check(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> Result<(), ValidationError> {
+    fn check(
+        success: Vec<pb::RequestOp>,
+        failure: Vec<pb::RequestOp>,
+    ) -> Result<(), ValidationError> {
         txn(pb::TxnRequest { compare: vec![], success, failure }, 128).map(|_| ())
     }
 
@@ -234,16 +261,36 @@ mod tests {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         assert!(Range::try_from(range.clone()).is_ok());
         assert_eq!(Range::try_from(pb::RangeRequest::default()), Err(ValidationError::EmptyKey));
-        assert_eq!(Range::try_from(pb::RangeRequest { sort_order: 3, ..range.clone() }), Err(ValidationError::InvalidSortOption));
-        assert_eq!(Range::try_from(pb::RangeRequest { sort_target: -1, ..range }), Err(ValidationError::InvalidSortOption));
+        assert_eq!(
+            Range::try_from(pb::RangeRequest { sort_order: 3, ..range.clone() }),
+            Err(ValidationError::InvalidSortOption)
+        );
+        assert_eq!(
+            Range::try_from(pb::RangeRequest { sort_target: -1, ..range }),
+            Err(ValidationError::InvalidSortOption)
+        );
 
-        let put = pb::PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() };
+        let put =
+            pb::PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() };
         assert!(Put::try_from(put.clone()).is_ok());
-        assert_eq!(Put::try_from(pb::PutRequest { key: "".into(), ignore_value: true, ..put.clone() }), Err(ValidationError::EmptyKey));
+        assert_eq!(
+            Put::try_from(pb::PutRequest { key: "".into(), ignore_value: true, ..put.clone() }),
+            Err(ValidationError::EmptyKey)
+        );
         let both = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put.clone() };
-        assert_eq!(Put::try_from(both), Err(ValidationError::ValueProvided), "the value is looked at first");
-        assert_eq!(Put::try_from(pb::PutRequest { ignore_lease: true, ..put }), Err(ValidationError::LeaseProvided));
-        assert_eq!(DeleteRange::try_from(pb::DeleteRangeRequest::default()), Err(ValidationError::EmptyKey));
+        assert_eq!(
+            Put::try_from(both),
+            Err(ValidationError::ValueProvided),
+            "the value is looked at first"
+        );
+        assert_eq!(
+            Put::try_from(pb::PutRequest { ignore_lease: true, ..put }),
+            Err(ValidationError::LeaseProvided)
+        );
+        assert_eq!(
+            DeleteRange::try_from(pb::DeleteRangeRequest::default()),
+            Err(ValidationError::EmptyKey)
+        );
     }
 
     #[test]
@@ -265,19 +312,46 @@ mod tests {
         let deep = |levels| (0..levels).fold(vec![], |inner, _| vec![nested(inner, vec![])]);
         assert_eq!(check(deep(128), vec![]), Ok(()), "each level uses one operation");
         assert_eq!(check(deep(129), vec![]), Err(ValidationError::TooManyOps));
-        let raised = |levels| txn(pb::TxnRequest { success: deep(levels), ..Default::default() }, 10_000).map(|_| ());
-        assert_eq!((raised(NESTED_MAX), raised(NESTED_MAX + 1)), (Ok(()), Err(ValidationError::TooManyOps)));
+        let raised = |levels| {
+            txn(pb::TxnRequest { success: deep(levels), ..Default::default() }, 10_000).map(|_| ())
+        };
+        assert_eq!(
+            (raised(NESTED_MAX), raised(NESTED_MAX + 1)),
+            (Ok(()), Err(ValidationError::TooManyOps))
+        );
     }
 
     #[test]
     fn the_first_of_several_faults_is_named() {
         let empty_compare = vec![pb::Compare::default()];
-        let request = |compare, success, failure| txn(pb::TxnRequest { compare, success, failure }, 2).map(|_| ());
-        assert_eq!(request(empty_compare.clone(), vec![put("a"), put("a"), put("a")], vec![]), Err(ValidationError::TooManyOps));
-        assert_eq!(request(empty_compare, vec![pb::RequestOp { request: None }], vec![]), Err(ValidationError::EmptyKey));
-        assert_eq!(request(vec![], vec![pb::RequestOp { request: None }], vec![put("")]), Err(ValidationError::EmptyOperation));
-        assert_eq!(request(vec![], vec![put("a"), put("a")], vec![put("")]), Err(ValidationError::EmptyKey), "duplicates come last");
-        assert_eq!(request(vec![], vec![nested(vec![put("")], vec![])], vec![pb::RequestOp { request: None }]), Err(ValidationError::EmptyKey));
+        let request = |compare, success, failure| {
+            txn(pb::TxnRequest { compare, success, failure }, 2).map(|_| ())
+        };
+        assert_eq!(
+            request(empty_compare.clone(), vec![put("a"), put("a"), put("a")], vec![]),
+            Err(ValidationError::TooManyOps)
+        );
+        assert_eq!(
+            request(empty_compare, vec![pb::RequestOp { request: None }], vec![]),
+            Err(ValidationError::EmptyKey)
+        );
+        assert_eq!(
+            request(vec![], vec![pb::RequestOp { request: None }], vec![put("")]),
+            Err(ValidationError::EmptyOperation)
+        );
+        assert_eq!(
+            request(vec![], vec![put("a"), put("a")], vec![put("")]),
+            Err(ValidationError::EmptyKey),
+            "duplicates come last"
+        );
+        assert_eq!(
+            request(
+                vec![],
+                vec![nested(vec![put("")], vec![])],
+                vec![pb::RequestOp { request: None }]
+            ),
+            Err(ValidationError::EmptyKey)
+        );
     }
 
     #[test]
@@ -294,18 +368,46 @@ mod tests {
             ("delete to the end collides with nothing", vec![put("k"), delete("k", "\0")], Ok(())),
             ("nested put, outer put", vec![put("a"), nested(vec![put("a")], vec![])], duplicate),
             ("both nested branches", vec![nested(vec![put("a")], vec![put("a")])], Ok(())),
-            ("nested put against nested delete of the other branch", vec![nested(vec![put("a")], vec![delete("a", "")])], Ok(())),
-            ("nested delete, outer put", vec![nested(vec![], vec![delete("a", "")]), put("a")], duplicate),
-            ("outer delete, nested put", vec![delete("a", ""), nested(vec![put("a")], vec![])], duplicate),
-            ("two nested puts", vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])], duplicate),
-            ("nested delete, later sibling's put", vec![nested(vec![delete("a", "")], vec![]), nested(vec![put("a")], vec![])], duplicate),
-            ("nested put, later sibling's delete", vec![nested(vec![put("a")], vec![]), nested(vec![delete("a", "")], vec![])], Ok(())),
+            (
+                "nested put against nested delete of the other branch",
+                vec![nested(vec![put("a")], vec![delete("a", "")])],
+                Ok(()),
+            ),
+            (
+                "nested delete, outer put",
+                vec![nested(vec![], vec![delete("a", "")]), put("a")],
+                duplicate,
+            ),
+            (
+                "outer delete, nested put",
+                vec![delete("a", ""), nested(vec![put("a")], vec![])],
+                duplicate,
+            ),
+            (
+                "two nested puts",
+                vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])],
+                duplicate,
+            ),
+            (
+                "nested delete, later sibling's put",
+                vec![nested(vec![delete("a", "")], vec![]), nested(vec![put("a")], vec![])],
+                duplicate,
+            ),
+            (
+                "nested put, later sibling's delete",
+                vec![nested(vec![put("a")], vec![]), nested(vec![delete("a", "")], vec![])],
+                Ok(()),
+            ),
         ];
         for (name, operations, want) in table {
             assert_eq!(check(operations.clone(), vec![]), want, "{name}, success");
             assert_eq!(check(vec![], operations), want, "{name}, failure");
         }
-        assert_eq!(check(vec![put("a")], vec![put("a")]), Ok(()), "then and else exclude each other");
+        assert_eq!(
+            check(vec![put("a")], vec![put("a")]),
+            Ok(()),
+            "then and else exclude each other"
+        );
     }
 
     /// A reference model that compares all writes pairwise.
@@ -321,7 +423,9 @@ mod tests {
 
         impl Writes<'_> {
             fn hold(&self, key: &[u8]) -> bool {
-                let deletes = |delete: &&DeleteRange| delete.range_end[..] != [0] && in_range(key, &delete.key, &delete.range_end);
+                let deletes = |delete: &&DeleteRange| {
+                    delete.range_end[..] != [0] && in_range(key, &delete.key, &delete.range_end)
+                };
                 self.puts.contains(&key) || self.deletes.iter().any(deletes)
             }
         }
@@ -335,7 +439,8 @@ mod tests {
             }));
             for operation in each() {
                 let operation::Operation::Txn(Nested(txn)) = operation else { continue };
-                let (success, failure) = (check_duplicates(&txn.success)?, check_duplicates(&txn.failure)?);
+                let (success, failure) =
+                    (check_duplicates(&txn.success)?, check_duplicates(&txn.failure)?);
                 if success.puts.iter().chain(&failure.puts).any(|key| writes.hold(key)) {
                     return Err(ValidationError::DuplicateKey);
                 }
@@ -370,7 +475,13 @@ mod tests {
         ];
         leaf.prop_recursive(5, 40, 6, move |inner| {
             (prop::collection::vec(inner.clone(), 0..6), prop::collection::vec(inner, 0..4))
-                .prop_map(move |(success, failure)| some(operation::Operation::Txn(Nested(Txn { success, failure, ..Default::default() }))))
+                .prop_map(move |(success, failure)| {
+                    some(operation::Operation::Txn(Nested(Txn {
+                        success,
+                        failure,
+                        ..Default::default()
+                    })))
+                })
         })
     }
 
@@ -388,31 +499,57 @@ mod tests {
         let key = |number: usize| Bytes::from(number.to_be_bytes()[4..].to_vec());
         let writes = |from: usize, deletes: bool| {
             let write = |number| match deletes {
-                true => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: key(number), ..Default::default() }),
-                false => Request::RequestPut(pb::PutRequest { key: key(number), ..Default::default() }),
+                true => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                    key: key(number),
+                    ..Default::default()
+                }),
+                false => {
+                    Request::RequestPut(pb::PutRequest { key: key(number), ..Default::default() })
+                }
             };
             (from..from + 63).map(write).map(op).collect::<Vec<_>>()
         };
         // One more level is needed, because no single level may hold them all.
-        let txns = |from: usize, deletes: bool| (0..32).map(|at| nested(writes(from + at * 64, deletes), vec![])).collect::<Vec<_>>();
+        let txns = |from: usize, deletes: bool| {
+            (0..32).map(|at| nested(writes(from + at * 64, deletes), vec![])).collect::<Vec<_>>()
+        };
         let all = |more: Vec<pb::RequestOp>| {
-            let deletes = (0..16).map(|at| nested(txns(at * 2048, true), txns((at + 100) * 2048, true)));
-            let puts = (0..16).map(|at| nested(txns((at + 200) * 2048, false), txns((at + 300) * 2048, false)));
+            let deletes =
+                (0..16).map(|at| nested(txns(at * 2048, true), txns((at + 100) * 2048, true)));
+            let puts = (0..16)
+                .map(|at| nested(txns((at + 200) * 2048, false), txns((at + 300) * 2048, false)));
             check(deletes.chain(puts).chain(more).collect(), vec![])
         };
         assert_eq!(all(vec![]), Ok(()));
-        let last = op(Request::RequestPut(pb::PutRequest { key: key(115 * 2048 + 31 * 64 + 62), ..Default::default() }));
-        assert_eq!(all(vec![last]), Err(ValidationError::DuplicateKey), "the last of them is put and deleted");
+        let last = op(Request::RequestPut(pb::PutRequest {
+            key: key(115 * 2048 + 31 * 64 + 62),
+            ..Default::default()
+        }));
+        assert_eq!(
+            all(vec![last]),
+            Err(ValidationError::DuplicateKey),
+            "the last of them is put and deleted"
+        );
     }
 
     #[test]
     fn compares_take_what_their_target_names() {
         use pb::compare::TargetUnion;
         let target = |target, union| {
-            compare_of(pb::Compare { key: "k".into(), target, target_union: union, ..Default::default() }).target.expect("always set")
+            compare_of(pb::Compare {
+                key: "k".into(),
+                target,
+                target_union: union,
+                ..Default::default()
+            })
+            .target
+            .expect("always set")
         };
         assert_eq!(target(0, Some(TargetUnion::Version(3))), compare::Target::Version(3));
-        assert_eq!(target(1, Some(TargetUnion::CreateRevision(3))), compare::Target::CreateRevision(3));
+        assert_eq!(
+            target(1, Some(TargetUnion::CreateRevision(3))),
+            compare::Target::CreateRevision(3)
+        );
         assert_eq!(target(2, None), compare::Target::ModRevision(0));
         assert_eq!(target(3, Some(TargetUnion::Version(3))), compare::Target::Value(Bytes::new()));
         assert_eq!(target(4, Some(TargetUnion::Lease(3))), compare::Target::Lease(3));

@@ -22,12 +22,20 @@ impl From<KeyValue> for mvccpb::KeyValue {
 /// The response has no header; the caller adds it.
 impl From<RangeResult> for pb::RangeResponse {
     fn from(result: RangeResult) -> Self {
-        Self { header: None, kvs: result.kvs.into_iter().map(Into::into).collect(), more: result.more, count: result.count }
+        Self {
+            header: None,
+            kvs: result.kvs.into_iter().map(Into::into).collect(),
+            more: result.more,
+            count: result.count,
+        }
     }
 }
 
 /// Returns the response to a put, standalone or inside a txn.
-pub fn put_response(header: Option<pb::ResponseHeader>, prev_kv: Option<KeyValue>) -> pb::PutResponse {
+pub fn put_response(
+    header: Option<pb::ResponseHeader>,
+    prev_kv: Option<KeyValue>,
+) -> pb::PutResponse {
     pb::PutResponse { header, prev_kv: prev_kv.map(Into::into) }
 }
 
@@ -38,19 +46,28 @@ pub fn txn_op(response: Response) -> pb::ResponseOp {
     let response = match response {
         Response::Range(result) => {
             let revision = result.revision;
-            response_op::Response::ResponseRange(pb::RangeResponse { header: header(revision), ..result.into() })
+            response_op::Response::ResponseRange(pb::RangeResponse {
+                header: header(revision),
+                ..result.into()
+            })
         }
-        Response::Put { revision, prev_kv } => response_op::Response::ResponsePut(put_response(header(revision), prev_kv)),
-        Response::DeleteRange { revision, deleted, prev_kvs } => response_op::Response::ResponseDeleteRange(pb::DeleteRangeResponse {
-            header: header(revision),
-            deleted,
-            prev_kvs: prev_kvs.into_iter().map(Into::into).collect(),
-        }),
-        Response::Txn { succeeded, responses, .. } => response_op::Response::ResponseTxn(pb::TxnResponse {
-            header: header(0),
-            succeeded,
-            responses: responses.into_iter().map(txn_op).collect(),
-        }),
+        Response::Put { revision, prev_kv } => {
+            response_op::Response::ResponsePut(put_response(header(revision), prev_kv))
+        }
+        Response::DeleteRange { revision, deleted, prev_kvs } => {
+            response_op::Response::ResponseDeleteRange(pb::DeleteRangeResponse {
+                header: header(revision),
+                deleted,
+                prev_kvs: prev_kvs.into_iter().map(Into::into).collect(),
+            })
+        }
+        Response::Txn { succeeded, responses, .. } => {
+            response_op::Response::ResponseTxn(pb::TxnResponse {
+                header: header(0),
+                succeeded,
+                responses: responses.into_iter().map(txn_op).collect(),
+            })
+        }
         // No other command can be an operation of a txn.
         _ => return pb::ResponseOp::default(),
     };
@@ -80,10 +97,19 @@ mod tests {
 
     #[test]
     fn headers_inside_a_txn_hold_only_a_revision() {
-        let nested = Response::Txn { revision: 9, succeeded: true, responses: vec![Response::Put { revision: 9, prev_kv: None }] };
-        let Some(response_op::Response::ResponseTxn(txn)) = txn_op(nested).response else { panic!("expected a txn response") };
+        let nested = Response::Txn {
+            revision: 9,
+            succeeded: true,
+            responses: vec![Response::Put { revision: 9, prev_kv: None }],
+        };
+        let Some(response_op::Response::ResponseTxn(txn)) = txn_op(nested).response else {
+            panic!("expected a txn response")
+        };
         assert_eq!(txn.header, Some(pb::ResponseHeader::default()));
-        let Some(response_op::Response::ResponsePut(put)) = txn.responses[0].response.clone() else { panic!("expected a put response") };
+        let Some(response_op::Response::ResponsePut(put)) = txn.responses[0].response.clone()
+        else {
+            panic!("expected a put response")
+        };
         assert_eq!(put.header, Some(pb::ResponseHeader { revision: 9, ..Default::default() }));
     }
 }

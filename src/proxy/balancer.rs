@@ -7,7 +7,10 @@ use crate::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
-use rusd_transport::limits::{MAX_RESPONSE_HEADER_BYTES, MAX_ERROR_RESETS, PROXY_CONNECTION_WINDOW_BYTES, PROXY_STREAM_WINDOW_BYTES};
+use rusd_transport::limits::{
+    MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES, PROXY_CONNECTION_WINDOW_BYTES,
+    PROXY_STREAM_WINDOW_BYTES,
+};
 use rusd_transport::{Dialer, Stream};
 use std::io;
 use std::slice;
@@ -67,7 +70,12 @@ impl Balancer {
             .http2_keep_alive_interval(keepalive.interval.max(KEEPALIVE_INTERVAL_MIN))
             .keep_alive_timeout(keepalive.timeout)
             .keep_alive_while_idle(keepalive.when_idle);
-        let balancer = Self { backends: RwLock::default(), next_index: AtomicUsize::new(0), endpoint, dialer: dialer.clone().for_clients() };
+        let balancer = Self {
+            backends: RwLock::default(),
+            next_index: AtomicUsize::new(0),
+            endpoint,
+            dialer: dialer.clone().for_clients(),
+        };
         balancer.set_endpoints(urls);
         balancer
     }
@@ -77,7 +85,8 @@ impl Balancer {
         let backend = |first| {
             let mut urls = urls.to_vec();
             urls.rotate_left(first);
-            let route = Arc::new(Route { dialer: self.dialer.clone(), urls, is_failed_over: false.into() });
+            let route =
+                Arc::new(Route { dialer: self.dialer.clone(), urls, is_failed_over: false.into() });
             Backend { channel: Mutex::new(route.channel(&self.endpoint)), route }
         };
         *self.backends.write() = Arc::new((0..urls.len()).map(backend).collect());
@@ -90,7 +99,8 @@ impl Balancer {
 
     /// Returns the next channel, round-robin.
     pub fn next(&self) -> Channel {
-        let (next_index, backends) = (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
+        let (next_index, backends) =
+            (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
         backends[next_index % backends.len()].channel.lock().clone()
     }
 
@@ -103,22 +113,36 @@ impl Balancer {
         loop {
             tokio::time::sleep(interval).await;
             let result = tokio::time::timeout(CONNECT_TIMEOUT, self.members()).await;
-            match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
+            match result
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
+            {
                 Ok(urls) if urls.is_empty() || same(&urls, &self.urls()) => {}
                 Ok(urls) => {
                     tracing::info!(endpoints = urls.join(","), "endpoints changed");
                     self.set_endpoints(&urls);
                 }
-                Err(status) => tracing::warn!(error = status.message(), "failed to sync endpoints from the member list"),
+                Err(status) => tracing::warn!(
+                    error = status.message(),
+                    "failed to sync endpoints from the member list"
+                ),
             }
         }
     }
 
     /// Returns the voters' advertised client URLs.
     async fn members(&self) -> Result<Vec<String>, Status> {
-        let response = ClusterClient::new(self.next()).member_list(MemberListRequest { linearizable: true }).await?;
-        let members = response.into_inner().members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
-        Ok(remote::urls_of(&members.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false))
+        let response = ClusterClient::new(self.next())
+            .member_list(MemberListRequest { linearizable: true })
+            .await?;
+        let members = response
+            .into_inner()
+            .members
+            .into_iter()
+            .filter(|member| !member.name.is_empty() && !member.is_learner);
+        Ok(remote::urls_of(
+            &members.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(),
+            false,
+        ))
     }
 
     /// Moves connections back to their own members once those recover. Open RPCs are unaffected.
@@ -127,7 +151,10 @@ impl Balancer {
         loop {
             tokio::time::sleep(FAILBACK_INTERVAL).await;
             let backends = self.backends.read().clone();
-            for backend in backends.iter().filter(|backend| backend.route.is_failed_over.load(Ordering::Relaxed)) {
+            for backend in backends
+                .iter()
+                .filter(|backend| backend.route.is_failed_over.load(Ordering::Relaxed))
+            {
                 if backend.route.connect(&backend.route.urls[0]).await.is_ok() {
                     backend.route.is_failed_over.store(false, Ordering::Relaxed);
                     *backend.channel.lock() = backend.route.channel(&self.endpoint);
@@ -144,7 +171,9 @@ pub(super) fn upstream_error(status: Status) -> Status {
     // Only local errors have a source. Any other status came from a member.
     match std::error::Error::source(&status) {
         None => status,
-        Some(_) if status.message() == TimeoutExpired(()).to_string() => Status::deadline_exceeded("context deadline exceeded"),
+        Some(_) if status.message() == TimeoutExpired(()).to_string() => {
+            Status::deadline_exceeded("context deadline exceeded")
+        }
         Some(_) => Status::unavailable(status.message()),
     }
 }
@@ -185,17 +214,22 @@ impl Route {
             let stream = self.dialer.dial(slice::from_ref(url)).await?;
             self.probe(url).await.map(|()| stream)
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, reached).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        tokio::time::timeout(CONNECT_TIMEOUT, reached)
+            .await
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Checks that the member serves RPCs. A starting member accepts connections long before it
     /// does.
     async fn probe(&self, url: &str) -> io::Result<()> {
         let endpoint = Endpoint::from_static("http://localhost");
-        let channel = remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], CONNECT_TIMEOUT);
+        let channel =
+            remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], CONNECT_TIMEOUT);
         match MaintenanceClient::new(channel).status(StatusRequest {}).await {
             // An error response also shows that it is serving.
-            Err(status) if std::error::Error::source(&status).is_some() => Err(io::Error::other(status)),
+            Err(status) if std::error::Error::source(&status).is_some() => {
+                Err(io::Error::other(status))
+            }
             _ => Ok(()),
         }
     }

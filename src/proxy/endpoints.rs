@@ -44,19 +44,36 @@ impl EndpointSource {
         if self.domain.is_empty() {
             return Ok(Vec::new());
         }
-        let suffix = if self.cluster.is_empty() { String::new() } else { format!("-{}", self.cluster) };
+        let suffix =
+            if self.cluster.is_empty() { String::new() } else { format!("-{}", self.cluster) };
         let names = [format!("etcd-client-ssl{suffix}"), format!("etcd-client{suffix}")];
-        let (secure, plain) = tokio::join!(dns::servers(&names[0], &self.domain), dns::servers(&names[1], &self.domain));
+        let (secure, plain) = tokio::join!(
+            dns::servers(&names[0], &self.domain),
+            dns::servers(&names[1], &self.domain)
+        );
         let (secure, plain) = match (secure, plain) {
-            (Err(secure), Err(plain)) => return Err(SrvLookupError { secure: secure.into(), plain: plain.into() }),
+            (Err(secure), Err(plain)) => {
+                return Err(SrvLookupError { secure: secure.into(), plain: plain.into() });
+            }
             found => (found.0.unwrap_or_default(), found.1.unwrap_or_default()),
         };
-        let with_url = |scheme, server: Server| (format!("{scheme}://{}:{}", server.host, server.port), server);
+        let with_url = |scheme, server: Server| {
+            (format!("{scheme}://{}:{}", server.host, server.port), server)
+        };
         let secure = secure.into_iter().map(|server| with_url("https", server));
-        let mut found: Vec<_> = secure.chain(plain.into_iter().map(|server| with_url("http", server))).collect();
-        tracing::info!(srv_server = self.domain, endpoints = urls(&found), "discovered cluster from SRV");
+        let mut found: Vec<_> =
+            secure.chain(plain.into_iter().map(|server| with_url("http", server))).collect();
+        tracing::info!(
+            srv_server = self.domain,
+            endpoints = urls(&found),
+            "discovered cluster from SRV"
+        );
         if !self.allows_insecure {
-            tracing::info!(srv_server = self.domain, endpoints = urls(&found), "validating discovered SRV endpoints");
+            tracing::info!(
+                srv_server = self.domain,
+                endpoints = urls(&found),
+                "validating discovered SRV endpoints"
+            );
             found = self.validated(found).await;
         }
         Ok(found)
@@ -67,7 +84,10 @@ impl EndpointSource {
         let (mut good, mut errors) = (Vec::new(), Vec::new());
         if let Some(path) = &self.trusted_ca {
             let unreadable = tokio::fs::read(path).await.err();
-            errors.extend(unreadable.map(|error| format!("open {}: {}", path.display(), os_error_text(&error))));
+            errors.extend(
+                unreadable
+                    .map(|error| format!("open {}: {}", path.display(), os_error_text(&error))),
+            );
         }
         for (url, server) in if errors.is_empty() { found } else { Vec::new() } {
             match check_endpoint(&url, &server).await {
@@ -76,10 +96,19 @@ impl EndpointSource {
             }
         }
         match errors.is_empty() {
-            true => tracing::info!(srv_server = self.domain, endpoints = urls(&good), "using validated discovered SRV endpoints"),
+            true => tracing::info!(
+                srv_server = self.domain,
+                endpoints = urls(&good),
+                "using validated discovered SRV endpoints"
+            ),
             false => {
                 let error = errors.join(",");
-                tracing::warn!(srv_server = self.domain, endpoints = urls(&good), error, "failed to validate discovered endpoints");
+                tracing::warn!(
+                    srv_server = self.domain,
+                    endpoints = urls(&good),
+                    error,
+                    "failed to validate discovered endpoints"
+                );
             }
         }
         good
@@ -91,7 +120,8 @@ async fn check_endpoint(url: &str, server: &Server) -> Result<(), String> {
     if !url.starts_with("https:") {
         return Err(format!("{} is insecure", quote(url)));
     }
-    let connecting = async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
+    let connecting =
+        async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
     let failed = |why: &str| format!("{} failed to dial ({why})", quote(url));
     match tokio::time::timeout(DIAL_TIMEOUT, connecting).await {
         Ok(Ok(_)) => Ok(()),

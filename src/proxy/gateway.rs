@@ -3,7 +3,7 @@
 //!
 //! Its checks and messages are those of etcd's gateway. When one side closes, so does the other.
 
-use super::endpoints::{SrvLookupError, EndpointSource, host_and_port};
+use super::endpoints::{EndpointSource, SrvLookupError, host_and_port};
 use super::pool::{self, EndpointPool};
 use crate::config::text::os_error_text;
 use rusd_gocompat::quote;
@@ -47,7 +47,9 @@ pub enum GatewayError {
     ListenHost(String),
     #[error("failed to resolve endpoint host: {0}")]
     Host(String),
-    #[error("SRV or endpoint ({from}->{to}) should not resolve to the gateway listen addr ({listen})")]
+    #[error(
+        "SRV or endpoint ({from}->{to}) should not resolve to the gateway listen addr ({listen})"
+    )]
     Circle { from: String, to: SocketAddr, listen: String },
     #[error("no endpoints found")]
     NoEndpoints,
@@ -73,14 +75,29 @@ impl TcpGateway {
         let found = self.members.servers().await?;
         let servers = match found.is_empty() {
             false => found.into_iter().map(|(_, server)| server).collect(),
-            true => self.members.endpoints.iter().map(|endpoint| server(endpoint)).collect::<Result<Vec<_>, _>>()?,
+            true => self
+                .members
+                .endpoints
+                .iter()
+                .map(|endpoint| server(endpoint))
+                .collect::<Result<Vec<_>, _>>()?,
         };
-        let (host, port) = host_and_port(&self.listen).ok_or_else(|| GatewayError::Listen(self.listen.clone()))?;
-        let own = dns::addresses(&host).await.map_err(|_| GatewayError::ListenHost(host.clone()))?;
+        let (host, port) =
+            host_and_port(&self.listen).ok_or_else(|| GatewayError::Listen(self.listen.clone()))?;
+        let own =
+            dns::addresses(&host).await.map_err(|_| GatewayError::ListenHost(host.clone()))?;
         for server in &servers {
-            let addresses = dns::addresses(&server.host).await.map_err(|_| GatewayError::Host(server.host.clone()))?;
-            if let Some(same) = addresses.into_iter().find(|address| server.port == port && own.contains(address)) {
-                return Err(GatewayError::Circle { from: pool::address(server), to: (same, port).into(), listen: self.listen.clone() });
+            let addresses = dns::addresses(&server.host)
+                .await
+                .map_err(|_| GatewayError::Host(server.host.clone()))?;
+            if let Some(same) =
+                addresses.into_iter().find(|address| server.port == port && own.contains(address))
+            {
+                return Err(GatewayError::Circle {
+                    from: pool::address(server),
+                    to: (same, port).into(),
+                    listen: self.listen.clone(),
+                });
             }
         }
         if servers.is_empty() {
@@ -88,9 +105,15 @@ impl TcpGateway {
         }
         let digits = self.listen.rsplit(':').next().unwrap_or_default();
         digits.parse::<u16>().map_err(|_| GatewayError::Port(digits.into()))?;
-        let address = SocketAddr::from((*own.iter().find(|address| address.is_ipv4()).unwrap_or(&own[0]), port));
-        let listener = TcpListener::bind(address).await.map_err(|error| GatewayError::Bind { address, error })?;
-        let interval = if self.retry_delay.is_zero() { DEFAULT_RETRY_DELAY } else { self.retry_delay };
+        let address = SocketAddr::from((
+            *own.iter().find(|address| address.is_ipv4()).unwrap_or(&own[0]),
+            port,
+        ));
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(|error| GatewayError::Bind { address, error })?;
+        let interval =
+            if self.retry_delay.is_zero() { DEFAULT_RETRY_DELAY } else { self.retry_delay };
         let endpoints = servers.iter().map(pool::address).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, listen = %listener.local_addr().unwrap_or(address), "ready to proxy client requests");
         Ok(BoundGateway { listener, pool: Arc::new(EndpointPool::new(servers, interval)) })
@@ -99,7 +122,9 @@ impl TcpGateway {
 
 /// Parses an endpoint, which may be a URL.
 fn server(endpoint: &str) -> Result<Server, GatewayError> {
-    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest.split('/').next().unwrap_or_default());
+    let rest = endpoint
+        .split_once("://")
+        .map_or(endpoint, |(_, rest)| rest.split('/').next().unwrap_or_default());
     let (host, port) = host_and_port(rest).ok_or_else(|| GatewayError::Endpoint(rest.into()))?;
     Ok(Server { host, port, priority: 0, weight: 0 })
 }
@@ -131,7 +156,8 @@ async fn forward(mut client: TcpStream, pool: &EndpointPool) {
     if let Err(error) = pool::prepare(&client) {
         tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
-    let ((from_client, mut to_client), (from_member, mut to_member)) = (client.split(), member.split());
+    let ((from_client, mut to_client), (from_member, mut to_member)) =
+        (client.split(), member.split());
     let mut client_reader = BufReader::with_capacity(BUFFER_BYTES, from_client);
     let mut member_reader = BufReader::with_capacity(BUFFER_BYTES, from_member);
     // An error only means that one side has disconnected.
@@ -162,17 +188,25 @@ mod tests {
             ("127.0.0.1:0", &["http://::1:2"], "error parsing endpoint \"::1:2\""),
             ("127.0.0.1:0", &[], "no endpoints found"),
             ("127.0.0.1:99999", &["127.0.0.1:1"], "listen tcp: address 99999: invalid port"),
-            ("127.0.0.1:0", &["http://nowhere.invalid:2/x"], "failed to resolve endpoint host: nowhere.invalid"),
+            (
+                "127.0.0.1:0",
+                &["http://nowhere.invalid:2/x"],
+                "failed to resolve endpoint host: nowhere.invalid",
+            ),
             (
                 "localhost:23790",
                 &["127.0.0.1:23790"],
-                "SRV or endpoint (127.0.0.1:23790->127.0.0.1:23790) should not resolve to the gateway listen addr (localhost:23790)",
+                "SRV or endpoint (127.0.0.1:23790->127.0.0.1:23790) should not resolve to the \
+                 gateway listen addr (localhost:23790)",
             ),
         ] {
             assert_eq!(bind_error(listen, endpoints).await, expected);
         }
         let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = taken.local_addr().expect("it is bound").to_string();
-        assert_eq!(bind_error(&address, &["127.0.0.1:1"]).await, format!("listen tcp {address}: bind: address already in use"));
+        assert_eq!(
+            bind_error(&address, &["127.0.0.1:1"]).await,
+            format!("listen tcp {address}: bind: address already in use")
+        );
     }
 }

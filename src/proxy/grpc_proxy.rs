@@ -3,15 +3,15 @@
 //! etcd's proxy also caches responses and coalesces watches. That only helps where the cluster is
 //! the bottleneck, and a cache may return stale values, so this one does neither.
 
-use super::endpoints::{SrvLookupError, EndpointSource, host_and_port};
-use super::upstream::{Upstream, forward};
-use super::namespace::Namespace;
+use super::balancer::{Balancer, KeepaliveConfig};
+use super::endpoints::{EndpointSource, SrvLookupError, host_and_port};
 use super::http_routes;
-use super::balancer::{KeepaliveConfig, Balancer};
-use crate::boot::{PortError, Ports, TlsSetupError, TlsSetup};
+use super::namespace::Namespace;
+use super::upstream::{Upstream, forward};
+use crate::boot::{PortError, Ports, TlsSetup, TlsSetupError};
 use crate::config::{Config, ConfigError, ParseError};
 use crate::http::profiles;
-use crate::http::serve::{self, PingPolicy, ConnKind, ServeOptions};
+use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use crate::identity::remote;
 use crate::metrics::Metrics;
 use crate::pb::etcdserverpb::Member;
@@ -92,7 +92,8 @@ pub struct BoundProxy {
 /// # Errors
 /// The host cannot be resolved, or the port is invalid.
 pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
-    let (host, _) = host_and_port(text).ok_or_else(|| ProxyError::Address(text.into(), "missing port in address"))?;
+    let (host, _) = host_and_port(text)
+        .ok_or_else(|| ProxyError::Address(text.into(), "missing port in address"))?;
     let port = text.rsplit(':').next().unwrap_or_default();
     let port: u16 = port.parse().map_err(|_| ProxyError::Address(port.into(), "invalid port"))?;
     if !host.is_empty() {
@@ -100,7 +101,11 @@ pub async fn listen_address(text: &str) -> Result<SocketAddr, ProxyError> {
     }
     // An IPv6 socket also accepts IPv4, but the machine may lack IPv6.
     let has_v6 = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-    Ok(if has_v6 { (Ipv6Addr::UNSPECIFIED, port).into() } else { (Ipv4Addr::UNSPECIFIED, port).into() })
+    Ok(if has_v6 {
+        (Ipv6Addr::UNSPECIFIED, port).into()
+    } else {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    })
 }
 
 impl GrpcProxy {
@@ -112,7 +117,11 @@ impl GrpcProxy {
         let clients = Config { listen_peer_urls: Vec::new(), ..self.clients };
         let ports = Ports::bind(&clients, &TlsSetup::new(&clients)?)?;
         let found = self.members.servers().await?;
-        let endpoints = if found.is_empty() { self.members.endpoints } else { found.into_iter().map(|(url, _)| url).collect() };
+        let endpoints = if found.is_empty() {
+            self.members.endpoints
+        } else {
+            found.into_iter().map(|(url, _)| url).collect()
+        };
         if endpoints.is_empty() {
             return Err(ProxyError::NoEndpoints);
         }
@@ -121,16 +130,28 @@ impl GrpcProxy {
             Some(settings) => Dialer::new(Arc::new(Connector::new(settings)?)),
             None => Dialer::default(),
         };
-        let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
+            .unwrap_or_default()
+            .trim()
+            .to_owned();
         let advertised = Some(self.advertised).filter(|url| !url.is_empty());
         let members = Upstream {
             balancer: Balancer::new(&dialer, &urls, self.keepalive),
-            advertised: advertised.map(|url| Member { name, client_ur_ls: vec![url], ..Member::default() }),
+            advertised: advertised.map(|url| Member {
+                name,
+                client_ur_ls: vec![url],
+                ..Member::default()
+            }),
             namespace: self.namespace,
             metrics: Arc::new(Metrics::new(false, vec![tokio::runtime::Handle::current()])),
             dialer,
         };
-        Ok(BoundProxy { ports, clients, members: Arc::new(members), sync_interval: self.sync_interval })
+        Ok(BoundProxy {
+            ports,
+            clients,
+            members: Arc::new(members),
+            sync_interval: self.sync_interval,
+        })
     }
 }
 
@@ -142,16 +163,38 @@ impl BoundProxy {
     pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
         let Self { ports, clients, members, sync_interval } = self;
         let (pages, keep_alive) = (http_routes::router(members.clone()), clients.keep_alive);
-        let options = |conn_kind, pings| ServeOptions { endpoint: "client", conn_kind, shutdown: stop.clone(), grace: SHUTDOWN_GRACE, keep_alive, pings };
-        let grpc_routes = pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
-        let grpc_routes = if clients.enable_pprof { grpc_routes.merge(profiles::router()) } else { grpc_routes };
+        let options = |conn_kind, pings| ServeOptions {
+            endpoint: "client",
+            conn_kind,
+            shutdown: stop.clone(),
+            grace: SHUTDOWN_GRACE,
+            keep_alive,
+            pings,
+        };
+        let grpc_routes =
+            pages.clone().merge(Router::new().fallback(forward).with_state(members.clone()));
+        let grpc_routes =
+            if clients.enable_pprof { grpc_routes.merge(profiles::router()) } else { grpc_routes };
         let mut served = Vec::new();
-        let client_ports =
-            ports.client.into_iter().map(|port| (port, &grpc_routes, options(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval))));
-        let metrics_ports = ports.metrics.into_iter().map(|port| (port, &pages, options(ConnKind::Other, PingPolicy::Never)));
+        let client_ports = ports.client.into_iter().map(|port| {
+            (
+                port,
+                &grpc_routes,
+                options(ConnKind::Client, PingPolicy::Always(keep_alive.min_ping_interval)),
+            )
+        });
+        let metrics_ports = ports
+            .metrics
+            .into_iter()
+            .map(|port| (port, &pages, options(ConnKind::Other, PingPolicy::Never)));
         for (port, router, options) in client_ports.chain(metrics_ports) {
             let address = port.to_string();
-            served.push(serve::serve_with_stream_limit(port.listen()?, router.clone(), clients.max_concurrent_streams, options));
+            served.push(serve::serve_with_stream_limit(
+                port.listen()?,
+                router.clone(),
+                clients.max_concurrent_streams,
+                options,
+            ));
             tracing::info!(address, "listening for gRPC proxy client requests");
         }
         tracing::info!(endpoints = members.balancer.urls().join(","), "started gRPC proxy");

@@ -2,7 +2,7 @@
 //! cluster, and those under `/proxy` the proxy itself.
 
 use super::upstream::Upstream;
-use crate::http::{health, gzip};
+use crate::http::{gzip, health};
 use crate::identity::remote;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::kv_client::KvClient;
@@ -39,12 +39,20 @@ async fn is_healthy(State(members): State<Arc<Upstream>>) -> Response {
     let request = RangeRequest { key: "a".into(), keys_only: true, ..Default::default() };
     let mut member = KvClient::new(members.balancer.next());
     let result = tokio::time::timeout(HEALTH_TIMEOUT, member.range(request)).await;
-    health::page(match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
-        Ok(_) => None,
-        Err(status) if status.code() == Code::PermissionDenied => None,
-        Err(status) if status.message() == UNAUTHENTICATED && fetch(&members, "/health", HEALTH_TIMEOUT).await.is_some() => None,
-        Err(status) => Some(format!("GET ERROR:{}", status.message())),
-    })
+    health::page(
+        match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
+        {
+            Ok(_) => None,
+            Err(status) if status.code() == Code::PermissionDenied => None,
+            Err(status)
+                if status.message() == UNAUTHENTICATED
+                    && fetch(&members, "/health", HEALTH_TIMEOUT).await.is_some() =>
+            {
+                None
+            }
+            Err(status) => Some(format!("GET ERROR:{}", status.message())),
+        },
+    )
 }
 
 /// Returns a member's metrics.

@@ -7,11 +7,11 @@
 //! | MemberList returns | the members' own URLs | the proxy's URL |
 //! | can restrict clients to a prefix | no | yes |
 
-pub mod grpc_proxy;
+pub mod balancer;
 pub mod endpoints;
 pub mod gateway;
-mod upstream;
-pub mod namespace;
+pub mod grpc_proxy;
 mod http_routes;
+pub mod namespace;
 pub mod pool;
-pub mod balancer;
+mod upstream;

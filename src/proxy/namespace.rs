@@ -45,27 +45,65 @@ impl Namespace {
     }
 
     /// Forwards an RPC whose messages have keys. Returns the request if it is for any other method.
-    pub async fn call(&self, channel: Channel, request: http::Request<Body>) -> Result<http::Response<Body>, http::Request<Body>> {
+    pub async fn call(
+        &self,
+        channel: Channel,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, http::Request<Body>> {
         Ok(match request.uri().path() {
-            "/etcdserverpb.KV/Range" => self.forward(channel, request, Self::range, Self::strip_range).await,
-            "/etcdserverpb.KV/RangeStream" => self.forward(channel, request, Self::range, Self::strip_range_stream).await,
-            "/etcdserverpb.KV/Put" => self.forward(channel, request, Self::put, Self::strip_put).await,
-            "/etcdserverpb.KV/DeleteRange" => self.forward(channel, request, Self::delete, Self::strip_delete).await,
-            "/etcdserverpb.KV/Txn" => self.forward(channel, request, Self::txn, Self::strip_txn).await,
-            "/etcdserverpb.Watch/Watch" => self.forward(channel, request, Self::watch, Self::strip_watch).await,
-            "/etcdserverpb.Lease/LeaseTimeToLive" => self.forward(channel, request, unchanged::<LeaseTimeToLiveRequest>, Self::strip_lease).await,
-            "/rusd.inspect.Inspect/Prefixes" => self.forward(channel, request, Self::prefixes, Self::strip_prefixes).await,
-            "/rusd.inspect.Inspect/Search" => self.forward(channel, request, Self::search, Self::strip_search).await,
+            "/etcdserverpb.KV/Range" => {
+                self.forward(channel, request, Self::range, Self::strip_range).await
+            }
+            "/etcdserverpb.KV/RangeStream" => {
+                self.forward(channel, request, Self::range, Self::strip_range_stream).await
+            }
+            "/etcdserverpb.KV/Put" => {
+                self.forward(channel, request, Self::put, Self::strip_put).await
+            }
+            "/etcdserverpb.KV/DeleteRange" => {
+                self.forward(channel, request, Self::delete, Self::strip_delete).await
+            }
+            "/etcdserverpb.KV/Txn" => {
+                self.forward(channel, request, Self::txn, Self::strip_txn).await
+            }
+            "/etcdserverpb.Watch/Watch" => {
+                self.forward(channel, request, Self::watch, Self::strip_watch).await
+            }
+            "/etcdserverpb.Lease/LeaseTimeToLive" => {
+                self.forward(
+                    channel,
+                    request,
+                    unchanged::<LeaseTimeToLiveRequest>,
+                    Self::strip_lease,
+                )
+                .await
+            }
+            "/rusd.inspect.Inspect/Prefixes" => {
+                self.forward(channel, request, Self::prefixes, Self::strip_prefixes).await
+            }
+            "/rusd.inspect.Inspect/Search" => {
+                self.forward(channel, request, Self::search, Self::strip_search).await
+            }
             // These would expose keys outside the namespace.
-            "/rusd.inspect.Inspect/Clients" => Status::permission_denied("not within a namespace").into_http(),
-            path if path.starts_with("/rusd.limits.") => Status::permission_denied("not within a namespace").into_http(),
+            "/rusd.inspect.Inspect/Clients" => {
+                Status::permission_denied("not within a namespace").into_http()
+            }
+            path if path.starts_with("/rusd.limits.") => {
+                Status::permission_denied("not within a namespace").into_http()
+            }
             _ => return Err(request),
         })
     }
 
     /// Forwards an RPC. On the wire a unary message is a stream of one, so every method is served
     /// as a bidirectional stream.
-    async fn forward<Q, A>(&self, channel: Channel, request: http::Request<Body>, rewrite_request: Rewrite<Q>, rewrite_response: Rewrite<A>) -> http::Response<Body>
+    async fn forward<Q, A>(
+        &self,
+        channel: Channel,
+        request: http::Request<Body>,
+        rewrite_request: Rewrite<Q>,
+        rewrite_response: Rewrite<A>,
+    ) -> http::Response<Body>
     where
         Q: Message + Default + Send + Sync + 'static,
         A: Message + Default + Send + Sync + 'static,
@@ -73,9 +111,18 @@ impl Namespace {
         let Some(path) = request.uri().path_and_query().cloned() else {
             return Status::unimplemented("no path").into_http();
         };
-        let method = RewritingMethod { namespace: self.clone(), channel, path, rewrite_request, rewrite_response };
+        let method = RewritingMethod {
+            namespace: self.clone(),
+            channel,
+            path,
+            rewrite_request,
+            rewrite_response,
+        };
         let grpc = tonic::server::Grpc::new(pb::Codec::<A, Q>::default()).accept_compressed(Gzip);
-        grpc.max_decoding_message_size(self.request_bytes_max).max_encoding_message_size(usize::MAX).streaming(method, request).await
+        grpc.max_decoding_message_size(self.request_bytes_max)
+            .max_encoding_message_size(usize::MAX)
+            .streaming(method, request)
+            .await
     }
 
     fn key(&self, key: &mut Bytes) {
@@ -112,8 +159,16 @@ impl Namespace {
     }
 
     fn txn(&self, request: &mut TxnRequest) {
-        request.compare.iter_mut().for_each(|compare| self.interval(&mut compare.key, &mut compare.range_end));
-        for op in request.success.iter_mut().chain(&mut request.failure).filter_map(|op| op.request.as_mut()) {
+        request
+            .compare
+            .iter_mut()
+            .for_each(|compare| self.interval(&mut compare.key, &mut compare.range_end));
+        for op in request
+            .success
+            .iter_mut()
+            .chain(&mut request.failure)
+            .filter_map(|op| op.request.as_mut())
+        {
             match op {
                 Op::RequestRange(range) => self.range(range),
                 Op::RequestPut(put) => self.put(put),
@@ -135,7 +190,12 @@ impl Namespace {
     }
 
     fn strip_prefixes(&self, response: &mut PrefixesResponse) {
-        for part in response.whole.iter_mut().chain(&mut response.parts).filter(|part| part.name.starts_with(&self.prefix)) {
+        for part in response
+            .whole
+            .iter_mut()
+            .chain(&mut response.parts)
+            .filter(|part| part.name.starts_with(&self.prefix))
+        {
             part.name.advance(self.prefix.len());
         }
     }
@@ -148,8 +208,10 @@ impl Namespace {
     }
 
     fn strip_search(&self, response: &mut SearchResponse) {
-        let keys = response.found.iter_mut().map(|found| &mut found.key).chain([&mut response.next]);
-        keys.filter(|key| key.starts_with(&self.prefix)).for_each(|key| key.advance(self.prefix.len()));
+        let keys =
+            response.found.iter_mut().map(|found| &mut found.key).chain([&mut response.next]);
+        keys.filter(|key| key.starts_with(&self.prefix))
+            .for_each(|key| key.advance(self.prefix.len()));
     }
 
     fn strip_kv(&self, kv: &mut KeyValue) {
@@ -186,7 +248,10 @@ impl Namespace {
     }
 
     fn strip_watch(&self, response: &mut WatchResponse) {
-        let kvs = response.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
+        let kvs = response
+            .events
+            .iter_mut()
+            .flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
         kvs.for_each(|kv| self.strip_kv(kv));
     }
 
@@ -218,8 +283,14 @@ where
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Self::Future {
-        let (namespace, rewrite_request, rewrite_response, path) = (self.namespace.clone(), self.rewrite_request, self.rewrite_response, self.path.clone());
-        let member = tonic::client::Grpc::new(self.channel.clone()).max_encoding_message_size(usize::MAX);
+        let (namespace, rewrite_request, rewrite_response, path) = (
+            self.namespace.clone(),
+            self.rewrite_request,
+            self.rewrite_response,
+            self.path.clone(),
+        );
+        let member =
+            tonic::client::Grpc::new(self.channel.clone()).max_encoding_message_size(usize::MAX);
         let mut member = member.max_decoding_message_size(namespace.response_bytes_max);
         Box::pin(async move {
             let (mut metadata, extensions, mut messages) = request.into_parts();
@@ -235,8 +306,17 @@ where
                 rewrite_request(&request_namespace, &mut message);
                 message
             });
-            member.ready().await.map_err(|error| upstream_error(Status::from_error(error.into())))?;
-            let responses = member.streaming(Request::from_parts(metadata, extensions, messages), path, pb::Codec::<Q, A>::default()).await;
+            member
+                .ready()
+                .await
+                .map_err(|error| upstream_error(Status::from_error(error.into())))?;
+            let responses = member
+                .streaming(
+                    Request::from_parts(metadata, extensions, messages),
+                    path,
+                    pb::Codec::<Q, A>::default(),
+                )
+                .await;
             Ok(responses.map_err(for_client)?.map(|responses| {
                 let changed = responses.map_err(for_client).map_ok(move |mut message| {
                     rewrite_response(&namespace, &mut message);
@@ -271,15 +351,22 @@ mod tests {
             namespace.interval(&mut key, &mut end);
             assert_eq!((&key[..], &end[..]), (expected.0.as_bytes(), expected.1.as_bytes()));
         }
-        let mut watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest::default())) };
+        let mut watch = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest::default())),
+        };
         namespace.watch(&mut watch);
-        let Some(RequestUnion::CreateRequest(create)) = watch.request_union else { panic!("it creates") };
+        let Some(RequestUnion::CreateRequest(create)) = watch.request_union else {
+            panic!("it creates")
+        };
         assert_eq!((&create.key[..], create.range_end.len()), (&b"a/"[..], 0));
     }
 
     #[test]
     fn a_lease_shows_only_keys_of_the_namespace() {
-        let mut response = LeaseTimeToLiveResponse { keys: ["a/k", "b/k", "a"].map(Bytes::from).to_vec(), ..Default::default() };
+        let mut response = LeaseTimeToLiveResponse {
+            keys: ["a/k", "b/k", "a"].map(Bytes::from).to_vec(),
+            ..Default::default()
+        };
         Namespace::new("a/", 0, 0).strip_lease(&mut response);
         assert_eq!(response.keys, ["k"]);
     }

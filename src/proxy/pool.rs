@@ -48,7 +48,8 @@ pub fn address(server: &Server) -> String {
 impl EndpointPool {
     /// All endpoints start active. Inactive ones are retried every `interval`.
     pub fn new(servers: Vec<Server>, interval: Duration) -> Self {
-        let members = servers.into_iter().map(|server| Target { server, is_active: true.into() }).collect();
+        let members =
+            servers.into_iter().map(|server| Target { server, is_active: true.into() }).collect();
         Self { members, next_index: AtomicUsize::new(0), interval }
     }
 
@@ -69,14 +70,23 @@ impl EndpointPool {
     /// Selects by RFC 2782: lowest priority first, then by weight. Endpoints without weights are
     /// used round-robin.
     fn choose(&self) -> Option<&Target> {
-        let active = || self.members.iter().filter(|member| member.is_active.load(Ordering::Relaxed));
+        let active =
+            || self.members.iter().filter(|member| member.is_active.load(Ordering::Relaxed));
         let first = active().map(|member| member.server.priority).min()?;
-        let (weighted_members, unweighted_members): (Vec<&Target>, Vec<&Target>) =
-            active().filter(|member| member.server.priority == first).partition(|member| member.server.weight > 0);
+        let (weighted_members, unweighted_members): (Vec<&Target>, Vec<&Target>) = active()
+            .filter(|member| member.server.priority == first)
+            .partition(|member| member.server.weight > 0);
         let mut random = rand::rng();
-        if weighted_members.is_empty() || (!unweighted_members.is_empty() && random.random_range(0..ZERO_WEIGHT_ODDS) == 0) {
+        if weighted_members.is_empty()
+            || (!unweighted_members.is_empty() && random.random_range(0..ZERO_WEIGHT_ODDS) == 0)
+        {
             // Another task may have deactivated the last one meanwhile.
-            return unweighted_members.get(self.next_index.fetch_add(1, Ordering::Relaxed) % unweighted_members.len().max(1)).copied();
+            return unweighted_members
+                .get(
+                    self.next_index.fetch_add(1, Ordering::Relaxed)
+                        % unweighted_members.len().max(1),
+                )
+                .copied();
         }
         let all: u32 = weighted_members.iter().map(|member| u32::from(member.server.weight)).sum();
         let mut left = random.random_range(0..all);
@@ -92,7 +102,8 @@ impl EndpointPool {
     pub async fn retry_inactive(&self) {
         loop {
             tokio::time::sleep(self.interval).await;
-            let inactive = self.members.iter().filter(|member| !member.is_active.load(Ordering::Relaxed));
+            let inactive =
+                self.members.iter().filter(|member| !member.is_active.load(Ordering::Relaxed));
             futures::future::join_all(inactive.map(|member| self.try_reactivate(member))).await;
         }
     }
@@ -112,8 +123,11 @@ impl EndpointPool {
 }
 
 async fn connect(server: &Server) -> io::Result<TcpStream> {
-    let connecting = async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let connecting =
+        async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     prepare(&stream)?;
     Ok(stream)
 }
@@ -121,7 +135,11 @@ async fn connect(server: &Server) -> io::Result<TcpStream> {
 /// Sets `TCP_NODELAY`, and TCP keepalive to detect a dead peer.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL))
+    SockRef::from(stream).set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(TCP_KEEPALIVE_INTERVAL)
+            .with_interval(TCP_KEEPALIVE_INTERVAL),
+    )
 }
 
 #[cfg(test)]
@@ -142,30 +160,48 @@ mod tests {
     /// Counts how often each server is chosen in 10,000 picks.
     fn chosen(pool: &EndpointPool) -> BTreeMap<u16, u32> {
         let mut times = BTreeMap::new();
-        (0..10_000).filter_map(|_| pool.choose()).for_each(|member| *times.entry(member.server.port).or_default() += 1);
+        (0..10_000)
+            .filter_map(|_| pool.choose())
+            .for_each(|member| *times.entry(member.server.port).or_default() += 1);
         times
     }
 
     #[test]
     fn servers_are_chosen_by_priority_and_weight() {
-        assert_eq!(chosen(&pool(&[(0, 0), (0, 0), (1, 9)])), BTreeMap::from([(0, 5000), (1, 5000)]));
+        assert_eq!(
+            chosen(&pool(&[(0, 0), (0, 0), (1, 9)])),
+            BTreeMap::from([(0, 5000), (1, 5000)])
+        );
         let weighted = chosen(&pool(&[(5, 10), (5, 30), (5, 0)]));
-        assert!((2000..3000).contains(&weighted[&0]) && (7000..8000).contains(&weighted[&1]), "{weighted:?}");
+        assert!(
+            (2000..3000).contains(&weighted[&0]) && (7000..8000).contains(&weighted[&1]),
+            "{weighted:?}"
+        );
         assert!((10..500).contains(&weighted[&2]), "{weighted:?}");
         assert!(chosen(&pool(&[])).is_empty());
     }
 
     #[tokio::test]
     async fn an_unreachable_server_is_skipped_until_it_recovers() {
-        let (here, back) = (std::net::TcpListener::bind("127.0.0.1:0"), std::net::TcpListener::bind("127.0.0.1:0"));
+        let (here, back) = (
+            std::net::TcpListener::bind("127.0.0.1:0"),
+            std::net::TcpListener::bind("127.0.0.1:0"),
+        );
         let (here, back) = (here.expect("a free port"), back.expect("a free port"));
-        let port = |listener: &std::net::TcpListener| listener.local_addr().expect("it is bound").port();
+        let port =
+            |listener: &std::net::TcpListener| listener.local_addr().expect("it is bound").port();
         let (here_port, back_port) = (port(&here), port(&back));
         drop(back);
         let server = |port| Server { host: "127.0.0.1".into(), port, priority: 0, weight: 0 };
-        let pool = EndpointPool::new(vec![server(back_port), server(here_port)], Duration::from_millis(10));
+        let pool = EndpointPool::new(
+            vec![server(back_port), server(here_port)],
+            Duration::from_millis(10),
+        );
         for _ in 0..4 {
-            assert_eq!(pool.connect().await.expect("one is there").peer_addr().expect("connected").port(), here_port);
+            assert_eq!(
+                pool.connect().await.expect("one is there").peer_addr().expect("connected").port(),
+                here_port
+            );
         }
         drop(here);
         assert!(pool.connect().await.is_none() && pool.choose().is_none());
@@ -174,6 +210,9 @@ mod tests {
             () = pool.retry_inactive() => {}
             () = async { while pool.choose().is_none() { tokio::task::yield_now().await } } => {}
         }
-        assert_eq!(pool.connect().await.expect("it is back").peer_addr().expect("connected").port(), back_port);
+        assert_eq!(
+            pool.connect().await.expect("it is back").peer_addr().expect("connected").port(),
+            back_port
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The gRPC proxy's upstream: forwards each RPC to a member and streams the response back.
 
-use super::namespace::Namespace;
 use super::balancer::{Balancer, upstream_error};
+use super::namespace::Namespace;
 use crate::grpc::middleware;
 use crate::grpc::transport::{self, ContentType};
 use crate::metrics::Metrics;
@@ -38,15 +38,27 @@ pub(super) async fn forward(State(members): State<Arc<Upstream>>, request: Reque
     // A web page could send gRPC over HTTP/1. A request without a path would break the channel to
     // the member.
     let has_path = request.uri().path().starts_with('/');
-    let kind = if request.version() == Version::HTTP_2 { transport::content_type(request.headers()) } else { ContentType::Other };
+    let kind = if request.version() == Version::HTTP_2 {
+        transport::content_type(request.headers())
+    } else {
+        ContentType::Other
+    };
     match kind {
         ContentType::Grpc if has_path => {}
-        ContentType::Grpc => return transport::unknown_path(request.uri().path(), |_| false).into_http(),
-        ContentType::Unsupported => return transport::unsupported_type(request.headers()).map(axum::body::Body::new),
-        ContentType::Other => return (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
+        ContentType::Grpc => {
+            return transport::unknown_path(request.uri().path(), |_| false).into_http();
+        }
+        ContentType::Unsupported => {
+            return transport::unsupported_type(request.headers()).map(axum::body::Body::new);
+        }
+        ContentType::Other => {
+            return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
+        }
     }
     let metrics = members.metrics.clone();
-    let response = middleware::counted(&metrics, request, |request| Box::pin(async move { Ok(members.call(request).await) }));
+    let response = middleware::counted(&metrics, request, |request| {
+        Box::pin(async move { Ok(members.call(request).await) })
+    });
     let Ok(response) = response.await;
     response.map(axum::body::Body::new)
 }
@@ -54,7 +66,9 @@ pub(super) async fn forward(State(members): State<Arc<Upstream>>, request: Reque
 impl Upstream {
     /// Forwards one RPC, unchanged where possible, and then without buffering.
     async fn call(&self, mut request: http::Request<Body>) -> http::Response<Body> {
-        if let Some(proxy) = self.advertised.as_ref().filter(|_| request.uri().path() == MEMBER_LIST) {
+        if let Some(proxy) =
+            self.advertised.as_ref().filter(|_| request.uri().path() == MEMBER_LIST)
+        {
             return list(proxy.clone(), request).await;
         }
         let channel = self.balancer.next();
@@ -82,7 +96,10 @@ impl Upstream {
 async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Body> {
     let response = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
         let members = vec![proxy.clone()];
-        std::future::ready(Ok::<_, Status>(tonic::Response::new(MemberListResponse { members, ..Default::default() })))
+        std::future::ready(Ok::<_, Status>(tonic::Response::new(MemberListResponse {
+            members,
+            ..Default::default()
+        })))
     });
     tonic::server::Grpc::new(pb::Codec::default()).unary(response, request).await
 }
@@ -94,14 +111,20 @@ impl http_body::Body for ForwardedBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let Some(body) = &mut self.0 else { return Poll::Ready(None) };
         Poll::Ready(match ready!(Pin::new(body).poll_frame(context)) {
             Some(Err(error)) => {
                 self.0 = None;
                 let mut trailers = http::HeaderMap::new();
                 // This cannot fail, because the message is percent-encoded.
-                upstream_error(error).add_header(&mut trailers).ok().map(|()| Ok(Frame::trailers(trailers)))
+                upstream_error(error)
+                    .add_header(&mut trailers)
+                    .ok()
+                    .map(|()| Ok(Frame::trailers(trailers)))
             }
             frame => frame.and_then(Result::ok).map(Ok),
         })

@@ -52,7 +52,11 @@ impl LeaderChange {
 
     /// Waits for the known leader's response, or returns `None` if it is replaced first: a hung
     /// leader never responds. The request must be idempotent.
-    pub async fn unless_replaced<T>(&self, before: LeaderView, response: impl Future<Output = T>) -> Option<T> {
+    pub async fn unless_replaced<T>(
+        &self,
+        before: LeaderView,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
             response = response => Some(response),

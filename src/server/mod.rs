@@ -1,16 +1,16 @@
 //! The components of a running member. [`Server`] holds them and has no methods of its own.
 
-pub mod prefix_stats;
-pub mod consensus;
 pub mod background;
+pub mod consensus;
 pub mod error;
+pub mod leader_change;
 pub mod leases;
 pub mod limits;
 pub mod members;
 pub mod overview;
 pub mod peers;
+pub mod prefix_stats;
 pub mod requests;
-pub mod leader_change;
 
 pub use error::Error;
 

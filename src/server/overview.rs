@@ -74,9 +74,16 @@ pub async fn describe_members(server: &Server) -> Descriptions {
 /// Starts querying the peers that respond to pings.
 fn start_refresh(server: &Server) -> Refresh {
     let (me, presence) = (server.identity.member_id, server.members.presence());
-    let others = server.state.members().into_iter().map(|member| member.id).filter(|id| *id != me && presence.seen(*id).is_some());
-    let (links, responses) = (server.consensus.links().clone(), server.peer_status.responses.clone());
-    let mut requests: FuturesUnordered<_> = others.map(|id| describe_peer(links.clone(), id)).collect();
+    let others = server
+        .state
+        .members()
+        .into_iter()
+        .map(|member| member.id)
+        .filter(|id| *id != me && presence.seen(*id).is_some());
+    let (links, responses) =
+        (server.consensus.links().clone(), server.peer_status.responses.clone());
+    let mut requests: FuturesUnordered<_> =
+        others.map(|id| describe_peer(links.clone(), id)).collect();
     let (began, done) = (Instant::now(), CancellationToken::new());
     let end = done.clone().drop_guard();
     let task = tokio::spawn(async move {
@@ -93,10 +100,15 @@ fn start_refresh(server: &Server) -> Refresh {
 /// Queries one member; `None` if it does not respond.
 async fn describe_peer(links: Arc<PeerLinks>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
     let send = |mut client: Client, request| async move { client.describe(request).await };
-    let response = match links.call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send).await {
+    let response = match links
+        .call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send)
+        .await
+    {
         Ok(response) => Some(response),
         // An older release: it is up, and nothing more is known.
-        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Some(pb::DescribeResponse::default()),
+        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
+            Some(pb::DescribeResponse::default())
+        }
         Err(_) => None,
     };
     (id, response)

@@ -4,15 +4,17 @@
 use crate::identity::Identity;
 use crate::logging;
 use crate::names::ETCD_VERSION;
-use crate::server::consensus::Consensus;
 use crate::server::background::{corruption, slow_disk};
-use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
+use crate::server::consensus::Consensus;
+use crate::server::leases::{LeaderLeases, RenewWait, TimeToLive};
 use crate::server::{Error, Server, overview};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rusd_network::caller::DataDirBindings;
 use rusd_network::membership::{FencingReason, MemberBinding};
-use rusd_network::{CallError, Caller, Client, PeerLinks, LocalMember, TrafficClass, MembershipView, pb};
+use rusd_network::{
+    CallError, Caller, Client, LocalMember, MembershipView, PeerLinks, TrafficClass, pb,
+};
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
 use rusd_storage::raft::run_blocking;
@@ -37,7 +39,8 @@ pub struct StateRoster {
 impl StateRoster {
     /// Reads the members once; [`Self::follow`] keeps them up to date.
     pub fn new(identity: &Identity, state: Arc<State>) -> Arc<Self> {
-        let me = RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
+        let me =
+            RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
         let (generation, data_dirs, origin) = Default::default();
         let roster = Arc::new(Self { me, state, generation, data_dirs, origin });
         roster.refresh();
@@ -47,8 +50,13 @@ impl StateRoster {
     fn refresh(&self) {
         let members = self.state.members();
         logging::register_members(members.iter().map(|member| (member.id, member.name.clone())));
-        *self.data_dirs.write() = members.iter().map(|member| (member.id, member.data_dir_id)).collect();
-        let me = Caller { incarnation: self.state.incarnation(), bindings: DataDirBindings::of(&members), ..*self.me.read() };
+        *self.data_dirs.write() =
+            members.iter().map(|member| (member.id, member.data_dir_id)).collect();
+        let me = Caller {
+            incarnation: self.state.incarnation(),
+            bindings: DataDirBindings::of(&members),
+            ..*self.me.read()
+        };
         *self.me.write() = me;
         let origin = self.state.origin();
         if origin != Origin::NONE {
@@ -75,7 +83,11 @@ impl StateRoster {
             let own = members.iter().find(|record| record.id == consensus.member_id());
             consensus.set_learner(own.map(|record| record.is_learner && !record.pending_voter));
             let links = consensus.links();
-            links.table.update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| self.state.is_removed(id));
+            links
+                .table
+                .update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| {
+                    self.state.is_removed(id)
+                });
             if self.state.is_removed(consensus.member_id()) {
                 links.fenced.set(FencingReason::Removed);
             }
@@ -97,7 +109,11 @@ impl MembershipView for StateRoster {
         self.generation.load(Ordering::Acquire)
     }
     fn follows(&self) -> Origin {
-        if self.state.applied().is_none() { Origin::from_number(self.origin.load(Ordering::Acquire)) } else { Origin::NONE }
+        if self.state.applied().is_none() {
+            Origin::from_number(self.origin.load(Ordering::Acquire))
+        } else {
+            Origin::NONE
+        }
     }
     fn record(&self, id: u64) -> MemberBinding {
         match self.data_dirs.read().get(&id) {
@@ -144,7 +160,10 @@ impl LocalMember for PeerHandler {
         pb::PingResponse {
             data_dir_id: self.server.identity.data_dir_id,
             protocol_version: rusd_network::protocol().1,
-            disk_is_slow: slow_disk::is_slow(&self.server.engine, self.server.config.election_timeout),
+            disk_is_slow: slow_disk::is_slow(
+                &self.server.engine,
+                self.server.config.election_timeout,
+            ),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
             origin: self.server.consensus.links().roster.caller().origin.number(),
@@ -164,8 +183,14 @@ impl LocalMember for PeerHandler {
         self.server.members.serve_change(request).await
     }
 
-    async fn leases(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Status> {
-        let refused = |refusal: pb::Refusal| pb::LeaseForwardResponse { refusal: refusal as i32, ..Default::default() };
+    async fn leases(
+        &self,
+        request: pb::LeaseForwardRequest,
+    ) -> Result<pb::LeaseForwardResponse, Status> {
+        let refused = |refusal: pb::Refusal| pb::LeaseForwardResponse {
+            refusal: refusal as i32,
+            ..Default::default()
+        };
         let mut response = pb::LeaseForwardResponse::default();
         if !request.keep_alive.is_empty() {
             let until = if request.soon { RenewWait::Soon } else { RenewWait::All };
@@ -215,7 +240,10 @@ impl RemoteLeases {
         Arc::new(Self { consensus, links })
     }
 
-    async fn forward(&self, request: pb::LeaseForwardRequest) -> Result<pb::LeaseForwardResponse, Error> {
+    async fn forward(
+        &self,
+        request: pb::LeaseForwardRequest,
+    ) -> Result<pb::LeaseForwardResponse, Error> {
         let leader = self.consensus.believed_leader();
         if leader == 0 {
             return Err(Error::NoLeader);
@@ -224,7 +252,11 @@ impl RemoteLeases {
             return Err(Error::NotLeader);
         }
         let send = |mut client: Client, request| async move { client.lease_forward(request).await };
-        let response = match self.links.call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send).await {
+        let response = match self
+            .links
+            .call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send)
+            .await
+        {
             Ok(response) => response,
             Err(CallError::Timeout(_)) => return Err(Error::Timeout),
             Err(_) => return Err(Error::NoLeader),
@@ -239,19 +271,35 @@ impl RemoteLeases {
 }
 
 impl LeaderLeases for RemoteLeases {
-    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
             let (count, soon) = (ids.len(), until != RenewWait::All);
-            let response = self.forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() }).await?;
-            let ttls: Vec<_> = response.keep_alive.into_iter().map(|response| (!response.ending).then_some(response.ttl_secs)).collect();
+            let response = self
+                .forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() })
+                .await?;
+            let ttls: Vec<_> = response
+                .keep_alive
+                .into_iter()
+                .map(|response| (!response.ending).then_some(response.ttl_secs))
+                .collect();
             if ttls.len() == count { Ok(ttls) } else { Err(Error::Timeout) }
         })
     }
 
-    fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+    fn time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
         Box::pin(async move {
             let time_to_live = vec![pb::LeaseQuestion { id, keys }];
-            let response = self.forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() }).await?;
+            let response = self
+                .forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() })
+                .await?;
             let response = response.time_to_live.into_iter().next().ok_or(Error::Timeout)?;
             let pb::LeaseAnswer { ttl_secs, granted_ttl_secs, keys, not_found, .. } = response;
             Ok((!not_found).then_some(TimeToLive { ttl_secs, granted_ttl_secs, keys }))

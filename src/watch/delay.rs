@@ -14,7 +14,8 @@ use tokio::time::Instant;
 /// Events delayed for longer are late.
 pub const LATE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Histogram bucket bounds, in seconds.
-const BUCKET_BOUNDS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 10.0, 60.0];
+const BUCKET_BOUNDS: [f64; 12] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 10.0, 60.0];
 
 /// Minimum gap between recorded publication times. Revisions in between get the earlier time.
 const PUBLISH_TIME_RESOLUTION: Duration = Duration::from_millis(250);
@@ -38,7 +39,11 @@ pub struct PublishTimes(VecDeque<(i64, Instant)>);
 impl PublishTimes {
     /// Records that the revisions from `revision` on were published no earlier than `at`.
     pub fn record(&mut self, revision: i64, at: Instant) {
-        if self.0.back().is_some_and(|(_, last)| at.saturating_duration_since(*last) < PUBLISH_TIME_RESOLUTION) {
+        if self
+            .0
+            .back()
+            .is_some_and(|(_, last)| at.saturating_duration_since(*last) < PUBLISH_TIME_RESOLUTION)
+        {
             return;
         }
         if self.0.len() >= MAX_PUBLISH_TIMES {
@@ -129,7 +134,12 @@ impl DelayTracker {
     pub fn on_close(&mut self, left: &DequeuedEvents, now: Instant) {
         let waited = now.saturating_duration_since(left.since.at);
         if waited > LATE_THRESHOLD {
-            self.report_late(waited, left.events, true, "the client disconnected without reading them");
+            self.report_late(
+                waited,
+                left.events,
+                true,
+                "the client disconnected without reading them",
+            );
         }
     }
 
@@ -142,7 +152,14 @@ impl DelayTracker {
         }
         if !std::mem::replace(&mut self.is_late, true) {
             let late = format!("{waited:.1?}");
-            tracing::warn!(remote = &*caller.remote, user = client.user, late, events, reason, "watch events came late");
+            tracing::warn!(
+                remote = &*caller.remote,
+                user = client.user,
+                late,
+                events,
+                reason,
+                "watch events came late"
+            );
         }
     }
 }
@@ -154,10 +171,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_stays_late_while_its_oldest_batch_is() {
-        let caller = Arc::new(ClientStats::default()).connected(rusd_transport::Address::Unix, "slow".into(), "");
+        let caller = Arc::new(ClientStats::default()).connected(
+            rusd_transport::Address::Unix,
+            "slow".into(),
+            "",
+        );
         let (begin, delays) = (Instant::now(), DelayMetrics::default());
-        let (mut tracker, now) = (DelayTracker::new(Some(caller), begin), begin + 3 * LATE_THRESHOLD);
-        let taken = [begin, now].map(|at| DequeuedEvents { since: PendingSince { at, kept_up: true }, events: 1 });
+        let (mut tracker, now) =
+            (DelayTracker::new(Some(caller), begin), begin + 3 * LATE_THRESHOLD);
+        let taken = [begin, now]
+            .map(|at| DequeuedEvents { since: PendingSince { at, kept_up: true }, events: 1 });
         tracker.on_dequeue(&taken, now, &delays);
         tracker.on_dequeue(&[], now, &delays);
         assert_eq!((tracker.is_late, delays.kept_up.observed().count), (true, 2));
@@ -174,8 +197,12 @@ mod tests {
             published.record(revision, at(millis));
         }
         assert_eq!(published.at(9), None);
-        assert_eq!([10, 15, 20, 29, 30, 99].map(|revision| published.at(revision)), [0, 0, 300, 300, 5000, 5000].map(|ms| Some(at(ms))));
-        (0..2 * MAX_PUBLISH_TIMES as u64).for_each(|second| published.record(100 + second as i64, at(6000 + 1000 * second)));
+        assert_eq!(
+            [10, 15, 20, 29, 30, 99].map(|revision| published.at(revision)),
+            [0, 0, 300, 300, 5000, 5000].map(|ms| Some(at(ms)))
+        );
+        (0..2 * MAX_PUBLISH_TIMES as u64)
+            .for_each(|second| published.record(100 + second as i64, at(6000 + 1000 * second)));
         assert_eq!((published.0.len(), published.at(30)), (MAX_PUBLISH_TIMES, None));
     }
 }

@@ -48,7 +48,8 @@ impl Event {
     /// Whether there may be a previous value that is not loaded yet.
     pub fn lacks_previous(&self) -> bool {
         let kv = &self.record.kv;
-        (self.record.tombstone || kv.create_revision != kv.mod_revision) && self.previous.get().is_none()
+        (self.record.tombstone || kv.create_revision != kv.mod_revision)
+            && self.previous.get().is_none()
     }
 
     fn set_previous(&self, previous: Option<KeyValue>) {
@@ -82,9 +83,13 @@ pub fn load_previous(events: &[Arc<Event>], history: &dyn History) {
     if missing.is_empty() {
         return;
     }
-    let wanted: Vec<(Bytes, i64)> = missing.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
+    let wanted: Vec<(Bytes, i64)> =
+        missing.iter().map(|event| (event.record.kv.key.clone(), event.revision() - 1)).collect();
     match history.values_at(&wanted) {
-        Ok(values) => missing.into_iter().zip(values).for_each(|(event, previous)| event.set_previous(previous)),
+        Ok(values) => missing
+            .into_iter()
+            .zip(values)
+            .for_each(|(event, previous)| event.set_previous(previous)),
         // The events are sent without previous values, as if those had been compacted.
         Err(error) => error!(%error, "watch: failed to read previous values"),
     }

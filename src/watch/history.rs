@@ -74,10 +74,15 @@ impl History for StateHistory {
 
 impl StateHistory {
     /// Retries if a snapshot install replaced the store meanwhile.
-    fn retry_if_replaced<T>(&self, query: impl Fn(&Store) -> Result<T, ReadError>) -> Result<T, ReadError> {
+    fn retry_if_replaced<T>(
+        &self,
+        query: impl Fn(&Store) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         for _ in 0..REPLACED_RETRIES {
             match query(&self.0.store()) {
-                Err(ReadError::Storage(StorageError::Replaced)) => std::thread::sleep(REPLACED_RETRY_DELAY),
+                Err(ReadError::Storage(StorageError::Replaced)) => {
+                    std::thread::sleep(REPLACED_RETRY_DELAY)
+                }
                 result => return result,
             }
         }

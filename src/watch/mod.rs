@@ -36,7 +36,6 @@ pub mod delay;
 pub mod event;
 pub mod history;
 pub mod hub;
-pub mod watcher_index;
 mod merge;
 pub mod range;
 pub mod recent;
@@ -44,6 +43,7 @@ mod response;
 pub mod sending;
 pub mod stream;
 pub mod watcher;
+pub mod watcher_index;
 
 pub use event::Event;
 pub use history::History;

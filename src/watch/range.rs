@@ -55,10 +55,18 @@ mod tests {
     #[test]
     fn reads_requests_as_etcd_does() {
         assert_eq!(request(b"", b""), Some(KeyRange::Point(Bytes::from_static(&[0]))));
-        assert_eq!(request(b"a", b"\0"), Some(KeyRange::Span(Bytes::from_static(b"a"), RangeEnd::Open)));
+        assert_eq!(
+            request(b"a", b"\0"),
+            Some(KeyRange::Span(Bytes::from_static(b"a"), RangeEnd::Open))
+        );
         assert_eq!(request(b"b", b"a"), None);
         assert_eq!(request(b"a", b"a"), None);
-        assert!(request(b"a", b"b").is_some_and(|range| range.contains(b"a") && range.contains(b"az") && !range.contains(b"b")));
-        assert!(request(b"", b"\0").is_some_and(|range| range.contains(b"\0") && range.contains(b"\xff\xff")));
+        assert!(request(b"a", b"b").is_some_and(|range| range.contains(b"a")
+            && range.contains(b"az")
+            && !range.contains(b"b")));
+        assert!(
+            request(b"", b"\0")
+                .is_some_and(|range| range.contains(b"\0") && range.contains(b"\xff\xff"))
+        );
     }
 }

@@ -45,8 +45,14 @@ impl SendTimer {
             return None;
         }
         let (since, events) = before.map_or((now, 0), |before| (before.since, before.events));
-        let events = events.saturating_add(u32::try_from(response.events().len()).unwrap_or(u32::MAX));
-        Some(Self { since, is_create_response: response.created, events, has_more: response.fragment })
+        let events =
+            events.saturating_add(u32::try_from(response.events().len()).unwrap_or(u32::MAX));
+        Some(Self {
+            since,
+            is_create_response: response.created,
+            events,
+            has_more: response.fragment,
+        })
     }
 }
 
@@ -84,9 +90,11 @@ mod tests {
     fn the_fragments_of_a_response_are_measured_together() {
         let (times, begin) = (SendTimes::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
-        let first = SendTimer::new(&response(|part| part.fragment = true), None, at(0)).expect("it is measured");
+        let first = SendTimer::new(&response(|part| part.fragment = true), None, at(0))
+            .expect("it is measured");
         let first = times.sent(first, at(3)).expect("more follows");
-        let last = SendTimer::new(&Response::default(), Some(first), at(3)).expect("it is measured");
+        let last =
+            SendTimer::new(&Response::default(), Some(first), at(3)).expect("it is measured");
         assert!(times.sent(last, at(7)).is_none());
         let deliveries = times.deliveries.observed();
         assert_eq!((deliveries.count, deliveries.sum), (1, 0.007));
@@ -97,8 +105,13 @@ mod tests {
     fn creates_count_separately_and_cancels_not_at_all() {
         let (times, now) = (SendTimes::default(), Instant::now());
         let refusal = response(|refusal| (refusal.created, refusal.canceled) = (true, true));
-        assert!(times.sent(SendTimer::new(&refusal, None, now).expect("it is measured"), now).is_none());
-        assert_eq!((times.create_responses.observed().count, times.deliveries.observed().count), (1, 0));
+        assert!(
+            times.sent(SendTimer::new(&refusal, None, now).expect("it is measured"), now).is_none()
+        );
+        assert_eq!(
+            (times.create_responses.observed().count, times.deliveries.observed().count),
+            (1, 0)
+        );
         assert!(SendTimer::new(&response(|end| end.canceled = true), None, now).is_none());
         let compacted = response(|end| (end.canceled, end.compact_revision) = (true, 7));
         assert!(SendTimer::new(&compacted, None, now).is_some());

@@ -10,7 +10,7 @@ use super::range::KeyRange;
 use super::response::Response;
 use super::sending::SendTimer;
 use super::watcher::QUEUE_ITEMS;
-use super::watcher::{Delivery, Filters, StreamQueue, SyncState, QueueItem, Watcher};
+use super::watcher::{Delivery, Filters, QueueItem, StreamQueue, SyncState, Watcher};
 use crate::client_stats::ClientConn;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -136,7 +136,9 @@ impl WatchStream {
         if create.start_revision < 0 {
             return reject(self, COMPACTED);
         }
-        let Some(range) = KeyRange::from_request(create.key, create.range_end) else { return reject(self, EMPTY_RANGE) };
+        let Some(range) = KeyRange::from_request(create.key, create.range_end) else {
+            return reject(self, EMPTY_RANGE);
+        };
         let Some(id) = self.choose_id(create.watch_id) else { return reject(self, DUPLICATE_ID) };
         // Queued items predate this watch. Clients apply a stream-wide progress notification for R
         // to all watches they know, and would resume after R. So those items must precede the
@@ -160,7 +162,8 @@ impl WatchStream {
             stream_queue,
             state: Mutex::new(SyncState::Gone),
         });
-        let (watcher, revision) = self.hub.add(NewWatcher { build, start_revision: requested_start });
+        let (watcher, revision) =
+            self.hub.add(NewWatcher { build, start_revision: requested_start });
         self.watches.insert(id, WatchEntry { watcher, idle: true });
         if progress_notify {
             self.notified += 1;
@@ -169,7 +172,12 @@ impl WatchStream {
                 self.next_tick = now + self.tick;
             }
         }
-        self.outbox.push_back(Response { revision, watch_id: id, created: true, ..Response::default() });
+        self.outbox.push_back(Response {
+            revision,
+            watch_id: id,
+            created: true,
+            ..Response::default()
+        });
         Some(id)
     }
 
@@ -193,7 +201,12 @@ impl WatchStream {
         self.hub.cancel(&entry.watcher);
         self.notified -= usize::from(entry.watcher.progress_notify);
         let revision = self.hub.history().revision();
-        self.outbox.push_back(Response { revision, watch_id: id, canceled: true, ..Response::default() });
+        self.outbox.push_back(Response {
+            revision,
+            watch_id: id,
+            canceled: true,
+            ..Response::default()
+        });
     }
 
     /// Requests a progress notification with id -1, sent after all events up to its revision. There
@@ -310,15 +323,24 @@ impl WatchStream {
             QueueItem::Compacted { watcher, compact_revision } => {
                 if self.current(&watcher).is_some() {
                     let watch_id = watcher.id;
-                    self.outbox.push_back(Response { watch_id, canceled: true, compact_revision, ..Response::default() });
+                    self.outbox.push_back(Response {
+                        watch_id,
+                        canceled: true,
+                        compact_revision,
+                        ..Response::default()
+                    });
                 }
             }
-            QueueItem::Progress { watch_ids, revision, newest } => self.unpack_progress(&watch_ids, revision, newest),
+            QueueItem::Progress { watch_ids, revision, newest } => {
+                self.unpack_progress(&watch_ids, revision, newest)
+            }
         }
     }
 
     fn unpack_progress(&mut self, watch_ids: &[i64], revision: i64, newest: u64) {
-        let complete = |entry: &WatchEntry| entry.watcher.requested_start <= revision && entry.watcher.serial <= newest;
+        let complete = |entry: &WatchEntry| {
+            entry.watcher.requested_start <= revision && entry.watcher.serial <= newest
+        };
         for id in watch_ids {
             let due = match self.watches.get(id) {
                 _ if *id == INVALID_ID && watch_ids.len() == 1 => {
@@ -372,7 +394,8 @@ impl WatchStream {
             bytes += weight;
         }
         let last = Response { part: start..whole.part.end, ..whole.clone() };
-        let parts = parts.into_iter().map(|part| Response { fragment: true, part, ..whole.clone() });
+        let parts =
+            parts.into_iter().map(|part| Response { fragment: true, part, ..whole.clone() });
         let mut parts = parts.chain(std::iter::once(last));
         let first = parts.next().expect("the last one at least");
         parts.rev().for_each(|part| self.outbox.push_front(part));

@@ -10,7 +10,7 @@ mod random;
 mod scale;
 
 use super::history::History;
-use super::hub::{WatchCounts, Hub};
+use super::hub::{Hub, WatchCounts};
 use super::response::Response;
 use super::stream::{self, CreateRequest, Options, WatchStream};
 use super::watcher::QUEUE_ITEMS;
@@ -68,7 +68,12 @@ impl FakeHistory {
         let mut records = self.records.lock();
         for (sub, (key, value)) in changes.iter().enumerate() {
             let key = Bytes::copy_from_slice(key.as_bytes());
-            let before = records.iter().rev().find(|record| record.kv.key == key).filter(|record| !record.tombstone).map(|r| r.kv.clone());
+            let before = records
+                .iter()
+                .rev()
+                .find(|record| record.kv.key == key)
+                .filter(|record| !record.tombstone)
+                .map(|r| r.kv.clone());
             let kv = match value {
                 None => KeyValue { key, mod_revision: main, ..KeyValue::default() },
                 Some(value) => KeyValue {
@@ -80,7 +85,11 @@ impl FakeHistory {
                     lease: 0,
                 },
             };
-            records.push(Record { revision: Revision::new(main, sub as i64), tombstone: value.is_none(), kv });
+            records.push(Record {
+                revision: Revision::new(main, sub as i64),
+                tombstone: value.is_none(),
+                kv,
+            });
         }
         drop(records);
         self.unread.lock().get_or_insert_with(|| (main, Instant::now()));
@@ -112,8 +121,13 @@ impl FakeHistory {
         let mut records = self.records.lock();
         for _ in 0..changes {
             main += 1;
-            let kv =
-                KeyValue { key: Bytes::from_static(b"k"), create_revision: 2, mod_revision: main, version: main, ..KeyValue::default() };
+            let kv = KeyValue {
+                key: Bytes::from_static(b"k"),
+                create_revision: 2,
+                mod_revision: main,
+                version: main,
+                ..KeyValue::default()
+            };
             records.push(Record { revision: Revision::new(main, 0), tombstone: false, kv });
         }
         (*self.compacted.lock(), *self.erased.lock()) = (compacted, compacted);
@@ -147,7 +161,8 @@ impl History for FakeHistory {
         let (mut found, mut bytes): (Vec<Record>, usize) = (Vec::new(), 0);
         let first = records.partition_point(|record| record.revision.main < from);
         for record in records[first..].iter().take_while(|record| record.revision.main <= to) {
-            let new_main = found.last().is_some_and(|last| last.revision.main != record.revision.main);
+            let new_main =
+                found.last().is_some_and(|last| last.revision.main != record.revision.main);
             if new_main && bytes >= bytes_max {
                 return Ok((found, record.revision.main));
             }
@@ -175,7 +190,10 @@ impl FakeHistory {
             return None;
         }
         let records = self.records.lock();
-        let last = records.iter().rev().find(|record| record.kv.key == *key && record.revision.main <= revision)?;
+        let last = records
+            .iter()
+            .rev()
+            .find(|record| record.kv.key == *key && record.revision.main <= revision)?;
         (!last.tombstone).then(|| last.kv.clone())
     }
 }
@@ -230,7 +248,9 @@ async fn next(stream: &mut WatchStream) -> Response {
         if let Some(response) = stream.pop().await {
             return response;
         }
-        tokio::time::timeout(Duration::from_secs(3000), stream.wait()).await.expect("a response within the test's (paused) time");
+        tokio::time::timeout(Duration::from_secs(3000), stream.wait())
+            .await
+            .expect("a response within the test's (paused) time");
     }
 }
 
@@ -274,7 +294,13 @@ async fn ids_and_rejections_match_etcd() {
     let fixture = Fixture::new();
     let mut stream = fixture.stream();
     let refusal = |response: &Response, reason: &str| {
-        assert!(response.created && response.canceled && response.watch_id == -1 && response.compact_revision == 0, "{response:?}");
+        assert!(
+            response.created
+                && response.canceled
+                && response.watch_id == -1
+                && response.compact_revision == 0,
+            "{response:?}"
+        );
         assert_eq!(response.cancel_reason, reason);
     };
     stream.create(CreateRequest { watch_id: 1, ..create("a") });
@@ -310,7 +336,10 @@ async fn historical_events_precede_new_ones() {
     fixture.history.put("a");
     assert!(next(&mut stream).await.created);
     let first = next(&mut stream).await;
-    assert!(first.events().len() <= 1000 && first.revision >= 5001, "catch-up headers carry the current revision");
+    assert!(
+        first.events().len() <= 1000 && first.revision >= 5001,
+        "catch-up headers carry the current revision"
+    );
     let mut seen = revisions(&first);
     let last = fixture.history.put("a");
     seen.extend(collect(&mut stream, last).await);
@@ -338,7 +367,11 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     stopped.create(create("a"));
     stopped.create(create("b"));
     reading.create(create("a"));
-    assert!(next(&mut stopped).await.created && next(&mut stopped).await.created && next(&mut reading).await.created);
+    assert!(
+        next(&mut stopped).await.created
+            && next(&mut stopped).await.created
+            && next(&mut reading).await.created
+    );
     let rounds = 6 * QUEUE_ITEMS as i64;
     for _ in 0..rounds {
         fixture.history.put("a");
@@ -357,7 +390,11 @@ async fn a_stopped_reader_costs_a_bounded_queue_and_loses_nothing() {
     assert_eq!(seen[0], (2..b).chain([last]).collect::<Vec<_>>());
     assert_eq!(seen[1], [b]);
     fixture.settle().await;
-    assert_eq!(fixture.hub.counts(), WatchCounts { lagging: 0, pending_events: 1, ..counts }, "it is synced again; the other stream has one event to read");
+    assert_eq!(
+        fixture.hub.counts(),
+        WatchCounts { lagging: 0, pending_events: 1, ..counts },
+        "it is synced again; the other stream has one event to read"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -367,7 +404,8 @@ async fn one_revision_comes_in_one_response() {
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created);
     let keys: Vec<String> = (0..3000).map(|n| format!("k{n:04}")).collect();
-    let changes: Vec<(&str, Option<&str>)> = keys.iter().map(|key| (key.as_str(), Some("some value or other"))).collect();
+    let changes: Vec<(&str, Option<&str>)> =
+        keys.iter().map(|key| (key.as_str(), Some("some value or other"))).collect();
     fixture.history.write(&changes);
     assert_eq!(next(&mut stream).await.events().len(), 3000);
     // A watcher that catches up gets the same.
@@ -385,7 +423,12 @@ async fn fragments_stay_below_the_limit_and_are_flagged() {
     stream.create(prefix("k", "l"));
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
     let big = "x".repeat(2000);
-    fixture.history.write(&[("k1", Some("v")), ("k2", Some("v")), ("k3", Some(&big)), ("k4", Some("v"))]);
+    fixture.history.write(&[
+        ("k1", Some("v")),
+        ("k2", Some("v")),
+        ("k3", Some(&big)),
+        ("k4", Some("v")),
+    ]);
     let mut parts = Vec::new();
     for _ in 0..3 {
         let response = next(&mut stream).await;
@@ -401,8 +444,14 @@ async fn fragments_stay_below_the_limit_and_are_flagged() {
 async fn filters_drop_whole_responses() {
     let fixture = Fixture::new();
     let mut stream = fixture.stream();
-    stream.create(CreateRequest { filters: Filters { no_put: true, no_delete: false }, ..create("a") });
-    stream.create(CreateRequest { filters: Filters { no_put: false, no_delete: true }, ..create("a") });
+    stream.create(CreateRequest {
+        filters: Filters { no_put: true, no_delete: false },
+        ..create("a")
+    });
+    stream.create(CreateRequest {
+        filters: Filters { no_put: false, no_delete: true },
+        ..create("a")
+    });
     assert!(next(&mut stream).await.created && next(&mut stream).await.created);
     fixture.history.put("a");
     let put = next(&mut stream).await;
@@ -441,14 +490,20 @@ async fn streams_and_watches_leave_nothing_behind() {
         let mut streams: Vec<WatchStream> = (0..50).map(|_| fixture.stream()).collect();
         for (n, stream) in streams.iter_mut().enumerate() {
             for m in 0..20 {
-                stream.create(CreateRequest { start_revision: (m % 3) as i64, ..prefix(&format!("{n}"), "x") });
+                stream.create(CreateRequest {
+                    start_revision: (m % 3) as i64,
+                    ..prefix(&format!("{n}"), "x")
+                });
             }
             stream.cancel(3);
         }
         fixture.history.put("5");
         fixture.settle().await;
         assert_eq!(fixture.hub.counts().watchers, 50 * 19);
-        assert_eq!(fixture.hub.watched().iter().map(|(_, watchers)| watchers).sum::<usize>(), 50 * 19);
+        assert_eq!(
+            fixture.hub.watched().iter().map(|(_, watchers)| watchers).sum::<usize>(),
+            50 * 19
+        );
     }
     assert_eq!((fixture.hub.counts(), fixture.hub.watched()), (WatchCounts::default(), Vec::new()));
 }

@@ -79,7 +79,8 @@ impl Watcher {
 
     /// Whether it wants an event of its range.
     pub fn wants(&self, event: &Event) -> bool {
-        let filtered = if event.record.tombstone { self.filters.no_delete } else { self.filters.no_put };
+        let filtered =
+            if event.record.tombstone { self.filters.no_delete } else { self.filters.no_put };
         !filtered && event.revision() >= self.start
     }
 
@@ -125,7 +126,8 @@ impl EventBatch {
 
     /// Adds a delivery. Events that it shares with the delivery before count once.
     pub fn push(&mut self, delivery: Delivery) {
-        let shared = self.deliveries.last().is_some_and(|last| Arc::ptr_eq(&last.events, &delivery.events));
+        let shared =
+            self.deliveries.last().is_some_and(|last| Arc::ptr_eq(&last.events, &delivery.events));
         if !shared {
             self.bytes += delivery.events.iter().map(|event| event.weight()).sum::<usize>();
         }
@@ -195,7 +197,11 @@ pub struct StreamQueue {
 }
 
 impl StreamQueue {
-    pub(super) fn new(slot: usize, caller: Option<Arc<ClientConn>>, events_bytes_max: usize) -> (Arc<Self>, mpsc::Receiver<QueueItem>) {
+    pub(super) fn new(
+        slot: usize,
+        caller: Option<Arc<ClientConn>>,
+        events_bytes_max: usize,
+    ) -> (Arc<Self>, mpsc::Receiver<QueueItem>) {
         let (sender, receiver) = mpsc::channel(QUEUE_ITEMS);
         let stream_queue = Self {
             slot,
@@ -219,12 +225,16 @@ impl StreamQueue {
     pub fn has_capacity(&self) -> bool {
         let (items, bytes) = (self.items.load(Ordering::SeqCst), self.bytes.load(Ordering::SeqCst));
         // An empty queue always accepts an item, so slow streams cannot starve others.
-        items == 0 || (items < QUEUE_ITEMS && bytes < QUEUE_BYTES && event::live_bytes() < self.events_bytes_max)
+        items == 0
+            || (items < QUEUE_ITEMS
+                && bytes < QUEUE_BYTES
+                && event::live_bytes() < self.events_bytes_max)
     }
 
     /// Whether enough is free to unblock watchers.
     fn half_free(&self) -> bool {
-        self.items.load(Ordering::SeqCst) <= QUEUE_ITEMS / 2 && self.bytes.load(Ordering::SeqCst) <= QUEUE_BYTES / 2
+        self.items.load(Ordering::SeqCst) <= QUEUE_ITEMS / 2
+            && self.bytes.load(Ordering::SeqCst) <= QUEUE_BYTES / 2
     }
 
     /// Whether the queue is empty.

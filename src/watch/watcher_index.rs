@@ -43,7 +43,13 @@ pub struct WatcherIndex<T> {
 
 impl<T> Default for WatcherIndex<T> {
     fn default() -> Self {
-        Self { groups: Vec::new(), free: Vec::new(), points: HashMap::new(), spans: SpanTree::default(), len: 0 }
+        Self {
+            groups: Vec::new(),
+            free: Vec::new(),
+            points: HashMap::new(),
+            spans: SpanTree::default(),
+            len: 0,
+        }
     }
 }
 
@@ -160,7 +166,11 @@ impl Node {
 
     fn update(&mut self) {
         let children = [&self.left, &self.right];
-        let highest = children.into_iter().flatten().map(|child| &child.max_end).fold(&self.end, |a, b| a.max(b));
+        let highest = children
+            .into_iter()
+            .flatten()
+            .map(|child| &child.max_end)
+            .fold(&self.end, |a, b| a.max(b));
         if self.max_end != *highest {
             self.max_end = highest.clone();
         }
@@ -191,7 +201,15 @@ impl SpanTree {
     fn insert(&mut self, start: Bytes, end: RangeEnd, group: GroupId) {
         let priority = self.next_priority();
         let (left, right) = split(self.root.take(), &start, &end);
-        let node = Box::new(Node { start, max_end: end.clone(), end, priority, group, left: None, right: None });
+        let node = Box::new(Node {
+            start,
+            max_end: end.clone(),
+            end,
+            priority,
+            group,
+            left: None,
+            right: None,
+        });
         self.root = merge(merge(left, Some(node)), right);
     }
 
@@ -298,7 +316,8 @@ mod tests {
     }
 
     fn key() -> impl Strategy<Value = Bytes> {
-        prop::collection::vec(prop::sample::select(vec![0u8, b'a', b'b', b'c', 0xff]), 1..4).prop_map(Bytes::from)
+        prop::collection::vec(prop::sample::select(vec![0u8, b'a', b'b', b'c', 0xff]), 1..4)
+            .prop_map(Bytes::from)
     }
 
     fn range() -> impl Strategy<Value = KeyRange> {
@@ -319,7 +338,11 @@ mod tests {
 
     fn check_max_end(link: &Link) -> Option<RangeEnd> {
         let node = link.as_deref()?;
-        let highest = [check_max_end(&node.left), check_max_end(&node.right), Some(node.end.clone())].into_iter().flatten().max();
+        let highest =
+            [check_max_end(&node.left), check_max_end(&node.right), Some(node.end.clone())]
+                .into_iter()
+                .flatten()
+                .max();
         assert_eq!(Some(node.max_end.clone()), highest);
         highest
     }

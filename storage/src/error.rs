@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 /// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
 /// disk is merely unmounted loses data.
-pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace this member (rusd replace NAME) and start it with an empty data dir, or restore from a backup if there is no quorum without it";
+pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace \
+     this member (rusd replace NAME) and start it with an empty data dir, or restore from a \
+     backup if there is no quorum without it";
 
 /// A local storage failure. It is reported to openraft, and the member stops serving.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -34,7 +36,10 @@ pub enum StorageError {
     /// The previous run's journal is missing or incomplete. The store is consistent without it, but
     /// lacks the last acknowledged writes.
     #[error(
-        "journal {} is missing or incomplete: {detail}. It holds the newest writes of this member. Check that its disk is mounted, and start with the --wal-dir where it is. If that file is lost, replace this member (rusd replace NAME). If this is the only member, start it once with --force-new-cluster to continue with the remaining data", path.display()
+        "journal {} is missing or incomplete: {detail}. It holds the newest writes of this \
+         member. Check that its disk is mounted, and start with the --wal-dir where it is. If \
+         that file is lost, replace this member (rusd replace NAME). If this is the only member, \
+         start it once with --force-new-cluster to continue with the remaining data", path.display()
     )]
     JournalLost {
         /// The expected path.
@@ -44,11 +49,14 @@ pub enum StorageError {
     },
     /// The key index is inconsistent with the records on disk, because of a bug or faulty memory.
     #[error(
-        "the index of keys contradicts the records on disk: {0}. This member stops to avoid returning wrong data. Start it again to rebuild the index; then compare `etcdctl endpoint hashkv` of all members, and replace this one if it differs. Please report it"
+        "the index of keys contradicts the records on disk: {0}. This member stops to avoid \
+         returning wrong data. Start it again to rebuild the index; then compare `etcdctl \
+         endpoint hashkv` of all members, and replace this one if it differs. Please report it"
     )]
     Contradiction(String),
     /// The store was written by a version that this one does not know.
-    #[error("{} has storage format {found}, this rusd knows {known}. Start it with the version of rusd that wrote it", path.display())]
+    #[error("{} has storage format {found}, this rusd knows {known}. Start it with the version of \
+         rusd that wrote it", path.display())]
     UnknownFormat {
         /// The format file.
         path: PathBuf,
@@ -101,9 +109,16 @@ pub enum StorageError {
 /// The remedy to append to an I/O error's message; empty if there is no general one.
 pub fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => ". Make room on that disk, nothing is lost",
-        std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => ". Let the server write there",
-        std::io::ErrorKind::NotADirectory => ". Move the file away that stands where a directory must be, or choose another --data-dir",
+        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+            ". Make room on that disk, nothing is lost"
+        }
+        std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => {
+            ". Let the server write there"
+        }
+        std::io::ErrorKind::NotADirectory => {
+            ". Move the file away that stands where a directory must be, or choose another \
+             --data-dir"
+        }
         _ => "",
     }
 }

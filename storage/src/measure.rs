@@ -4,7 +4,10 @@
 mod instruments;
 mod kind;
 
-pub use instruments::{InflightGuard, Counter, Histogram, Inflight, HistogramSnapshot, Outcomes, Stopwatch, PublishTimer};
+pub use instruments::{
+    Counter, Histogram, HistogramSnapshot, Inflight, InflightGuard, Outcomes, PublishTimer,
+    Stopwatch,
+};
 pub use kind::CommandKind;
 
 use parking_lot::Mutex;
@@ -42,7 +45,11 @@ pub struct Keys {
 impl Keys {
     /// Adds the operations of a finished request.
     pub fn add(&self, counts: OperationCounts) {
-        for (counter, more) in [(&self.ranges, counts.ranges), (&self.puts, counts.puts), (&self.deletes, counts.deletes)] {
+        for (counter, more) in [
+            (&self.ranges, counts.ranges),
+            (&self.puts, counts.puts),
+            (&self.deletes, counts.deletes),
+        ] {
             if more > 0 {
                 counter.add(more);
             }
@@ -147,7 +154,14 @@ impl Default for SnapshotMeasures {
     fn default() -> Self {
         let disk = || Histogram::seconds(0.001, 14);
         let (sent, received) = (Histogram::seconds(0.01, 17), Histogram::seconds(0.1, 10));
-        Self { framed: disk(), synced: disk(), made: disk(), sent, received_synced: disk(), received }
+        Self {
+            framed: disk(),
+            synced: disk(),
+            made: disk(),
+            sent,
+            received_synced: disk(),
+            received,
+        }
     }
 }
 
@@ -177,7 +191,11 @@ impl Default for Measures {
         let millis = |first, buckets| Histogram::numbers(first, buckets);
         Self {
             keys: Keys::default(),
-            leases: Leases { granted: Counter::default(), revoked: Counter::default(), ttl: Histogram::numbers(1.0, 24) },
+            leases: Leases {
+                granted: Counter::default(),
+                revoked: Counter::default(),
+                ttl: Histogram::numbers(1.0, 24),
+            },
             compactions: Compactions {
                 keys: Counter::default(),
                 last: Mutex::default(),
@@ -206,6 +224,9 @@ mod tests {
         keys.add(OperationCounts { puts: 1, put_bytes: 7, ..OperationCounts::default() });
         keys.add(OperationCounts { puts: 1, ranges: 2, ..OperationCounts::default() });
         keys.add(OperationCounts::default());
-        assert_eq!((keys.puts.get(), keys.ranges.get(), keys.txns.get(), keys.put_bytes.get()), (2, 2, 1, 7));
+        assert_eq!(
+            (keys.puts.get(), keys.ranges.get(), keys.txns.get(), keys.put_bytes.get()),
+            (2, 2, 1, 7)
+        );
     }
 }

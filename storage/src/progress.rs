@@ -78,7 +78,14 @@ struct Stage {
 impl ProgressTracker {
     /// Starts a stage at `done` of `total`, in the caller's unit. A `total` of 0 means unknown.
     pub fn begin(&self, activity: &'static str, done: u64, total: u64) {
-        *self.0.lock() = Some(Stage { activity, since: Stopwatch::start(), begun_at: done, done, total, bytes: 0 });
+        *self.0.lock() = Some(Stage {
+            activity,
+            since: Stopwatch::start(),
+            begun_at: done,
+            done,
+            total,
+            bytes: 0,
+        });
     }
 
     /// Sets the progress to `done` and adds `bytes` to the bytes processed.
@@ -116,7 +123,11 @@ impl Stage {
         let fresh = done.saturating_sub(self.begun_at);
         if fresh > 0 && elapsed >= ESTIMATED_AFTER {
             let left = elapsed.as_secs_f64() * (self.total - done) as f64 / fresh as f64;
-            let _ = write!(text, ", about {} left", format_duration(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX)));
+            let _ = write!(
+                text,
+                ", about {} left",
+                format_duration(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX))
+            );
         }
         text
     }
@@ -150,20 +161,34 @@ mod tests {
 
     #[test]
     fn progress_is_formatted() {
-        let stage = |begun_at, done, total, bytes| Stage { activity: "reading", since: Stopwatch::start(), begun_at, done, total, bytes };
+        let stage = |begun_at, done, total, bytes| Stage {
+            activity: "reading",
+            since: Stopwatch::start(),
+            begun_at,
+            done,
+            total,
+            bytes,
+        };
         let after = |stage: Stage, secs| stage.describe(Duration::from_secs(secs));
         assert_eq!(after(stage(0, 0, 0, 0), 9), "reading");
         assert_eq!(after(stage(0, 0, 0, 7_900_000), 9), "reading: 7 MiB so far");
-        assert_eq!(after(stage(0, 25, 100, 5 << 20), 10), "reading: 25 % (5 MiB so far), about 30 s left");
+        assert_eq!(
+            after(stage(0, 25, 100, 5 << 20), 10),
+            "reading: 25 % (5 MiB so far), about 30 s left"
+        );
         assert_eq!(after(stage(50, 75, 100, 0), 10), "reading: 75 %, about 10 s left");
         assert_eq!(after(stage(0, 25, 100, 0), 0), "reading: 25 %", "too early to say");
         assert_eq!(after(stage(0, 200, 100, 0), 10), "reading: 100 %, about 0 s left");
-        assert_eq!(after(stage(0, 1, u64::MAX, 0), 3600).split(", about ").next(), Some("reading: 0 %"));
+        assert_eq!(
+            after(stage(0, 1, u64::MAX, 0), 3600).split(", about ").next(),
+            Some("reading: 0 %")
+        );
     }
 
     #[test]
     fn durations_are_rounded() {
-        let formatted = [0, 89, 90, 3600, 7500].map(|secs| format_duration(Duration::from_secs(secs)));
+        let formatted =
+            [0, 89, 90, 3600, 7500].map(|secs| format_duration(Duration::from_secs(secs)));
         assert_eq!(formatted, ["0 s", "89 s", "2 min", "60 min", "2 h 5 min"]);
     }
 

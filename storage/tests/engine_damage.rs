@@ -5,7 +5,9 @@
 mod skipped;
 
 use bytes::Bytes;
-use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +24,12 @@ fn entry(term: u64, index: u64, len: usize) -> LogEntry {
 }
 
 fn frame(first: u64, last: u64, len: usize) -> StateFrame {
-    let span = Span { first: position(1, first), last: position(1, last), first_revision: 0, last_revision: 0 };
+    let span = Span {
+        first: position(1, first),
+        last: position(1, last),
+        first_revision: 0,
+        last_revision: 0,
+    };
     StateFrame { span, body: vec![last as u8; len].into() }
 }
 
@@ -32,7 +39,10 @@ fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
     receiver.recv().expect("a completion is always called")
 }
 
-fn open(path: &Path, options: Options) -> Result<(Engine, Option<Bytes>, Vec<StateFrame>), StorageError> {
+fn open(
+    path: &Path,
+    options: Options,
+) -> Result<(Engine, Option<Bytes>, Vec<StateFrame>), StorageError> {
     let mut frames = Vec::new();
     let (engine, recovered) = Engine::open(path, options, &mut |shown| {
         match shown {
@@ -69,15 +79,25 @@ fn intact_or_rejected(path: &Path, case: &str) -> bool {
     let (engine, vote, frames) = match open(path, Options::default()) {
         Ok(opened) => opened,
         Err(error) => {
-            assert!(error.to_string().contains(&path.display().to_string()), "{case}: the error names no file: {error}");
+            assert!(
+                error.to_string().contains(&path.display().to_string()),
+                "{case}: the error names no file: {error}"
+            );
             return false;
         }
     };
     let Ok(log) = engine.read_log(0, u64::MAX, usize::MAX) else { return false };
-    assert!(log.iter().cloned().eq((0..ENTRIES).map(|index| entry(1, index, 300))), "{case}: {} entries, not the stored ones", log.len());
+    assert!(
+        log.iter().cloned().eq((0..ENTRIES).map(|index| entry(1, index, 300))),
+        "{case}: {} entries, not the stored ones",
+        log.len()
+    );
     assert_eq!(vote, Some(Bytes::from(vec![35; 9])), "{case}");
     let bodies: Vec<Bytes> = frames.into_iter().map(|frame| frame.body).collect();
-    assert!(bodies == [frame(0, 19, 3000).body, frame(20, 40, 100_000).body], "{case}: other state frames");
+    assert!(
+        bodies == [frame(0, 19, 3000).body, frame(20, 40, 100_000).body],
+        "{case}: other state frames"
+    );
     true
 }
 
@@ -120,7 +140,10 @@ fn a_file_cut_short_is_refused() {
     for part in 0..16 {
         image.restore(&path);
         std::fs::write(&db, &content[..used * part / 16]).expect("writable");
-        assert!(!intact_or_rejected(&path, &format!("cut to {part}/16")), "cut to {part}/16: opened as if nothing were missing");
+        assert!(
+            !intact_or_rejected(&path, &format!("cut to {part}/16")),
+            "cut to {part}/16: opened as if nothing were missing"
+        );
     }
 }
 
@@ -149,7 +172,8 @@ fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let small = directory.path().join("small");
     std::fs::create_dir(&small).expect("a directory");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=40m", "tmpfs"]).arg(&small).status();
+    let mounted =
+        Command::new("mount").args(["-t", "tmpfs", "-o", "size=40m", "tmpfs"]).arg(&small).status();
     if !mounted.is_ok_and(|status| status.success()) {
         return skipped::skipped("a full disk under the engine", "a small disk needs root");
     }
@@ -161,14 +185,17 @@ fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
         let (engine, acknowledged) = (engine.clone(), Arc::clone(&acknowledged));
         move || {
             for index in 0..ENTRIES {
-                wait(|done| engine.append(vec![entry(1, index, 60_000)], done)).expect("it only takes longer");
+                wait(|done| engine.append(vec![entry(1, index, 60_000)], done))
+                    .expect("it only takes longer");
                 acknowledged.store(index + 1, Ordering::Release);
             }
         }
     });
     // The writer keeps polling for disk space, so this loop exits as soon as the disk is full.
     let mut before = u64::MAX;
-    while std::mem::replace(&mut before, acknowledged.load(Ordering::Acquire)) != before || !engine.is_low() {
+    while std::mem::replace(&mut before, acknowledged.load(Ordering::Acquire)) != before
+        || !engine.is_low()
+    {
         std::thread::sleep(std::time::Duration::from_millis(500));
     }
     assert!(before < ENTRIES, "40 MB can't hold that");
@@ -180,7 +207,10 @@ fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
     drop(engine);
     let (engine, ..) = open(&path, Options::default()).expect("it opens");
     let log = engine.read_log(0, ENTRIES, usize::MAX).expect("readable");
-    assert!(log.into_iter().eq((0..ENTRIES).map(|index| entry(1, index, 60_000))), "acknowledged entries are missing");
+    assert!(
+        log.into_iter().eq((0..ENTRIES).map(|index| entry(1, index, 60_000))),
+        "acknowledged entries are missing"
+    );
 }
 
 /// Holds the writer before its syncs, so that jobs queue up behind it.
@@ -213,21 +243,37 @@ fn what_a_queued_truncation_drops_is_not_read_from_frames() {
     let gate = Arc::new(Gate::default());
     let options = Options { tail_bytes_max: 0, faults: Some(gate.clone()), ..Options::default() };
     let (engine, ..) = open(directory.path(), options).expect("a new store");
-    wait(|done| engine.append((0..10).map(|index| entry(1, index, 100)).collect(), done)).expect("appended");
+    wait(|done| engine.append((0..10).map(|index| entry(1, index, 100)).collect(), done))
+        .expect("appended");
     let open_at_end = OpenOnDrop(gate.clone());
     gate.closed.store(true, Ordering::Release);
     engine.sync(Box::new(|_| {}));
     let (sender, done) = mpsc::channel();
     engine.truncate(5, Box::new(move |result| drop(sender.send(result))));
-    let expected: Vec<LogEntry> = (0..5).map(|index| entry(1, index, 100)).chain((5..8).map(|index| entry(2, index, 100))).collect();
+    let expected: Vec<LogEntry> = (0..5)
+        .map(|index| entry(1, index, 100))
+        .chain((5..8).map(|index| entry(2, index, 100)))
+        .collect();
     assert_eq!(engine.log_bounds().0.map(|bounds| bounds.1), Some(position(1, 4)));
-    assert_eq!(engine.read_log(0, 100, usize::MAX).expect("readable"), expected[..5], "after the truncation");
+    assert_eq!(
+        engine.read_log(0, 100, usize::MAX).expect("readable"),
+        expected[..5],
+        "after the truncation"
+    );
     engine.append((5..8).map(|index| entry(2, index, 100)).collect(), Box::new(|_| {}));
-    assert_eq!(engine.read_log(0, 100, usize::MAX).expect("readable"), expected, "while both are queued");
+    assert_eq!(
+        engine.read_log(0, 100, usize::MAX).expect("readable"),
+        expected,
+        "while both are queued"
+    );
     drop(open_at_end);
     done.recv().expect("called").expect("truncated");
     wait(|done| engine.sync(done)).expect("synced");
-    assert_eq!(engine.read_log(0, 100, usize::MAX).expect("readable"), expected, "when both are done");
+    assert_eq!(
+        engine.read_log(0, 100, usize::MAX).expect("readable"),
+        expected,
+        "when both are done"
+    );
 }
 
 struct StopOnDrop<'a>(&'a AtomicBool);
@@ -241,9 +287,11 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 fn readers_never_see_a_slot_change_under_them() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options { tail_bytes_max: 0, ..Options::default() }).expect("a new store");
+    let (engine, ..) = open(directory.path(), Options { tail_bytes_max: 0, ..Options::default() })
+        .expect("a new store");
     let kept = 40;
-    wait(|done| engine.append((0..kept).map(|index| entry(1, index, 100)).collect(), done)).expect("appended");
+    wait(|done| engine.append((0..kept).map(|index| entry(1, index, 100)).collect(), done))
+        .expect("appended");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         // If a round fails, this makes the readers stop; otherwise the scope would wait
@@ -268,7 +316,10 @@ fn readers_never_see_a_slot_change_under_them() {
             // Each round frees the frame of the previous one, writes another, and
             // shortens that in place.
             wait(|done| engine.truncate(5, done)).expect("truncated");
-            wait(|done| engine.append((5..kept).map(|index| entry(2 + round, index, 100)).collect(), done)).expect("appended");
+            wait(|done| {
+                engine.append((5..kept).map(|index| entry(2 + round, index, 100)).collect(), done)
+            })
+            .expect("appended");
             wait(|done| engine.truncate(20 + round % 19, done)).expect("truncated");
         }
         stop.store(true, Ordering::Relaxed);
@@ -301,7 +352,9 @@ struct ConcurrentInstall {
 impl Faults for ConcurrentInstall {
     fn at(&self, _step: &'static str) -> std::io::Result<()> {
         let engine = self.engine.get().and_then(std::sync::Weak::upgrade).expect("open");
-        let begun = std::thread::spawn(move || engine.begin_install().map(drop).is_ok()).join().expect("it does not panic");
+        let begun = std::thread::spawn(move || engine.begin_install().map(drop).is_ok())
+            .join()
+            .expect("it does not panic");
         self.begun.lock().expect("not poisoned").push(begun);
         Ok(())
     }
@@ -311,7 +364,9 @@ impl Faults for ConcurrentInstall {
 fn another_install_may_begin_at_any_step_of_a_switch() {
     let directory = tempfile::tempdir().expect("a directory");
     let another = Arc::new(ConcurrentInstall::default());
-    let (engine, ..) = open(directory.path(), Options { faults: Some(another.clone()), ..Options::default() }).expect("a new store");
+    let (engine, ..) =
+        open(directory.path(), Options { faults: Some(another.clone()), ..Options::default() })
+            .expect("a new store");
     let engine = Arc::new(engine);
     another.engine.set(Arc::downgrade(&engine)).expect("once");
     let mut incoming = engine.begin_install().expect("a partial store");

@@ -27,12 +27,20 @@ impl Dns {
     /// Serves this zone; `None` if the process lacks the privileges.
     pub fn start(zone: Vec<(String, Record)>) -> Option<Self> {
         let of_process = u8::try_from(std::process::id() % 250).expect("it is below 250");
-        let socket = (1..250).find_map(|last| UdpSocket::bind((Ipv4Addr::new(127, 53, of_process, last), 53)).ok());
+        let socket = (1..250)
+            .find_map(|last| UdpSocket::bind((Ipv4Addr::new(127, 53, of_process, last), 53)).ok());
         let directory = tempfile::tempdir().expect("a directory");
-        let dns = socket.as_ref().map(|socket| Self { directory, address: socket.local_addr().expect("it is bound").to_string() });
+        let dns = socket.as_ref().map(|socket| Self {
+            directory,
+            address: socket.local_addr().expect("it is bound").to_string(),
+        });
         let works = dns.as_ref().is_some_and(|dns| {
             let server = dns.address.trim_end_matches(":53");
-            std::fs::write(dns.directory.path().join("resolv.conf"), format!("nameserver {server}\n")).expect("it writes");
+            std::fs::write(
+                dns.directory.path().join("resolv.conf"),
+                format!("nameserver {server}\n"),
+            )
+            .expect("it writes");
             dns.command("true".as_ref()).output().is_ok_and(|output| output.status.success())
         });
         if !works {
@@ -52,7 +60,8 @@ impl Dns {
     /// The command prefix that makes a process use this server.
     pub fn prefix(&self) -> Vec<String> {
         let file = self.directory.path().join("resolv.conf");
-        let script = format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", file.display());
+        let script =
+            format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", file.display());
         ["unshare", "--mount", "sh", "-c", &script].map(str::to_owned).to_vec()
     }
 
@@ -74,12 +83,24 @@ fn answer(zone: &[(String, Record)], query: &[u8]) -> Vec<u8> {
         at = end;
     }
     let kind = query[at + 2];
-    let known: Vec<&Record> = zone.iter().filter(|(known, _)| format!("{known}.") == name).map(|(_, record)| record).collect();
+    let known: Vec<&Record> = zone
+        .iter()
+        .filter(|(known, _)| format!("{known}.") == name)
+        .map(|(_, record)| record)
+        .collect();
     let data = |record: &Record| match (record, kind) {
         (Record::Localhost, 1) => Some(vec![127, 0, 0, 1]),
         (Record::Srv(port, host), 33) => {
-            let labels = host.split('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
-            Some([0, 0, 0, 0].into_iter().chain(port.to_be_bytes()).chain(labels).chain([0]).collect())
+            let labels =
+                host.split('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
+            Some(
+                [0, 0, 0, 0]
+                    .into_iter()
+                    .chain(port.to_be_bytes())
+                    .chain(labels)
+                    .chain([0])
+                    .collect(),
+            )
         }
         _ => None,
     };

@@ -16,8 +16,11 @@ fn lines(log: &str) -> Vec<Value> {
 
 /// The first line whose message contains `fragment`.
 async fn line(cluster: &Cluster, member: usize, fragment: &str) -> Value {
-    let found =
-        || async { lines(&cluster.log(member)).into_iter().find(|line| line["msg"].as_str().is_some_and(|text| text.contains(fragment))) };
+    let found = || async {
+        lines(&cluster.log(member))
+            .into_iter()
+            .find(|line| line["msg"].as_str().is_some_and(|text| text.contains(fragment)))
+    };
     eventually(fragment, found).await
 }
 
@@ -26,7 +29,9 @@ fn secured(cluster: &mut Cluster, authority: &Authority) -> String {
     let address = format!("127.0.0.1:{}", crate::harness::ports::free());
     let it = &mut cluster.members[0];
     it.flags.push(format!("--listen-client-urls={},https://{address}", it.client_url()));
-    for (flag, file) in [("cert-file", "member.crt"), ("key-file", "member.key"), ("trusted-ca-file", "ca.crt")] {
+    for (flag, file) in
+        [("cert-file", "member.crt"), ("key-file", "member.key"), ("trusted-ca-file", "ca.crt")]
+    {
         it.flags.push(format!("--{flag}={}", authority.path(file)));
     }
     address
@@ -44,13 +49,17 @@ async fn members_have_names_beside_their_ids() {
     let id = cluster.client(leader).status().await.expect("it answers").leader;
     let other = (leader + 1) % 3;
     let named = || async {
-        let changed = lines(&cluster.log(other)).into_iter().filter(|line| line["msg"] == "leader changed");
+        let changed =
+            lines(&cluster.log(other)).into_iter().filter(|line| line["msg"] == "leader changed");
         changed.into_iter().find(|line| line["leader"] == format!("{id:x}"))
     };
     assert_eq!(eventually("the leader", named).await["leader-name"], format!("m{leader}"));
     cluster.kill(leader);
-    let missed =
-        || async { lines(&cluster.log(other)).into_iter().find(|line| line["level"] == "warn" && line["peer-id"] == format!("{id:x}")) };
+    let missed = || async {
+        lines(&cluster.log(other))
+            .into_iter()
+            .find(|line| line["level"] == "warn" && line["peer-id"] == format!("{id:x}"))
+    };
     assert_eq!(eventually("it is missed", missed).await["peer-name"], format!("m{leader}"));
 }
 
@@ -59,7 +68,10 @@ async fn members_have_names_beside_their_ids() {
 async fn console_lines_name_their_member() {
     let mut cluster = Cluster::prepare(1, &["--log-format=console"]);
     cluster.start(0);
-    eventually("it serves", || async { cluster.log(0).contains("ready to serve client requests").then_some(()) }).await;
+    eventually("it serves", || async {
+        cluster.log(0).contains("ready to serve client requests").then_some(())
+    })
+    .await;
     let log = cluster.log(0);
     let nameless: Vec<&str> = log.lines().filter(|line| !line.contains(" [m0] ")).collect();
     assert!(nameless.is_empty(), "{nameless:?}");
@@ -84,11 +96,17 @@ async fn repeated_lines_are_rate_limited_and_counted() {
             assert_eq!(plain.read(&mut [0; 8]).unwrap_or(0), 0);
         }
         assert!(cluster.terminate(0).await.success());
-        let rejected: Vec<Value> =
-            lines(&cluster.log(0)).into_iter().filter(|line| line["msg"] == "rejected connection on client endpoint").collect();
+        let rejected: Vec<Value> = lines(&cluster.log(0))
+            .into_iter()
+            .filter(|line| line["msg"] == "rejected connection on client endpoint")
+            .collect();
         let count: u64 = rejected.iter().map(|line| line["repeated"].as_u64().unwrap_or(1)).sum();
         assert_eq!((rejected.len(), count), (written, CONNECTIONS), "{rejected:?}");
-        assert!(rejected[0]["why"].as_str().is_some_and(|why| why.contains("https://")), "{}", rejected[0]);
+        assert!(
+            rejected[0]["why"].as_str().is_some_and(|why| why.contains("https://")),
+            "{}",
+            rejected[0]
+        );
     }
 }
 
@@ -111,13 +129,18 @@ async fn certificate_expiry_and_renewal_are_logged() {
     assert_eq!(ended["level"], "error");
     authority.sign("member");
     line(&cluster, 0, "a valid certificate is in use").await;
-    assert_eq!(cluster.log(0).matches("certificate has expired").count(), 1, "once a day is enough");
+    assert_eq!(
+        cluster.log(0).matches("certificate has expired").count(),
+        1,
+        "once a day is enough"
+    );
 }
 
 #[tokio::test]
 async fn rejected_clients_are_logged_with_the_reason() {
     let mut cluster = Cluster::prepare(1, &["--client-cert-auth"]);
-    let (authority, elsewhere) = (Authority::new(cluster.root()), tempfile::tempdir().expect("a directory"));
+    let (authority, elsewhere) =
+        (Authority::new(cluster.root()), tempfile::tempdir().expect("a directory"));
     ["member", "alice"].iter().for_each(|name| authority.sign(name));
     authority.sign_as("old", "old", &["127.0.0.1"], |params| {
         params.not_before = (SystemTime::now() - Duration::from_secs(20_000)).into();
@@ -131,9 +154,13 @@ async fn rejected_clients_are_logged_with_the_reason() {
     let call = |ca: &str, of: &Authority, name: &str| {
         let mut arguments = vec![format!("--cacert={ca}"), "--command-timeout=2s".into()];
         if !name.is_empty() {
-            arguments.extend([format!("--cert={}", of.path(&format!("{name}.crt"))), format!("--key={}", of.path(&format!("{name}.key")))]);
+            arguments.extend([
+                format!("--cert={}", of.path(&format!("{name}.crt"))),
+                format!("--key={}", of.path(&format!("{name}.key"))),
+            ]);
         }
-        let arguments: Vec<&str> = arguments.iter().map(String::as_str).chain(["get", "x"]).collect();
+        let arguments: Vec<&str> =
+            arguments.iter().map(String::as_str).chain(["get", "x"]).collect();
         etcdctl(std::slice::from_ref(&url), &arguments).code
     };
     let ca = authority.path("ca.crt");
@@ -143,15 +170,30 @@ async fn rejected_clients_are_logged_with_the_reason() {
         (&ca, &authority, "old", "the client's certificate has expired on 20"),
         (&ca, &stranger, "stranger", "has signed the client's certificate"),
         (&ca, &authority, "", "the client has shown no certificate"),
-        (&stranger.path("ca.crt"), &authority, "alice", "the client refuses this member's certificate"),
+        (
+            &stranger.path("ca.crt"),
+            &authority,
+            "alice",
+            "the client refuses this member's certificate",
+        ),
     ] {
         assert_ne!(call(ca, of, name), Some(0), "{name}");
-        let logged = || async { lines(&cluster.log(0)).into_iter().find(|line| line["why"].as_str().is_some_and(|logged| logged.contains(why))) };
+        let logged = || async {
+            lines(&cluster.log(0))
+                .into_iter()
+                .find(|line| line["why"].as_str().is_some_and(|logged| logged.contains(why)))
+        };
         let logged = eventually(why, logged).await;
         assert_eq!(logged["msg"], "rejected connection on client endpoint");
-        assert!(logged["remote-addr"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")), "{logged}");
+        assert!(
+            logged["remote-addr"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")),
+            "{logged}"
+        );
         if ["old", "stranger"].contains(&name) {
-            assert_eq!((&logged["subject"], &logged["issuer"]), (&format!("CN={name}").into(), &"CN=test CA".into()));
+            assert_eq!(
+                (&logged["subject"], &logged["issuer"]),
+                (&format!("CN={name}").into(), &"CN=test CA".into())
+            );
         }
     }
 }
@@ -168,7 +210,12 @@ async fn a_full_quota_names_the_commands_that_help() {
     while client.put("k", vec![b'v'; 100_000]).await.is_ok() {}
     let logged = line(&cluster, 0, "no space for further writes").await;
     let text = logged["msg"].as_str().expect("a text");
-    assert!(text.contains("--quota-backend-bytes") && text.contains(" 3.8 MiB") && !text.contains("disk"), "{text}");
+    assert!(
+        text.contains("--quota-backend-bytes")
+            && text.contains(" 3.8 MiB")
+            && !text.contains("disk"),
+        "{text}"
+    );
     assert!(warned["msg"].as_str().is_some_and(|text| text.contains("3.8 MiB")), "{warned}");
     let commands: Vec<&str> = text.split('`').filter(|part| part.starts_with("etcdctl ")).collect();
     assert_eq!(commands.len(), 3, "{text}");

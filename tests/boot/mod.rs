@@ -14,11 +14,9 @@
 //! | `traces` | RPC spans, sent to a mock collector |
 //! | `waiting` | progress messages of a member that can't serve yet |
 
-mod startup;
 mod dns;
 mod doctor;
-mod srv_discovery;
-mod shutdown;
+mod log_messages;
 mod logs;
 mod pings;
 mod proxies;
@@ -26,7 +24,9 @@ mod registry;
 #[allow(dead_code)] // Other tests use the rest of it.
 #[path = "../fault/shim.rs"]
 mod shim;
+mod shutdown;
+mod srv_discovery;
+mod startup;
 mod stopping;
-mod log_messages;
 mod traces;
 mod waiting;

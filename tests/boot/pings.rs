@@ -4,7 +4,9 @@
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, find_tool, skipped};
-use crate::robustness::wire::{ACK, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, Wire, call, frame};
+use crate::robustness::wire::{
+    ACK, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, Wire, call, frame,
+};
 
 /// Pings until the server sends GOAWAY. Returns the number of acknowledged pings and the GOAWAY
 /// payload.
@@ -49,8 +51,11 @@ async fn too_many_pings_cause_goaway() {
         let mut busy = Wire::http2(port).await;
         for number in 0..20 {
             let id = 2 * number + 1;
-            busy.send(&frame(HEADERS, END_HEADERS | END_STREAM, id, &call("/nobody.Knows/This"))).await;
-            while !matches!(busy.next(TEST_TIMEOUT).await.expect("an answer"), (HEADERS, _, stream, _) if stream == id) {}
+            busy.send(&frame(HEADERS, END_HEADERS | END_STREAM, id, &call("/nobody.Knows/This")))
+                .await;
+            while !matches!(busy.next(TEST_TIMEOUT).await.expect("an answer"), (HEADERS, _, stream, _) if stream == id)
+            {
+            }
             assert_eq!(ping_until_goaway(&mut busy, 1).await, (1, None), "after answer {number}");
         }
     }
@@ -64,7 +69,8 @@ async fn a_pending_rpc_does_not_block_ping_acks() {
     let mut wire = Wire::http2(cluster.members[0].client_port).await;
     for number in 0..3 {
         // The server waits for the rest of the request.
-        wire.send(&frame(HEADERS, END_HEADERS, 2 * number + 1, &call("/etcdserverpb.KV/Range"))).await;
+        wire.send(&frame(HEADERS, END_HEADERS, 2 * number + 1, &call("/etcdserverpb.KV/Range")))
+            .await;
         assert_eq!(ping_until_goaway(&mut wire, 1).await, (1, None), "beside {number} others");
     }
 }
@@ -73,18 +79,23 @@ async fn a_pending_rpc_does_not_block_ping_acks() {
 /// timeout.
 #[tokio::test]
 async fn idle_clients_are_pinged_and_dead_ones_dropped() {
-    let cluster = Cluster::running(1, &["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"]).await;
+    let cluster =
+        Cluster::running(1, &["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"]).await;
     let port = cluster.members[0].client_port;
     let mut alive = Wire::http2(port).await;
     let mut dead = Wire::http2(port).await;
     let mut asked = 0;
     while asked < 3 {
-        let (kind, flags, _, payload) = alive.next(TEST_TIMEOUT).await.expect("the connection stays");
+        let (kind, flags, _, payload) =
+            alive.next(TEST_TIMEOUT).await.expect("the connection stays");
         if kind == PING && flags & ACK == 0 {
             asked += 1;
             alive.send(&frame(PING, ACK, 0, &payload)).await;
         }
     }
     assert!(dead.rest(TEST_TIMEOUT).await.is_some(), "it never answered");
-    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("others are served");
+    Client::long_timeout(&cluster.members[0].client_url())
+        .put("k", "v")
+        .await
+        .expect("others are served");
 }

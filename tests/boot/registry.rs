@@ -26,7 +26,10 @@ fn put(registry: &Cluster, key: &str, value: &str) {
 }
 
 fn discovery(registry: &Cluster, token: &str) -> Vec<String> {
-    vec![format!("--discovery-token={token}"), format!("--discovery-endpoints=127.0.0.1:{}", registry.members[0].client_port)]
+    vec![
+        format!("--discovery-token={token}"),
+        format!("--discovery-endpoints=127.0.0.1:{}", registry.members[0].client_port),
+    ]
 }
 
 /// The registry requires TLS and a password, and one of its endpoints is down.
@@ -46,13 +49,19 @@ async fn three_members_find_each_other_in_a_registry() {
         registry.start_all();
         registry.wait_all().await;
         put(&registry, "first/_config/size", "3");
-        for arguments in [&["user", "add", "root:pw"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
+        for arguments in [
+            &["user", "add", "root:pw"][..],
+            &["user", "grant-role", "root", "root"],
+            &["auth", "enable"],
+        ] {
             assert_eq!(registry.etcdctl(arguments).code, Some(0), "{arguments:?}");
         }
 
-        let endpoints = format!("--discovery-endpoints=127.0.0.1:{},{address}", harness::ports::free());
+        let endpoints =
+            format!("--discovery-endpoints=127.0.0.1:{},{address}", harness::ports::free());
         let ca = format!("--discovery-cacert={}", authority.path("ca.crt"));
-        let login = ["--discovery-user=root", "--discovery-password=pw", "--discovery-dial-timeout=30s"];
+        let login =
+            ["--discovery-user=root", "--discovery-password=pw", "--discovery-dial-timeout=30s"];
         let flags = [&["--discovery-token=first", &endpoints, &ca][..], &login].concat();
         let mut cluster = Cluster::prepare(3, &flags);
         let listed = std::mem::take(&mut cluster.initial_cluster);
@@ -63,11 +72,19 @@ async fn three_members_find_each_other_in_a_registry() {
         let urls = |member: &Member| (member.name.clone(), vec![member.peer_url()]);
         let founders: Vec<_> = cluster.members.iter().map(urls).collect();
         for (at, member) in cluster.members.iter().enumerate() {
-            let header = cluster.client(at).status().await.expect("it serves").header.expect("always there");
-            let expected = rusd::identity::StoredIdentity::of_new_cluster(&member.name, &founders, "first").expect("it is listed");
-            assert_eq!((header.member_id, header.cluster_id), (expected.member_id, expected.cluster_id));
+            let header =
+                cluster.client(at).status().await.expect("it serves").header.expect("always there");
+            let expected =
+                rusd::identity::StoredIdentity::of_new_cluster(&member.name, &founders, "first")
+                    .expect("it is listed");
+            assert_eq!(
+                (header.member_id, header.cluster_id),
+                (expected.member_id, expected.cluster_id)
+            );
         }
-        let entries = registry.etcdctl(&["--user=root:pw", "get", "--prefix", "/_etcd/registry/first/members/"]).stdout;
+        let entries = registry
+            .etcdctl(&["--user=root:pw", "get", "--prefix", "/_etcd/registry/first/members/"])
+            .stdout;
         let mut pairs: Vec<&str> = entries.lines().skip(1).step_by(2).collect();
         pairs.sort_unstable();
         assert_eq!(pairs.join(","), listed);
@@ -101,7 +118,12 @@ async fn etcd_and_rusd_see_each_others_entries() {
         both.members[0].process().wait_line("waiting for peers from discovery service").await;
         both.start(1);
         for member in &mut both.members {
-            assert_eq!(member.process().wait_line(JOINED).await["cluster"], expected.as_str(), "{}", member.binary.display());
+            assert_eq!(
+                member.process().wait_line(JOINED).await["cluster"],
+                expected.as_str(),
+                "{}",
+                member.binary.display()
+            );
         }
     }
 }
@@ -126,16 +148,31 @@ async fn registry_faults_give_etcds_errors() {
             ("none", "--name=x", "discovery: size key not found"),
             ("bad", "--name=x", "discovery: size key is bad"),
             (&url, "--name=x", "discovery: invalid peer URL"),
-            ("bad", "--discovery-cert=x", "KeyFile and CertFile must both be present[key: , cert: x]"),
+            (
+                "bad",
+                "--discovery-cert=x",
+                "KeyFile and CertFile must both be present[key: , cert: x]",
+            ),
             ("bad", "--discovery-cacert=/nowhere", "open /nowhere: no such file or directory"),
         ] {
             let ended = refused(&program, &[discovery(&keeper, token), vec![more.into()]].concat());
             let expected = format!("failed to join discovery cluster ({error})");
-            assert_eq!((ended.code, &ended.line(ALREADY_USED)["error"]), (Some(1), &expected.into()), "{}", program.display());
+            assert_eq!(
+                (ended.code, &ended.line(ALREADY_USED)["error"]),
+                (Some(1), &expected.into()),
+                "{}",
+                program.display()
+            );
         }
-        let ended = refused(&program, &[discovery(&keeper, "bad"), vec!["--initial-cluster-state=existing".into()]].concat());
+        let ended = refused(
+            &program,
+            &[discovery(&keeper, "bad"), vec!["--initial-cluster-state=existing".into()]].concat(),
+        );
         assert_eq!(ended.code, Some(1));
-        assert_eq!(last_error(&ended), "discovery URL should not be set when joining existing initial cluster");
+        assert_eq!(
+            last_error(&ended),
+            "discovery URL should not be set when joining existing initial cluster"
+        );
     }
 }
 
@@ -153,7 +190,12 @@ async fn members_with_the_same_name_are_refused() {
         let process = member.process();
         assert_eq!(process.wait().await.code(), Some(1));
         let line = process.line("discovery failed").expect("it says why");
-        assert!(line["error"].as_str().is_some_and(|error| error.contains("has the name \"same\" more than once")), "{line}");
+        assert!(
+            line["error"]
+                .as_str()
+                .is_some_and(|error| error.contains("has the name \"same\" more than once")),
+            "{line}"
+        );
     }
     // With unique names and a new token, as the message advises, discovery succeeds.
     put(&keeper, "own/_config/size", "2");

@@ -5,7 +5,9 @@ use crate::harness::cluster::{Cluster, READY};
 use crate::harness::eventually;
 use crate::harness::process::Process;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use rusd::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseTimeToLiveRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 
@@ -14,7 +16,11 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a watch of all keys that the client doesn't close.
 async fn open_watch(client: &Client) -> tonic::Streaming<WatchResponse> {
-    let create = WatchCreateRequest { key: vec![0].into(), range_end: vec![0].into(), ..WatchCreateRequest::default() };
+    let create = WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        ..WatchCreateRequest::default()
+    };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let input = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut stream = client.watch.clone().watch(input).await.expect("a stream").into_inner();
@@ -58,8 +64,10 @@ async fn a_watch_gets_events_during_shutdown() {
     let mut cluster = Cluster::running(3, &[]).await;
     for is_leader in [false, true] {
         let leader = cluster.wait_leader().await;
-        let (ending, other) = if is_leader { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
-        let mut stream = open_watch(&Client::long_timeout(&cluster.members[ending].client_url())).await;
+        let (ending, other) =
+            if is_leader { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
+        let mut stream =
+            open_watch(&Client::long_timeout(&cluster.members[ending].client_url())).await;
         let process = cluster.members[ending].process();
         process.signal(libc::SIGTERM);
         process.wait_line("received signal; shutting down").await;
@@ -68,7 +76,13 @@ async fn a_watch_gets_events_during_shutdown() {
         let mut heard = 0;
         while heard < put {
             let response = stream.next().await.expect("the stream lives").expect("no error");
-            heard = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(heard);
+            heard = response
+                .events
+                .iter()
+                .filter_map(|event| event.kv.as_ref())
+                .map(|kv| kv.mod_revision)
+                .max()
+                .unwrap_or(heard);
         }
         drop(stream);
         assert_eq!(cluster.members[ending].process().wait().await.code(), Some(0));
@@ -85,21 +99,33 @@ async fn a_restart_does_not_reset_lease_ttls() {
     let mut lease = cluster.client(0).lease;
     lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.expect("a lease");
     let left = async |cluster: &Cluster| {
-        let asked = cluster.client(0).lease.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await;
+        let asked = cluster
+            .client(0)
+            .lease
+            .lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false })
+            .await;
         asked.ok().map(|answer| answer.into_inner().ttl)
     };
-    eventually("some seconds later", || async { left(&cluster).await.filter(|left| *left <= 55) }).await;
+    eventually("some seconds later", || async { left(&cluster).await.filter(|left| *left <= 55) })
+        .await;
     assert!(cluster.terminate(0).await.success());
     cluster.start(0);
     cluster.wait_ready(0).await;
     let left = eventually("what is left", || left(&cluster)).await;
-    assert!((1..=57).contains(&left), "{left} s, after it were 55 and one more for the change of leader");
+    assert!(
+        (1..=57).contains(&left),
+        "{left} s, after it were 55 and one more for the change of leader"
+    );
 }
 
 /// The log lines at error level or above.
 fn error_lines(log: &str) -> Vec<&str> {
     log.lines()
-        .filter(|line| ["error", "dpanic", "panic", "fatal"].iter().any(|level| line.contains(&format!(r#""level":"{level}""#))))
+        .filter(|line| {
+            ["error", "dpanic", "panic", "fatal"]
+                .iter()
+                .any(|level| line.contains(&format!(r#""level":"{level}""#)))
+        })
         .collect()
 }
 
@@ -115,7 +141,13 @@ async fn normal_operation_logs_no_error() {
         }
         stream.next().await.expect("an answer").expect("no error");
     }
-    for arguments in [&["member", "list"][..], &["endpoint", "status"], &["compaction", "30"], &["del", "k0-0"], &["alarm", "list"]] {
+    for arguments in [
+        &["member", "list"][..],
+        &["endpoint", "status"],
+        &["compaction", "30"],
+        &["del", "k0-0"],
+        &["alarm", "list"],
+    ] {
         assert_eq!(etcdctl(&cluster.endpoints(), arguments).code, Some(0), "{arguments:?}");
     }
     // A member stops and comes back. The others elect a leader or notice the absence, and peers
@@ -124,7 +156,10 @@ async fn normal_operation_logs_no_error() {
     for _ in 0..5 {
         let leader = cluster.wait_leader().await;
         assert!(cluster.terminate(leader).await.success());
-        eventually("a put without it", || async { cluster.client((leader + 1) % 3).put("k", "w").await.ok() }).await;
+        eventually("a put without it", || async {
+            cluster.client((leader + 1) % 3).put("k", "w").await.ok()
+        })
+        .await;
         wrong.extend(error_lines(&cluster.log(leader)).into_iter().map(str::to_owned));
         cluster.start(leader);
         cluster.wait_ready(leader).await;
@@ -132,7 +167,9 @@ async fn normal_operation_logs_no_error() {
     for member in 0..3 {
         assert!(cluster.terminate(member).await.success());
     }
-    (0..3).for_each(|member| wrong.extend(error_lines(&cluster.log(member)).into_iter().map(str::to_owned)));
+    (0..3).for_each(|member| {
+        wrong.extend(error_lines(&cluster.log(member)).into_iter().map(str::to_owned))
+    });
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -152,9 +189,18 @@ async fn other_signals_are_ignored() {
         libc::SIGIO,
         libc::SIGPWR,
     ];
-    for signal in signals.into_iter().chain([libc::SIGRTMIN(), libc::SIGRTMAX(), libc::SIGWINCH, libc::SIGURG, libc::SIGCONT]) {
+    for signal in signals.into_iter().chain([
+        libc::SIGRTMIN(),
+        libc::SIGRTMAX(),
+        libc::SIGWINCH,
+        libc::SIGURG,
+        libc::SIGCONT,
+    ]) {
         cluster.members[0].process().signal(signal);
-        assert!(cluster.client(0).put("k", signal.to_string()).await.is_ok(), "signal {signal} has ended the member");
+        assert!(
+            cluster.client(0).put("k", signal.to_string()).await.is_ok(),
+            "signal {signal} has ended the member"
+        );
     }
     assert!(cluster.terminate(0).await.success());
 }
@@ -174,7 +220,10 @@ async fn a_standby_process_takes_over_the_data_dir() {
     }
     assert!(cluster.terminate(0).await.success());
     second.wait_line(READY).await;
-    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"),
+        Some(b"v".to_vec())
+    );
     second.signal(libc::SIGTERM);
     assert!(second.wait().await.success());
 }

@@ -29,9 +29,16 @@ async fn a_restart_ignores_bootstrap_flags() {
         cluster.wait_ready(0).await;
         assert_eq!(client.get("k").await.expect("a read"), Some(b"v".to_vec()), "{flags:?}");
         let after = client.status().await.expect("a status").header.expect("a header");
-        assert_eq!((after.cluster_id, after.member_id), (before.cluster_id, before.member_id), "{flags:?}");
+        assert_eq!(
+            (after.cluster_id, after.member_id),
+            (before.cluster_id, before.member_id),
+            "{flags:?}"
+        );
         let members = etcdctl(&cluster.endpoints(), &["member", "list"]).stdout;
-        assert!(members.contains(&cluster.members[0].peer_url()), "the cluster changes its URLs, not a restart: {members}");
+        assert!(
+            members.contains(&cluster.members[0].peer_url()),
+            "the cluster changes its URLs, not a restart: {members}"
+        );
     }
 }
 
@@ -42,10 +49,15 @@ async fn systemd_is_notified_while_bootstrap_waits() {
     let mut cluster = Cluster::prepare(3, &[]);
     let path = cluster.root().join("notify");
     let socket = tokio::net::UnixDatagram::bind(&path).expect("it binds");
-    cluster.members[0].environment.push(("NOTIFY_SOCKET".into(), path.to_str().expect("UTF-8").into()));
+    cluster.members[0]
+        .environment
+        .push(("NOTIFY_SOCKET".into(), path.to_str().expect("UTF-8").into()));
     let hear = async || {
         let mut message = [0; 4096];
-        let length = tokio::time::timeout(TEST_TIMEOUT, socket.recv(&mut message)).await.expect("a message").expect("it is open");
+        let length = tokio::time::timeout(TEST_TIMEOUT, socket.recv(&mut message))
+            .await
+            .expect("a message")
+            .expect("it is open");
         String::from_utf8_lossy(&message[..length]).into_owned()
     };
     cluster.start(0);
@@ -53,7 +65,10 @@ async fn systemd_is_notified_while_bootstrap_waits() {
         let message = hear().await;
         assert!(message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS="), "{message}");
         if message.contains("waiting for a quorum") {
-            assert!((1..3).all(|other| message.contains(&cluster.members[other].peer_url())), "{message}");
+            assert!(
+                (1..3).all(|other| message.contains(&cluster.members[other].peer_url())),
+                "{message}"
+            );
             break;
         }
     }
@@ -89,12 +104,18 @@ async fn another_clusters_member_is_refused_by_its_peers() {
     .await;
     assert_eq!(cluster.client(2).get("k").await.ok(), None, "it has no peers");
     // The cluster keeps serving, and its real member can rejoin.
-    assert_eq!(Client::long_timeout(&cluster.members[1].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[1].client_url()).get("k").await.expect("a read"),
+        Some(b"b".to_vec())
+    );
     cluster.terminate(2).await;
     cluster.members[2].data_dir = others;
     cluster.start(2);
     cluster.wait_ready(2).await;
-    assert_eq!(Client::long_timeout(&cluster.members[2].client_url()).get("k").await.expect("a read"), Some(b"b".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[2].client_url()).get("k").await.expect("a read"),
+        Some(b"b".to_vec())
+    );
 }
 
 /// Without `--data-dir` the data dir is `NAME.etcd` in the working directory, accessible
@@ -105,12 +126,24 @@ async fn the_default_data_dir_is_named_after_the_member() {
     let place = tempfile::tempdir().expect("a directory");
     let (client, peer) = (url("127.0.0.1"), url("127.0.0.1"));
     let mut command = Command::new(rusd());
-    command.current_dir(place.path()).args(["--name=someone", &format!("--initial-cluster=someone={peer}")]);
-    command.args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")]);
-    command.args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")]);
+    command
+        .current_dir(place.path())
+        .args(["--name=someone", &format!("--initial-cluster=someone={peer}")]);
+    command.args([
+        format!("--listen-client-urls={client}"),
+        format!("--advertise-client-urls={client}"),
+    ]);
+    command.args([
+        format!("--listen-peer-urls={peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+    ]);
     let mut process = Process::spawn(command, &place.path().join("log"));
     process.wait_line(READY).await;
-    let mode = std::fs::metadata(place.path().join("someone.etcd")).expect("it is there").permissions().mode() & 0o777;
+    let mode = std::fs::metadata(place.path().join("someone.etcd"))
+        .expect("it is there")
+        .permissions()
+        .mode()
+        & 0o777;
     assert_eq!(mode, 0o700);
     assert!(process.line("'data-dir' was empty; using default").is_some());
     Client::long_timeout(&client).put("k", "v").await.expect("a put");
@@ -127,16 +160,23 @@ fn url(host: &str) -> String {
 async fn all_addresses_are_served() {
     let mut cluster = Cluster::prepare(1, &[]);
     let (client, peer) = (cluster.members[0].client_port, cluster.members[0].peer_port);
-    cluster.members[0].flags =
-        vec![format!("--listen-client-urls=http://0.0.0.0:{client}"), format!("--listen-peer-urls=http://0.0.0.0:{peer}")];
+    cluster.members[0].flags = vec![
+        format!("--listen-client-urls=http://0.0.0.0:{client}"),
+        format!("--listen-peer-urls=http://0.0.0.0:{peer}"),
+    ];
     cluster.start(0);
     cluster.wait_ready(0).await;
     for host in ["127.0.0.1", "127.0.0.2", "localhost"] {
-        Client::long_timeout(&format!("http://{host}:{client}")).put("k", host).await.unwrap_or_else(|status| panic!("{host}: {status}"));
+        Client::long_timeout(&format!("http://{host}:{client}"))
+            .put("k", host)
+            .await
+            .unwrap_or_else(|status| panic!("{host}: {status}"));
         assert!(tokio::net::TcpStream::connect((host, peer)).await.is_ok(), "{host}");
     }
     // The member still advertises the URL that it was given.
-    assert!(cluster.etcdctl(&["member", "list"]).stdout.contains(&format!("http://127.0.0.1:{client}")));
+    assert!(
+        cluster.etcdctl(&["member", "list"]).stdout.contains(&format!("http://127.0.0.1:{client}"))
+    );
     assert!(cluster.terminate(0).await.success());
 }
 
@@ -148,7 +188,8 @@ async fn interactive_clients_get_a_hint() {
     let member = &cluster.members[0];
     let page = async |port: u16, head: &str| {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let request = format!("GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{head}\r\n");
+        let request =
+            format!("GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{head}\r\n");
         stream.write_all(request.as_bytes()).await.expect("it reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("it answers");
@@ -162,7 +203,10 @@ async fn interactive_clients_get_a_hint() {
     for port in [member.client_port, member.peer_port] {
         assert!(page(port, "").await.ends_with("\r\n\r\n404 page not found\n"));
     }
-    let status = Client::long_timeout(&format!("http://127.0.0.1:{}", member.peer_port)).put("k", "v").await.expect_err("peers take no puts");
+    let status = Client::long_timeout(&format!("http://127.0.0.1:{}", member.peer_port))
+        .put("k", "v")
+        .await
+        .expect_err("peers take no puts");
     assert_eq!(status.code(), tonic::Code::Unimplemented);
     assert!(status.message().contains(&member.client_url()), "{status}");
 }
@@ -182,44 +226,74 @@ async fn settings_deprecations_and_slow_requests_are_logged() {
     let mut cluster = Cluster::running(1, &flags).await;
     let address = cluster.members[0].client_url().replace("http://", "");
     let process = cluster.members[0].process();
-    assert_eq!(process.line("starting a member").expect("a line")["snapshot-catchup-entries"], 1000);
-    let serving = process.line("serving client traffic insecurely; this is strongly discouraged!").expect("a line");
+    assert_eq!(
+        process.line("starting a member").expect("a line")["snapshot-catchup-entries"],
+        1000
+    );
+    let serving = process
+        .line("serving client traffic insecurely; this is strongly discouraged!")
+        .expect("a line");
     assert_eq!((&serving["address"], &serving["traffic"]), (&address.into(), &"grpc+http".into()));
-    assert_eq!(process.line("Skipping defragmentation").expect("a line")["bootstrap-defrag-threshold-bytes"], 1_048_576_000);
+    assert_eq!(
+        process.line("Skipping defragmentation").expect("a line")["bootstrap-defrag-threshold-bytes"],
+        1_048_576_000
+    );
     let log = process.log();
-    assert!(log.contains("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."), "{log}");
+    assert!(
+        log.contains("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
+        "{log}"
+    );
     assert!(log.contains("raft-read-timeout increased to minimum value: 5s"), "{log}");
-    assert!(log.contains("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced"), "{log}");
+    assert!(log.contains("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
+         enforced"), "{log}");
     cluster.client(0).put("secret-key", "secret-value").await.expect("a put");
     let process = cluster.members[0].process();
     let slow = eventually("the put is logged", || async {
-        let lines: Vec<serde_json::Value> = process.log().lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-        lines.into_iter().find(|line| line["msg"] == "request stats" && line["response-type"] == "/etcdserverpb.KV/Put")
+        let lines: Vec<serde_json::Value> =
+            process.log().lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        lines.into_iter().find(|line| {
+            line["msg"] == "request stats" && line["response-type"] == "/etcdserverpb.KV/Put"
+        })
     })
     .await;
     assert_eq!((&slow["level"], &slow["code"]), (&"warn".into(), &"Ok".into()));
     assert_eq!(slow["request-content"], r#"key:"secret-key" value_size:12"#);
-    assert!(slow["remote"].as_str().is_some_and(|remote| remote.starts_with("127.0.0.1:")), "{slow}");
+    assert!(
+        slow["remote"].as_str().is_some_and(|remote| remote.starts_with("127.0.0.1:")),
+        "{slow}"
+    );
     assert!(!process.log().contains("secret-value"), "values must not be logged");
     cluster.etcdctl(&["defrag"]);
     let log = cluster.members[0].process().log();
-    let statuses: Vec<&str> = log.lines().filter(|line| line.contains("grpc service status changed")).collect();
-    assert!(matches!(statuses[..], [away, back] if away.contains("\"NOT_SERVING\"") && back.contains("\"SERVING\"")), "{statuses:?}");
+    let statuses: Vec<&str> =
+        log.lines().filter(|line| line.contains("grpc service status changed")).collect();
+    assert!(
+        matches!(statuses[..], [away, back] if away.contains("\"NOT_SERVING\"") && back.contains("\"SERVING\"")),
+        "{statuses:?}"
+    );
     assert!(cluster.terminate(0).await.success());
 }
 
 /// Without the flag the endpoint returns 404.
 #[tokio::test]
 async fn enable_pprof_serves_cpu_profiles() {
-    for (flags, status, begin) in [(&[][..], "404 Not Found", &b"404"[..]), (&["--enable-pprof"], "200 OK", &[0x1f, 0x8b])] {
+    for (flags, status, begin) in
+        [(&[][..], "404 Not Found", &b"404"[..]), (&["--enable-pprof"], "200 OK", &[0x1f, 0x8b])]
+    {
         let cluster = Cluster::running(1, flags).await;
-        let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].client_port)).await.expect("it listens");
+        let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].client_port))
+            .await
+            .expect("it listens");
         let request = b"GET /debug/pprof/profile?seconds=1 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         stream.write_all(request).await.expect("it reads");
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await.expect("it answers");
         let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
-        assert!(answer.starts_with(format!("HTTP/1.1 {status}").as_bytes()) && answer[end..].starts_with(begin), "{flags:?}: {answer:?}");
+        assert!(
+            answer.starts_with(format!("HTTP/1.1 {status}").as_bytes())
+                && answer[end..].starts_with(begin),
+            "{flags:?}: {answer:?}"
+        );
     }
 }
 
@@ -279,9 +353,14 @@ async fn a_complete_config_file_starts_a_member() {
     let place = tempfile::tempdir().expect("a directory");
     let (client, second, peer) = (url("127.0.0.1"), url("127.0.0.1"), url("127.0.0.1"));
     let directory = place.path().to_str().expect("UTF-8");
-    let text = [("{directory}", directory), ("{client}", &client), ("{second}", &second), ("{peer}", &peer)]
-        .iter()
-        .fold(CONFIG.to_owned(), |text, (word, value)| text.replace(word, value));
+    let text = [
+        ("{directory}", directory),
+        ("{client}", &client),
+        ("{second}", &second),
+        ("{peer}", &peer),
+    ]
+    .iter()
+    .fold(CONFIG.to_owned(), |text, (word, value)| text.replace(word, value));
     let file = place.path().join("etcd.conf.yml");
     std::fs::write(&file, text).expect("it writes");
     let mut command = Command::new(rusd());

@@ -24,11 +24,18 @@ async fn a_second_signal_skips_the_grace_period_and_loses_nothing() {
         let process = cluster.members[leader].process();
         process.signal(libc::SIGINT);
         let waits = "still shutting down: waiting for client requests to finish";
-        eventually("it says what it waits for", || async { process.log().contains(waits).then_some(()) }).await;
+        eventually("it says what it waits for", || async {
+            process.log().contains(waits).then_some(())
+        })
+        .await;
         process.signal(libc::SIGINT);
         assert_eq!(process.wait().await.code(), Some(0), "{count} members");
         let log = process.log();
-        assert!(log.contains("received another signal; shutting down without waiting") && log.contains("closed the member"), "{log}");
+        assert!(
+            log.contains("received another signal; shutting down without waiting")
+                && log.contains("closed the member"),
+            "{log}"
+        );
 
         cluster.kill(leader);
         cluster.start(leader);

@@ -49,7 +49,12 @@ struct Line {
     fault: Fault,
 }
 
-const fn line(fault: Fault, level: &'static str, fragment: &'static str, fields: &'static [&'static str]) -> Line {
+const fn line(
+    fault: Fault,
+    level: &'static str,
+    fragment: &'static str,
+    fields: &'static [&'static str],
+) -> Line {
     Line { fragment, level, fields, fault }
 }
 
@@ -57,12 +62,32 @@ const LINES: &[Line] = &[
     line(Fault::LeaderDies, "info", "lost leader", &[]),
     line(Fault::LeaderDies, "info", "elected leader", &[]),
     line(Fault::LeaderDies, "info", "leader changed", &["leader", "term"]),
-    line(Fault::LeaderDies, "warn", "peer became inactive (message send to peer failed)", &["peer-id", "error"]),
+    line(
+        Fault::LeaderDies,
+        "warn",
+        "peer became inactive (message send to peer failed)",
+        &["peer-id", "error"],
+    ),
     line(Fault::LeaderDies, "info", "peer became active", &["peer-id"]),
-    line(Fault::QuorumLost, "warn", "prober detected unhealthy status", &["round-tripper-name", "remote-peer-id", "rtt", "error"]),
+    line(
+        Fault::QuorumLost,
+        "warn",
+        "prober detected unhealthy status",
+        &["round-tripper-name", "remote-peer-id", "rtt", "error"],
+    ),
     line(Fault::QuorumLost, "warn", "stepped down to follower since quorum is not active", &[]),
-    line(Fault::QuorumLost, "warn", "quorum lost, no majority: 1 of 3 voters reachable, 2 needed", &["missing"]),
-    line(Fault::QuorumLost, "warn", "waiting for ReadIndex response took too long, retrying", &["retry-timeout"]),
+    line(
+        Fault::QuorumLost,
+        "warn",
+        "quorum lost, no majority: 1 of 3 voters reachable, 2 needed",
+        &["missing"],
+    ),
+    line(
+        Fault::QuorumLost,
+        "warn",
+        "waiting for ReadIndex response took too long, retrying",
+        &["retry-timeout"],
+    ),
     line(
         Fault::QuorumLost,
         "warn",
@@ -75,19 +100,45 @@ const LINES: &[Line] = &[
     line(
         Fault::LeaderPauses,
         "warn",
-        "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk",
+        "leader failed to send out heartbeat on time; took too long, leader is overloaded \
+         likely from slow disk",
         &["to", "heartbeat-interval", "expected-duration", "exceeded-duration"],
     ),
     line(Fault::SlowDisk, "warn", "slow fdatasync", &["took", "expected-duration"]),
-    line(Fault::WrongClock, "warn", "prober found high clock drift", &["round-tripper-name", "remote-peer-id", "clock-drift", "rtt"]),
-    line(Fault::SlowRequests, "warn", "apply request took too long", &["took", "expected-duration", "prefix", "request"]),
+    line(
+        Fault::WrongClock,
+        "warn",
+        "prober found high clock drift",
+        &["round-tripper-name", "remote-peer-id", "clock-drift", "rtt"],
+    ),
+    line(
+        Fault::SlowRequests,
+        "warn",
+        "apply request took too long",
+        &["took", "expected-duration", "prefix", "request"],
+    ),
     line(Fault::LostLease, "warn", "failed to apply request", &["took", "request", "error"]),
     line(Fault::LostLease, "warn", "failed to apply request", &["error=requested lease not found"]),
     line(Fault::Alarm, "warn", "serving /health false due to an alarm", &["alarm"]),
-    line(Fault::Joins, "info", "sending database snapshot", &["snapshot-index", "remote-peer-id", "bytes"]),
+    line(
+        Fault::Joins,
+        "info",
+        "sending database snapshot",
+        &["snapshot-index", "remote-peer-id", "bytes"],
+    ),
     line(Fault::Joins, "info", "sent database snapshot", &["remote-peer-id"]),
-    line(Fault::Joins, "info", "receiving database snapshot", &["remote-snapshot-sender-id", "incoming-snapshot-index"]),
-    line(Fault::Joins, "info", "received and saved database snapshot", &["remote-snapshot-sender-id", "download-took"]),
+    line(
+        Fault::Joins,
+        "info",
+        "receiving database snapshot",
+        &["remote-snapshot-sender-id", "incoming-snapshot-index"],
+    ),
+    line(
+        Fault::Joins,
+        "info",
+        "received and saved database snapshot",
+        &["remote-snapshot-sender-id", "download-took"],
+    ),
 ];
 
 impl Line {
@@ -96,12 +147,18 @@ impl Line {
             Some((name, value)) => line[name] == value,
             None => !line[*field].is_null(),
         };
-        line["level"] == self.level && line["msg"].as_str().is_some_and(|text| text.contains(self.fragment)) && self.fields.iter().all(has)
+        line["level"] == self.level
+            && line["msg"].as_str().is_some_and(|text| text.contains(self.fragment))
+            && self.fields.iter().all(has)
     }
 
     /// Whether any member has written it.
     fn is_in(&self, cluster: &Cluster) -> bool {
-        let has = |log: &str| log.lines().filter_map(|line| serde_json::from_str(line).ok()).any(|found| self.is(&found));
+        let has = |log: &str| {
+            log.lines()
+                .filter_map(|line| serde_json::from_str(line).ok())
+                .any(|found| self.is(&found))
+        };
         (0..cluster.len()).any(|member| has(&cluster.log(member)))
     }
 }
@@ -111,17 +168,27 @@ fn has_logged(cluster: &Cluster, fault: Fault) -> bool {
 }
 
 /// Waits until every line of this fault is logged. Calls `between_polls` on each attempt.
-async fn wait_logged<F: Future<Output = ()>>(cluster: &Cluster, fault: Fault, mut between_polls: impl FnMut() -> F) {
+async fn wait_logged<F: Future<Output = ()>>(
+    cluster: &Cluster,
+    fault: Fault,
+    mut between_polls: impl FnMut() -> F,
+) {
     let wanted: Vec<&Line> = LINES.iter().filter(|line| line.fault == fault).collect();
     assert!(!wanted.is_empty(), "{fault:?} has no row");
     for line in wanted {
-        eventually(&format!("{fault:?}: {:?} at level {} with {:?}", line.fragment, line.level, line.fields), || {
-            let step = between_polls();
-            async move {
-                step.await;
-                line.is_in(cluster).then_some(())
-            }
-        })
+        eventually(
+            &format!(
+                "{fault:?}: {:?} at level {} with {:?}",
+                line.fragment, line.level, line.fields
+            ),
+            || {
+                let step = between_polls();
+                async move {
+                    step.await;
+                    line.is_in(cluster).then_some(())
+                }
+            },
+        )
         .await;
     }
 }
@@ -141,7 +208,10 @@ async fn quorum_loss_is_logged_for_reads_and_probes() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let leader = cluster.wait_leader().await;
     (0..3).filter(|member| *member != leader).for_each(|member| cluster.kill(member));
-    let (url, client) = (cluster.members[leader].client_url(), Client::long_timeout(&cluster.members[leader].client_url()));
+    let (url, client) = (
+        cluster.members[leader].client_url(),
+        Client::long_timeout(&cluster.members[leader].client_url()),
+    );
     // A read takes seconds to fail, so it runs concurrently with the probes.
     let reads = tokio::spawn(async move {
         loop {
@@ -181,7 +251,10 @@ pub fn faulty(cluster: &mut Cluster, member: usize) -> Option<Shim> {
             Some(shim)
         }
         Err(error) => {
-            skipped("lines about slow disks and clock drift", &format!("they need a C compiler: {error}"));
+            skipped(
+                "lines about slow disks and clock drift",
+                &format!("they need a C compiler: {error}"),
+            );
             None
         }
     }
@@ -216,7 +289,11 @@ async fn slow_requests_lost_leases_and_alarms_are_logged() {
     client.put("k", "v").await.expect("a put");
     wait_logged(&cluster, Fault::SlowRequests, nothing).await;
     let log = cluster.log(0);
-    assert!(log.contains(r#"put:<key:\"k\" value_size:1>"#), "{}", crate::harness::process::tail(&log));
+    assert!(
+        log.contains(r#"put:<key:\"k\" value_size:1>"#),
+        "{}",
+        crate::harness::process::tail(&log)
+    );
 
     let leased = PutRequest { key: "k".into(), lease: 77, ..PutRequest::default() };
     client.kv.clone().put(leased).await.expect_err("there is no such lease");

@@ -120,12 +120,19 @@ async fn carry(near: TcpStream, far: TcpStream, state: &State) {
 }
 
 /// Relays one direction until it closes, or `keep_open` returns false for the bytes just sent.
-async fn relay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &State, mut keep_open: impl FnMut(u64) -> bool) {
+async fn relay(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    state: &State,
+    mut keep_open: impl FnMut(u64) -> bool,
+) {
     let (sender, mut in_flight) = tokio::sync::mpsc::channel(64);
     let read = async move {
         let mut buffer = vec![0; 32 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            if let Some(micros) = (length as u64 * 1_000_000).checked_div(state.bytes_per_sec.load(Relaxed)) {
+            if let Some(micros) =
+                (length as u64 * 1_000_000).checked_div(state.bytes_per_sec.load(Relaxed))
+            {
                 tokio::time::sleep(Duration::from_micros(micros)).await;
             }
             let due = Instant::now() + Duration::from_millis(state.delay_millis.load(Relaxed));

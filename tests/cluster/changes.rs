@@ -1,7 +1,8 @@
 //! Membership changes: adding members, promoting learners, and rejected requests.
 
 use crate::cluster::operator::{
-    self, QUICK, add, ctl, error_of, grow, id_of, retry, add_with_retry, remove_with_retry, members, newcomer, promote, remove, start_joining,
+    self, QUICK, add, add_with_retry, ctl, error_of, grow, id_of, members, newcomer, promote,
+    remove, remove_with_retry, retry, start_joining,
 };
 use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, READY};
@@ -16,23 +17,38 @@ use tonic::Code;
 /// shows two voters.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_member_add_prints_starts_the_member() {
-    let mut cluster = Cluster::running(1, &["--heartbeat-interval=50", "--election-timeout=500"]).await;
+    let mut cluster =
+        Cluster::running(1, &["--heartbeat-interval=50", "--election-timeout=500"]).await;
     let (client, peer) = (crate::harness::ports::free(), crate::harness::ports::free());
     let peer_url = format!("http://127.0.0.1:{peer}");
     let added = cluster.etcdctl(&["member", "add", "second", &format!("--peer-urls={peer_url}")]);
     assert_eq!(added.code, Some(0), "{added:?}");
     let shown = members(&cluster.client(0)).await.expect("it lists");
-    let new = shown.iter().find(|member| member.peer_ur_ls == [peer_url.clone()]).expect("it is listed");
-    assert!(new.name.is_empty() && new.client_ur_ls.is_empty() && !new.is_learner, "an unstarted voter: {new:?}");
+    let new =
+        shown.iter().find(|member| member.peer_ur_ls == [peer_url.clone()]).expect("it is listed");
+    assert!(
+        new.name.is_empty() && new.client_ur_ls.is_empty() && !new.is_learner,
+        "an unstarted voter: {new:?}"
+    );
     cluster.client(0).put("alone", "yes").await.expect("the new member has no vote yet");
     let again = cluster.etcdctl(&["member", "add", "third", "--peer-urls=http://127.0.0.1:9"]);
-    assert_eq!(error_of(&again), "etcdserver: re-configuration failed due to not enough started members");
+    assert_eq!(
+        error_of(&again),
+        "etcdserver: re-configuration failed due to not enough started members"
+    );
 
     let mut command = Command::new(rusd());
     let client_url = format!("http://127.0.0.1:{client}");
     command.arg(format!("--data-dir={}", cluster.root().join("second").display()));
-    command.args([format!("--listen-client-urls={client_url}"), format!("--advertise-client-urls={client_url}")]);
-    command.args([format!("--listen-peer-urls={peer_url}"), "--heartbeat-interval=50".into(), "--election-timeout=500".into()]);
+    command.args([
+        format!("--listen-client-urls={client_url}"),
+        format!("--advertise-client-urls={client_url}"),
+    ]);
+    command.args([
+        format!("--listen-peer-urls={peer_url}"),
+        "--heartbeat-interval=50".into(),
+        "--election-timeout=500".into(),
+    ]);
     for line in added.stdout.lines().filter(|line| line.starts_with("ETCD_")) {
         let (name, value) = line.split_once('=').expect("NAME=\"VALUE\"");
         command.env(name, value.trim_matches('"'));
@@ -46,7 +62,12 @@ async fn what_member_add_prints_starts_the_member() {
     operator::wait_votes(&cluster, 0, new.id).await;
     assert_eq!(client.get("alone").await.expect("it reads"), Some(b"yes".to_vec()));
     let shown = members(&client).await.expect("it lists");
-    assert!(shown.iter().any(|member| member.name == "second" && member.client_ur_ls == [client_url.clone()]), "{shown:?}");
+    assert!(
+        shown
+            .iter()
+            .any(|member| member.name == "second" && member.client_ur_ls == [client_url.clone()]),
+        "{shown:?}"
+    );
     // Now both votes count, so one member alone has no quorum.
     cluster.kill(0);
     eventually("no quorum", || async { client.put("x", "y").await.err() }).await;
@@ -61,18 +82,34 @@ async fn a_learner_is_promoted_when_it_is_ready() {
     let learner = newcomer(&mut cluster, &QUICK);
     let id = add(&cluster, 0, learner, true).await.expect("added");
     let refused = promote(&cluster, 0, id).await.expect_err("it has nothing yet");
-    assert_eq!(refused.message(), "etcdserver: can only promote a learner member which is in sync with leader");
+    assert_eq!(
+        refused.message(),
+        "etcdserver: can only promote a learner member which is in sync with leader"
+    );
     let second = newcomer(&mut cluster, &QUICK);
     let refused = add(&cluster, 0, second, true).await.expect_err("one learner is the most");
-    assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "etcdserver: too many learner members in cluster"));
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (Code::FailedPrecondition, "etcdserver: too many learner members in cluster")
+    );
 
     start_joining(&mut cluster, learner, &[0]);
     cluster.wait_ready(learner).await;
     let client = cluster.client(learner);
     assert!(client.status().await.expect("a learner reports its status").is_learner);
-    eventually("the learner has the keys", || async { client.read("k19", true).await.ok().flatten() }).await;
-    for refused in [client.get("k1").await.err(), client.put("k1", "x").await.err(), members(&client).await.err()] {
-        assert_eq!(refused.expect("a learner refuses").message(), "etcdserver: rpc not supported for learner");
+    eventually("the learner has the keys", || async {
+        client.read("k19", true).await.ok().flatten()
+    })
+    .await;
+    for refused in [
+        client.get("k1").await.err(),
+        client.put("k1", "x").await.err(),
+        members(&client).await.err(),
+    ] {
+        assert_eq!(
+            refused.expect("a learner refuses").message(),
+            "etcdserver: rpc not supported for learner"
+        );
     }
     retry("promotion", || promote(&cluster, 0, id)).await;
     let refused = promote(&cluster, 0, id).await.expect_err("it votes already");
@@ -129,9 +166,19 @@ impl RealEtcd {
         let (client_url, peer_url) = (url(), url());
         let mut command = Command::new(tool("etcd"));
         command
-            .args(["--name=real", &format!("--data-dir={}", directory.path().join("data").display()), "--strict-reconfig-check=false"])
-            .args([format!("--listen-client-urls={client_url}"), format!("--advertise-client-urls={client_url}")])
-            .args([format!("--listen-peer-urls={peer_url}"), format!("--initial-advertise-peer-urls={peer_url}")])
+            .args([
+                "--name=real",
+                &format!("--data-dir={}", directory.path().join("data").display()),
+                "--strict-reconfig-check=false",
+            ])
+            .args([
+                format!("--listen-client-urls={client_url}"),
+                format!("--advertise-client-urls={client_url}"),
+            ])
+            .args([
+                format!("--listen-peer-urls={peer_url}"),
+                format!("--initial-advertise-peer-urls={peer_url}"),
+            ])
             .arg(format!("--initial-cluster=real={peer_url}"));
         let mut process = Process::spawn(command, &directory.path().join("log"));
         process.wait_line(READY).await;
@@ -144,16 +191,24 @@ impl RealEtcd {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_strict_check_protects_the_quorum() {
     let begin = Instant::now();
-    let mut cluster = Cluster::running(3, &["--heartbeat-interval=50", "--election-timeout=500"]).await;
+    let mut cluster =
+        Cluster::running(3, &["--heartbeat-interval=50", "--election-timeout=500"]).await;
     let young = Instant::now();
     let fourth = newcomer(&mut cluster, &[]);
     match add(&cluster, 0, fourth, false).await {
         Err(refused) => {
-            assert!(young.elapsed() >= Duration::from_secs(4) || refused.message() == "etcdserver: unhealthy cluster", "{refused}");
+            assert!(
+                young.elapsed() >= Duration::from_secs(4)
+                    || refused.message() == "etcdserver: unhealthy cluster",
+                "{refused}"
+            );
         }
         // Only allowed if the bootstrap took that long.
         Ok(id) => {
-            assert!(begin.elapsed() >= Duration::from_secs(5), "links must have been up for five seconds");
+            assert!(
+                begin.elapsed() >= Duration::from_secs(5),
+                "links must have been up for five seconds"
+            );
             remove_with_retry(&cluster, 0, id).await;
         }
     }
@@ -161,7 +216,8 @@ async fn the_strict_check_protects_the_quorum() {
     let id = add_with_retry(&cluster, 1, fourth, false).await;
     remove(&cluster, 2, id).await.expect("what has never been up may go");
 
-    let ids = [id_of(&cluster, 0, 0).await, id_of(&cluster, 0, 1).await, id_of(&cluster, 0, 2).await];
+    let ids =
+        [id_of(&cluster, 0, 0).await, id_of(&cluster, 0, 1).await, id_of(&cluster, 0, 2).await];
     cluster.kill(2);
     for learner in [false, true] {
         let refused = eventually("the dead member is noticed", || async {
@@ -174,7 +230,10 @@ async fn the_strict_check_protects_the_quorum() {
             refused.filter(|status| status.message() != "etcdserver: member ID already exist")
         })
         .await;
-        assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: unhealthy cluster"));
+        assert_eq!(
+            (refused.code(), refused.message()),
+            (Code::Unavailable, "etcdserver: unhealthy cluster")
+        );
     }
     let refused = remove(&cluster, 0, ids[1]).await.expect_err("it keeps the quorum");
     assert_eq!(refused.message(), "etcdserver: unhealthy cluster");
@@ -192,7 +251,10 @@ async fn the_last_voter_stays() {
         let refused = remove(&cluster, 0, id).await.expect_err("no voter would be left");
         assert_eq!(
             (refused.code(), refused.message()),
-            (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members")
+            (
+                Code::Unknown,
+                "etcdserver: re-configuration failed due to not enough started members"
+            )
         );
         cluster.client(0).put("still", "here").await.expect("it goes on");
     }
@@ -209,7 +271,11 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
         (format!("{first},{own}"), false, "member count is unequal"),
         (format!("{first},{own},m9=http://127.0.0.1:9"), true, "member count is unequal"),
         (format!("m0=http://127.0.0.1:9,{own}"), true, "cannot fetch cluster info from peer urls"),
-        (format!("{first},m1=http://127.0.0.1:9"), true, "PeerURLs: no match found for existing member"),
+        (
+            format!("{first},m1=http://127.0.0.1:9"),
+            true,
+            "PeerURLs: no match found for existing member",
+        ),
     ] {
         if added && members(&cluster.client(0)).await.expect("it lists").len() == 1 {
             add(&cluster, 0, joiner, false).await.expect("added");
@@ -221,7 +287,10 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
         let log = cluster.log(joiner);
         assert!(log.contains(message), "{list}: no {message:?} in {log}");
         cluster.kill(joiner);
-        assert!(!cluster.members[joiner].data_dir.join("member/identity.json").exists(), "nothing is left behind");
+        assert!(
+            !cluster.members[joiner].data_dir.join("member/identity.json").exists(),
+            "nothing is left behind"
+        );
     }
     start_joining(&mut cluster, joiner, &[0]);
     cluster.wait_ready(joiner).await;
@@ -242,5 +311,9 @@ async fn initial_members_are_named_before_they_start() {
     cluster.start(2);
     cluster.wait_ready(2).await;
     let listed = ctl(&cluster, &[2], &["member", "list"]);
-    assert_eq!(listed.stdout.lines().filter(|line| line.contains("started")).count(), 3, "{listed:?}");
+    assert_eq!(
+        listed.stdout.lines().filter(|line| line.contains("started")).count(),
+        3,
+        "{listed:?}"
+    );
 }

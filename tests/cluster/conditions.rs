@@ -6,7 +6,7 @@
 
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge;
-use crate::cluster::operator::{id_of, retry, leadership, wait_equal};
+use crate::cluster::operator::{id_of, leadership, retry, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -23,7 +23,10 @@ fn client(cluster: &Cluster, member: usize) -> Client {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_disks_elect_a_leader_in_one_term() {
     let mut cluster = Cluster::prepare(3, &FLAGS);
-    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>() else { return };
+    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
     cluster.start_all();
     cluster.wait_all().await;
     let (old, term) = leadership(&cluster).await;
@@ -38,7 +41,10 @@ async fn slow_disks_elect_a_leader_in_one_term() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_a_member_with_a_slow_disk() {
     let mut cluster = Cluster::prepare(3, &["--heartbeat-interval=100", "--election-timeout=2000"]);
-    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>() else { return };
+    let Some(disks) = (0..3).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
     cluster.start_all();
     cluster.wait_all().await;
     wait_equal(&cluster, &[0, 1, 2]).await;
@@ -47,9 +53,16 @@ async fn leadership_moves_to_a_member_with_a_slow_disk() {
     let target_id = id_of(&cluster, leader, target).await;
     disks[target].slow(Duration::from_millis(3100));
     // The request may time out, but the leader transfer continues.
-    let _ = client(&cluster, leader).maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await;
+    let _ = client(&cluster, leader)
+        .maintenance
+        .clone()
+        .move_leader(pb::MoveLeaderRequest { target_id })
+        .await;
     let won = format!("elected leader {target_id:x} at term {}", term + 1);
-    eventually("the target's election", || async { cluster.log(leader).contains(&won).then_some(()) }).await;
+    eventually("the target's election", || async {
+        cluster.log(leader).contains(&won).then_some(())
+    })
+    .await;
 }
 
 /// A round trip takes several heartbeat intervals, and longer than etcd's ReadIndex retry interval.
@@ -63,7 +76,11 @@ async fn distant_members_keep_their_leader_and_serve() {
     bridges.iter().for_each(|bridge| bridge.shape(Duration::from_millis(700), 0));
     let follower = (leader + 1) % 3;
     let far = client(&cluster, follower);
-    far.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("a lease");
+    far.lease
+        .clone()
+        .lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 })
+        .await
+        .expect("a lease");
     // Together the reads take longer than two election timeouts, in which nothing is written.
     for _ in 0..5 {
         for client in [&far, &client(&cluster, leader)] {
@@ -71,14 +88,23 @@ async fn distant_members_keep_their_leader_and_serve() {
         }
     }
     let renewals = tokio_stream::iter([7, 8].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut renewed = far.lease.clone().lease_keep_alive(renewals).await.expect("a stream").into_inner();
+    let mut renewed =
+        far.lease.clone().lease_keep_alive(renewals).await.expect("a stream").into_inner();
     for ttl in [600, 0] {
-        assert_eq!(renewed.message().await.expect("a keep-alive").map(|response| response.ttl), Some(ttl));
+        assert_eq!(
+            renewed.message().await.expect("a keep-alive").map(|response| response.ttl),
+            Some(ttl)
+        );
     }
     far.put("k", "v").await.expect("a write");
     assert_eq!(leadership(&cluster).await, (leader, term));
     let target_id = id_of(&cluster, leader, follower).await;
-    client(&cluster, leader).maintenance.clone().move_leader(pb::MoveLeaderRequest { target_id }).await.expect("a leader transfer");
+    client(&cluster, leader)
+        .maintenance
+        .clone()
+        .move_leader(pb::MoveLeaderRequest { target_id })
+        .await
+        .expect("a leader transfer");
     assert_eq!(leadership(&cluster).await, (follower, term + 1));
 }
 
@@ -104,7 +130,10 @@ async fn a_new_leader_does_not_send_its_log_again() {
 /// One entry takes several election timeouts to cross the link, and so does a snapshot's chunk.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_entries_and_snapshots_cross_a_narrow_link() {
-    let mut cluster = Cluster::prepare(3, &[&FLAGS[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat());
+    let mut cluster = Cluster::prepare(
+        3,
+        &[&FLAGS[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat(),
+    );
     let bridges = bridge::before_all(&mut cluster).await;
     cluster.start_all();
     cluster.wait_all().await;
@@ -117,12 +146,20 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
     let _ = near.put("large", vec![7; 1_400_000]).await;
     eventually("a purged log", || async {
         near.put("small", "v").await.ok()?;
-        (cluster.log(leader).matches("saved snapshot to disk").count() > snapshots + 1).then_some(())
+        (cluster.log(leader).matches("saved snapshot to disk").count() > snapshots + 1)
+            .then_some(())
     })
     .await;
     cluster.start(away);
     cluster.wait_ready(away).await;
-    assert_eq!(client(&cluster, away).get("large").await.expect("a read").map(|value| value.len()), Some(1_400_000));
-    assert!(cluster.log(away).contains("received and saved database snapshot"), "{}", cluster.log(away));
+    assert_eq!(
+        client(&cluster, away).get("large").await.expect("a read").map(|value| value.len()),
+        Some(1_400_000)
+    );
+    assert!(
+        cluster.log(away).contains("received and saved database snapshot"),
+        "{}",
+        cluster.log(away)
+    );
     assert_eq!(leadership(&cluster).await, (leader, term));
 }

@@ -1,7 +1,8 @@
 //! Crash tests: `kill -9` at the critical points of a membership change.
 
 use crate::cluster::operator::{
-    QUICK, add, id_of, add_with_retry, remove_with_retry, members, newcomer, remove, start_joining, wait_equal, wait_votes,
+    QUICK, add, add_with_retry, id_of, members, newcomer, remove, remove_with_retry, start_joining,
+    wait_equal, wait_votes,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
@@ -13,7 +14,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn seed() -> u64 {
-    let seed = std::env::var("CLUSTER_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or_else(rand::random);
+    let seed = std::env::var("CLUSTER_SEED")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_else(rand::random);
     println!("CLUSTER_SEED={seed}");
     seed
 }
@@ -35,7 +39,8 @@ async fn members_agree_after_a_leader_is_killed_during_a_change() {
         let peer_ur_ls = vec![format!("http://127.0.0.1:{}", 1 + round)];
         let client = Client::long_timeout(&cluster.members[asked].client_url());
         let adding = tokio::spawn(async move {
-            let request = rusd::pb::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
+            let request =
+                rusd::pb::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
             client.cluster.clone().member_add(request).await
         });
         tokio::time::sleep(Duration::from_micros(random.random_range(0..6000))).await;
@@ -46,11 +51,19 @@ async fn members_agree_after_a_leader_is_killed_during_a_change() {
         let added = answer.ok().map(|answer| answer.into_inner().member.expect("a member").id);
         wait_equal(&cluster, &[0, 1, 2]).await;
         let known = ids(&cluster.client(leader)).await.expect("it lists");
-        println!("round {round}: asked {asked}, leader {leader}, added {added:x?}, {} members", known.len());
+        println!(
+            "round {round}: asked {asked}, leader {leader}, added {added:x?}, {} members",
+            known.len()
+        );
         if let Some(added) = added {
             assert!(known.contains(&added), "an acknowledged change was lost");
         }
-        for extra in members(&cluster.client(asked)).await.expect("it lists").into_iter().filter(|member| member.name.is_empty()) {
+        for extra in members(&cluster.client(asked))
+            .await
+            .expect("it lists")
+            .into_iter()
+            .filter(|member| member.name.is_empty())
+        {
             remove_with_retry(&cluster, asked, extra.id).await;
         }
     }
@@ -67,13 +80,21 @@ async fn members_agree_after_a_leader_is_killed_during_a_change() {
 async fn concurrent_changes_are_serialized() {
     // The requests are serialized. Each waits up to the request timeout, which grows with the
     // election timeout.
-    let cluster = Cluster::running(3, &[&QUICK[..], &["--max-learners=100", "--election-timeout=5000"]].concat()).await;
+    let cluster = Cluster::running(
+        3,
+        &[&QUICK[..], &["--max-learners=100", "--election-timeout=5000"]].concat(),
+    )
+    .await;
     let calls: Vec<_> = (0..12u16)
         .map(|number| {
-            let client = Client::long_timeout(&cluster.members[usize::from(number) % 3].client_url());
+            let client =
+                Client::long_timeout(&cluster.members[usize::from(number) % 3].client_url());
             let peer_ur_ls = vec![format!("http://127.0.0.1:{}", 1 + number)];
             tokio::spawn(async move {
-                let request = rusd::pb::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: number % 2 == 0 };
+                let request = rusd::pb::etcdserverpb::MemberAddRequest {
+                    peer_ur_ls,
+                    is_learner: number % 2 == 0,
+                };
                 client.cluster.clone().member_add(request).await
             })
         })
@@ -112,7 +133,9 @@ async fn any_leader_completes_a_promotion() {
         // The leader is killed somewhere between the first entry of the new member and its vote.
         tokio::time::sleep(Duration::from_millis(random.random_range(0..400))).await;
         for _ in 0..2 {
-            let Some(leader) = cluster.leader().await.filter(|leader| *leader < 3) else { continue };
+            let Some(leader) = cluster.leader().await.filter(|leader| *leader < 3) else {
+                continue;
+            };
             cluster.kill(leader);
             tokio::time::sleep(Duration::from_millis(random.random_range(0..300))).await;
             cluster.start(leader);

@@ -1,7 +1,7 @@
 //! Leader failover: a killed leader is replaced immediately, an unresponsive one only after the
 //! election timeout.
 
-use crate::cluster::operator::{id_of, retry, members, promote, remove, wait_equal};
+use crate::cluster::operator::{id_of, members, promote, remove, retry, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -12,14 +12,19 @@ const LEADER_EXITED: &str = "leader is down (peer port closed)";
 
 /// Waits for a leader other than `old`.
 async fn successor(cluster: &Cluster, old: usize) -> usize {
-    eventually("another leader", || async { cluster.leader().await.filter(|leader| *leader != old) }).await
+    eventually("another leader", || async {
+        cluster.leader().await.filter(|leader| *leader != old)
+    })
+    .await
 }
 
 /// With these flags no timer could replace the leader within ten seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_is_replaced_without_waiting() {
     for count in [3, 5] {
-        let mut cluster = Cluster::running(count, &["--heartbeat-interval=1000", "--election-timeout=40000"]).await;
+        let mut cluster =
+            Cluster::running(count, &["--heartbeat-interval=1000", "--election-timeout=40000"])
+                .await;
         let first = cluster.wait_leader().await;
         let writer = Writer::start(&cluster);
         let mut dead = first;
@@ -32,7 +37,8 @@ async fn a_killed_leader_is_replaced_without_waiting() {
         let written = writer.stop().await;
         assert!(written.gap < Duration::from_secs(9), "no write was taken for {:?}", written.gap);
         println!("{count} members: no write was taken for {:?}", written.gap);
-        let alive: Vec<usize> = (0..count).filter(|member| cluster.members[*member].process.is_some()).collect();
+        let alive: Vec<usize> =
+            (0..count).filter(|member| cluster.members[*member].process.is_some()).collect();
         wait_equal(&cluster, &alive).await;
         written.must_be_at(&cluster.client(dead)).await;
     }
@@ -61,10 +67,20 @@ async fn requests_to_a_paused_leader_are_served_by_its_successor() {
     let client = Client::long_timeout(&cluster.members[follower].client_url());
     retry("a write", || async { client.put("k", "v").await }).await;
     cluster.stop(leader);
-    let (read, removed, promoted) = tokio::join!(client.get("k"), remove(&cluster, follower, id), promote(&cluster, follower, voter));
-    assert_eq!(promoted.expect_err("it votes already").message(), "etcdserver: can only promote a learner member");
+    let (read, removed, promoted) = tokio::join!(
+        client.get("k"),
+        remove(&cluster, follower, id),
+        promote(&cluster, follower, voter)
+    );
+    assert_eq!(
+        promoted.expect_err("it votes already").message(),
+        "etcdserver: can only promote a learner member"
+    );
     assert_eq!(read.expect("a read").as_deref(), Some(b"v".as_slice()));
     removed.expect("a removal");
-    let left = eventually("two members", || async { members(&client).await.ok().filter(|left| left.len() == 2) }).await;
+    let left = eventually("two members", || async {
+        members(&client).await.ok().filter(|left| left.len() == 2)
+    })
+    .await;
     assert!(left.iter().all(|member| member.id != id), "{left:?}");
 }

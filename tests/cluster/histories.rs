@@ -2,7 +2,8 @@
 //! with the same ids; then a member returns with its old data.
 
 use crate::cluster::operator::{
-    QUICK, ctl, id_of, retry, add_with_retry, remove_with_retry, leadership, members, start_joining, wait_equal, wait_votes,
+    QUICK, add_with_retry, ctl, id_of, leadership, members, remove_with_retry, retry,
+    start_joining, wait_equal, wait_votes,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
@@ -21,14 +22,16 @@ const ROLLED_BACK: &str = "has lost entries that it had acknowledged";
 
 /// Election timeout short enough for quick tests, and long enough that a busy machine causes no
 /// election.
-pub const STEADY: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=2000", "--strict-reconfig-check=false"];
+pub const STEADY: [&str; 3] =
+    ["--heartbeat-interval=50", "--election-timeout=2000", "--strict-reconfig-check=false"];
 
 pub async fn put(cluster: &Cluster, member: usize, key: &str) {
     retry(key, || async { cluster.client(member).put(key, "here").await }).await;
 }
 
 pub async fn must_have(cluster: &Cluster, which: &[usize], keys: &[&str]) {
-    for (member, key) in which.iter().flat_map(|member| keys.iter().map(move |key| (*member, *key))) {
+    for (member, key) in which.iter().flat_map(|member| keys.iter().map(move |key| (*member, *key)))
+    {
         let value = retry(key, || async { cluster.client(member).get(key).await }).await;
         assert_eq!(value.as_deref(), Some(&b"here"[..]), "{key} at m{member}");
     }
@@ -71,7 +74,11 @@ pub async fn move_leader(cluster: &Cluster) {
         for member in (0..cluster.len()).filter(|member| *member != before) {
             // If it is down, try the next one.
             if let Ok(status) = cluster.client(member).status().await {
-                ctl(cluster, &[before], &["move-leader", &format!("{:x}", status.header?.member_id)]);
+                ctl(
+                    cluster,
+                    &[before],
+                    &["move-leader", &format!("{:x}", status.header?.member_id)],
+                );
                 return (leadership(cluster).await.1 > term).then_some(());
             }
         }
@@ -124,7 +131,10 @@ async fn replace(cluster: &mut Cluster, member: usize) {
 pub async fn must_exit(cluster: &mut Cluster, member: usize, why: &str) {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
-    assert!(status.code() == Some(1) && log.contains(why), "m{member} ended with {status}, and not with {why:?}:\n{log}");
+    assert!(
+        status.code() == Some(1) && log.contains(why),
+        "m{member} ended with {status}, and not with {why:?}:\n{log}"
+    );
     cluster.kill(member);
 }
 
@@ -143,7 +153,10 @@ async fn must_exit_without_disruption(cluster: &mut Cluster, which: &[usize], wh
     let reads = async {
         loop {
             for client in &clients {
-                assert_eq!(client.get("kept").await.expect("a read").as_deref(), Some(&b"here"[..]));
+                assert_eq!(
+                    client.get("kept").await.expect("a read").as_deref(),
+                    Some(&b"here"[..])
+                );
             }
         }
     };
@@ -266,7 +279,10 @@ async fn half_restored(member: usize, first: &[usize]) {
     }
     for early in first {
         let port = cluster.members[*early].peer_port;
-        eventually("an open port", || async { tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok() }).await;
+        eventually("an open port", || async {
+            tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok()
+        })
+        .await;
     }
     for late in (0..3).filter(|late| !first.contains(late)) {
         cluster.start(late);
@@ -357,7 +373,11 @@ async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
     must_have(&cluster, &[forced], &["kept", "alone"]).await;
     must_lack(&cluster, &[forced], "together").await;
     for (member, count) in [(forced, 1), (others[0], 3), (others[1], 3)] {
-        assert_eq!(members(&cluster.client(member)).await.expect("it lists").len(), count, "m{member}");
+        assert_eq!(
+            members(&cluster.client(member)).await.expect("it lists").len(),
+            count,
+            "m{member}"
+        );
     }
 }
 
@@ -376,7 +396,8 @@ async fn who_was_set_back_ends_until_it_is_replaced() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     put(&cluster, 0, "kept").await;
     let follower = if cluster.wait_leader().await == 1 { 2 } else { 1 };
-    let (data_dir, image) = (cluster.members[follower].data_dir.clone(), cluster.root().join("image"));
+    let (data_dir, image) =
+        (cluster.members[follower].data_dir.clone(), cluster.root().join("image"));
     cluster.kill(follower);
     let mut copy = Command::new("cp");
     copy.arg("-r").args([&data_dir, &image]);

@@ -1,12 +1,14 @@
 //! `rusd history` and `rusd diff`, against both a real etcd and rusd.
 
-use crate::cluster::undo::{both, command, delete, put_on, json_lines};
+use crate::cluster::undo::{both, command, delete, json_lines, put_on};
 use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::harness::process::{RunOutput, run};
-use rusd::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, request_op};
+use rusd::pb::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, request_op,
+};
 use serde_json::{Value, json};
 
 fn run_rusd(cluster: &Cluster, args: &[&str]) -> RunOutput {
@@ -27,16 +29,30 @@ fn fields(list: &Value, names: &[&str]) -> Vec<Value> {
 }
 
 async fn compact(client: &Client, revision: i64) {
-    client.kv.clone().compact(CompactionRequest { revision, physical: true }).await.expect("compacted");
+    client
+        .kv
+        .clone()
+        .compact(CompactionRequest { revision, physical: true })
+        .await
+        .expect("compacted");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_lists_the_changes_of_a_key() {
     for (cluster, name) in both().await {
         let client = Client::long_timeout(&cluster.members[0].client_url());
-        client.lease.clone().lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 }).await.expect("a lease");
+        client
+            .lease
+            .clone()
+            .lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 })
+            .await
+            .expect("a lease");
         let ended = run_rusd(&cluster, &["history", "/k"]);
-        assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "No changes to the key \"/k\".\n"), "{name}");
+        assert_eq!(
+            (ended.code, &ended.stdout[..]),
+            (Some(0), "No changes to the key \"/k\".\n"),
+            "{name}"
+        );
         let first = client.put("/k", "a: 1\nb: 2").await.expect("a put");
         client.put("/k2", "a neighbour").await.expect("a put");
         let second = client.put("/k", "a: 1\nb: 3").await.expect("a put");
@@ -54,24 +70,47 @@ async fn history_lists_the_changes_of_a_key() {
             ],
             "{name}"
         );
-        assert_eq!((&history["key"], &history["revision"], &history["compacted_before"]), (&json!("L2s="), &json!(last), &json!(1)));
+        assert_eq!(
+            (&history["key"], &history["revision"], &history["compacted_before"]),
+            (&json!("L2s="), &json!(last), &json!(1))
+        );
         let newest = object(&cluster, &["history", "/k", "--limit=1"]);
-        assert_eq!((fields(&newest["changes"], &["revision"]), &newest["left_out"]), (vec![json!([last])], &json!(3)), "{name}");
+        assert_eq!(
+            (fields(&newest["changes"], &["revision"]), &newest["left_out"]),
+            (vec![json!([last])], &json!(3)),
+            "{name}"
+        );
         // The compacted change is gone; only the resulting value remains.
         compact(&client, second).await;
         let ended = run_rusd(&cluster, &["history", "/k"]);
-        let expected = format!("History before revision {second} is compacted; only backups have it.\nrevision {second}");
+        let expected = format!(
+            "History before revision {second} is compacted; only backups have it.\nrevision \
+             {second}"
+        );
         assert!(ended.code == Some(0) && ended.stdout.starts_with(&expected), "{name}: {ended:?}");
-        assert!(ended.stdout.contains("version 2, 9 B\n  + a: 1\n  + b: 3\nrevision") && ended.stdout.contains(": deleted\n"), "{ended:?}");
+        assert!(
+            ended.stdout.contains("version 2, 9 B\n  + a: 1\n  + b: 3\nrevision")
+                && ended.stdout.contains(": deleted\n"),
+            "{ended:?}"
+        );
         let history = object(&cluster, &["history", "/k"]);
         let first = json!([second, true]);
-        assert_eq!(fields(&history["changes"], &["revision", "is_first_known"])[0], first, "{name}");
+        assert_eq!(
+            fields(&history["changes"], &["revision", "is_first_known"])[0],
+            first,
+            "{name}"
+        );
         // A compaction keeps a deletion that was made at its own revision.
         compact(&client, second + 1).await;
-        let changes = fields(&object(&cluster, &["history", "/k"])["changes"], &["revision", "change"]);
+        let changes =
+            fields(&object(&cluster, &["history", "/k"])["changes"], &["revision", "change"]);
         assert_eq!(changes, [json!([second + 1, "delete"]), json!([last, "put"])], "{name}");
         compact(&client, last).await;
-        assert_eq!(fields(&object(&cluster, &["history", "/k"])["changes"], &["revision"]), [json!([last])], "{name}");
+        assert_eq!(
+            fields(&object(&cluster, &["history", "/k"])["changes"], &["revision"]),
+            [json!([last])],
+            "{name}"
+        );
     }
 }
 
@@ -79,7 +118,9 @@ async fn history_lists_the_changes_of_a_key() {
 async fn two_revisions_are_compared() {
     for (cluster, name) in both().await {
         let client = Client::long_timeout(&cluster.members[0].client_url());
-        for (key, value) in [("/c/gone", "x"), ("/c/same", "x"), ("/c/set", "{\"replicas\":2}"), ("/d", "x")] {
+        for (key, value) in
+            [("/c/gone", "x"), ("/c/same", "x"), ("/c/set", "{\"replicas\":2}"), ("/d", "x")]
+        {
             client.put(key, value).await.expect("a put");
         }
         let from = client.put("/c/anew", "x").await.expect("a put");
@@ -103,14 +144,32 @@ async fn two_revisions_are_compared() {
             "written 2 times\n  - {\"replicas\":2}\n  + {\"replicas\":4}\n",
             "1 created, 2 changed, 1 deleted.\n",
         ] {
-            assert!(ended.code == Some(0) && ended.stdout.contains(part), "{name}, {part}: {ended:?}");
+            assert!(
+                ended.code == Some(0) && ended.stdout.contains(part),
+                "{name}, {part}: {ended:?}"
+            );
         }
-        assert!(!ended.stdout.contains(['\x1b', '\0']) && !ended.stdout.contains("/c/later"), "{name}: {ended:?}");
+        assert!(
+            !ended.stdout.contains(['\x1b', '\0']) && !ended.stdout.contains("/c/later"),
+            "{name}: {ended:?}"
+        );
         let differing = object(&cluster, &args);
-        assert_eq!((&differing["created"], &differing["changed"], &differing["deleted"]), (&json!(1), &json!(2), &json!(1)), "{name}");
-        assert_eq!(differing["keys"][3]["is"]["value"], json!("eyJyZXBsaWNhcyI6NH0="), "{name}: {differing}");
+        assert_eq!(
+            (&differing["created"], &differing["changed"], &differing["deleted"]),
+            (&json!(1), &json!(2), &json!(1)),
+            "{name}"
+        );
+        assert_eq!(
+            differing["keys"][3]["is"]["value"],
+            json!("eyJyZXBsaWNhcyI6NH0="),
+            "{name}: {differing}"
+        );
         let names = object(&cluster, &["diff", &revisions[0], "--prefix=", "--keys-only"]);
-        assert_eq!((names["keys"].as_array().map(Vec::len), &names["keys"][0]["is"]["value"]), (Some(6), &Value::Null), "{name}: {names}");
+        assert_eq!(
+            (names["keys"].as_array().map(Vec::len), &names["keys"][0]["is"]["value"]),
+            (Some(6), &Value::Null),
+            "{name}: {names}"
+        );
         // Invalid revisions give errors.
         for (args, code, part) in [
             (&["diff", "/c/"][..], 2, "--from=N, or --before=5m"),
@@ -118,11 +177,18 @@ async fn two_revisions_are_compared() {
             (&["diff", "/c/", &revisions[0], "--to=1"], 2, "--to=1 is older than --from="),
         ] {
             let ended = run_rusd(&cluster, args);
-            assert!(ended.code == Some(code) && ended.stderr.contains(part), "{name}, {args:?}: {ended:?}");
+            assert!(
+                ended.code == Some(code) && ended.stderr.contains(part),
+                "{name}, {args:?}: {ended:?}"
+            );
         }
         compact(&client, to).await;
         let ended = run_rusd(&cluster, &args);
-        assert!(ended.code == Some(1) && ended.stderr.contains(&format!("revision {from} was compacted: the oldest")), "{name}: {ended:?}");
+        assert!(
+            ended.code == Some(1)
+                && ended.stderr.contains(&format!("revision {from} was compacted: the oldest")),
+            "{name}: {ended:?}"
+        );
     }
 }
 
@@ -133,10 +199,23 @@ async fn thousands_of_changes_are_listed() {
         let client = Client::long_timeout(&cluster.members[0].client_url());
         let from = client.put("/often", "0").await.expect("a put");
         for round in 0..25 {
-            let put = |key: String| PutRequest { key: key.into(), value: round.to_string().into(), ..Default::default() };
-            let puts = (0..100).map(|number| put(format!("/many/{round:02}{number:02}"))).chain([put("/often".into())]);
-            let success = puts.map(|put| RequestOp { request: Some(request_op::Request::RequestPut(put)) }).collect();
-            client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
+            let put = |key: String| PutRequest {
+                key: key.into(),
+                value: round.to_string().into(),
+                ..Default::default()
+            };
+            let puts = (0..100)
+                .map(|number| put(format!("/many/{round:02}{number:02}")))
+                .chain([put("/often".into())]);
+            let success = puts
+                .map(|put| RequestOp { request: Some(request_op::Request::RequestPut(put)) })
+                .collect();
+            client
+                .kv
+                .clone()
+                .txn(TxnRequest { success, ..Default::default() })
+                .await
+                .expect("a txn");
         }
         for _ in 0..1200 {
             client.put("/often", "x").await.expect("a put");
@@ -144,7 +223,11 @@ async fn thousands_of_changes_are_listed() {
         let history = object(&cluster, &["history", "/often"]);
         assert_eq!(history["changes"].as_array().map(Vec::len), Some(1226), "{name}");
         let differing = object(&cluster, &["diff", "/many/", &format!("--from={from}")]);
-        assert_eq!((&differing["created"], differing["keys"].as_array().map(Vec::len)), (&json!(2500), Some(2500)), "{name}");
+        assert_eq!(
+            (&differing["created"], differing["keys"].as_array().map(Vec::len)),
+            (&json!(2500), Some(2500)),
+            "{name}"
+        );
     }
 }
 
@@ -176,7 +259,12 @@ async fn history_and_diff_respect_permissions() {
         ] {
             let ended = run_rusd(&cluster, &[args, &["--user=ann:pw"]].concat());
             assert_eq!(ended.code, Some(code), "{name}, {args:?}: {ended:?}");
-            assert!(code == 0 || ended.stderr.contains("permission denied") && !ended.stdout.contains("secret"), "{name}: {ended:?}");
+            assert!(
+                code == 0
+                    || ended.stderr.contains("permission denied")
+                        && !ended.stdout.contains("secret"),
+                "{name}: {ended:?}"
+            );
         }
     }
 }
@@ -190,7 +278,10 @@ async fn history_shows_timestamps() {
         client.put("a", "1").await.expect("a put");
         let history = object(&cluster, &["history", "a"]);
         let changes = history["changes"].as_array()?;
-        changes.iter().find(|change| change["time"].is_string() && change["seconds_ago"].is_u64()).map(|_| ())
+        changes
+            .iter()
+            .find(|change| change["time"].is_string() && change["seconds_ago"].is_u64())
+            .map(|_| ())
     })
     .await;
 }

@@ -1,7 +1,9 @@
 //! Split-brain prevention: a cluster is bootstrapped again with the same ids. The two incarnations
 //! never merge, and only one serves.
 
-use crate::cluster::histories::{OTHER_INCARNATION, STEADY, disaster, must_exit, must_have, put, restore, restored, save};
+use crate::cluster::histories::{
+    OTHER_INCARNATION, STEADY, disaster, must_exit, must_have, put, restore, restored, save,
+};
 use crate::cluster::operator::{QUICK, grow, retry, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd};
@@ -69,7 +71,10 @@ async fn old_members_with_a_quorum_yield_to_a_restored_one() {
     put(&cluster, 0, "restored").await;
     (1..3).for_each(|member| cluster.start(member));
     // The first one that yields leaves the other without a quorum.
-    eventually("a fenced member", || async { (1..3).any(|member| cluster.log(member).contains(SPLIT_BRAIN)).then_some(()) }).await;
+    eventually("a fenced member", || async {
+        (1..3).any(|member| cluster.log(member).contains(SPLIT_BRAIN)).then_some(())
+    })
+    .await;
     must_have(&cluster, &[0], &["kept", "restored"]).await;
 }
 
@@ -106,7 +111,10 @@ async fn two_bootstraps_do_not_merge() {
     }
     [0, 2].into_iter().for_each(|member| cluster.start(member));
     for member in [0, 2] {
-        eventually("a rejection", || async { cluster.log(member).contains("different incarnations of this cluster").then_some(()) }).await;
+        eventually("a rejection", || async {
+            cluster.log(member).contains("different incarnations of this cluster").then_some(())
+        })
+        .await;
     }
     for (member, key) in [(0, "first"), (2, "second")] {
         [0, 2].into_iter().for_each(|member| cluster.kill(member));
@@ -144,8 +152,10 @@ async fn a_log_that_has_forked_does_not_merge() {
 /// for its cluster at the client URL of `asks`; at its own URL that fails immediately.
 fn as_pod(cluster: &mut Cluster, member: usize, asks: usize) {
     let endpoint = cluster.members[asks].client_url();
-    cluster.members[member].prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();
-    cluster.members[member].environment = vec![("RUSD_JOIN_REPLACES".into(), "true".into()), ("ETCDCTL_ENDPOINTS".into(), endpoint)];
+    cluster.members[member].prefix =
+        ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).into();
+    cluster.members[member].environment =
+        vec![("RUSD_JOIN_REPLACES".into(), "true".into()), ("ETCDCTL_ENDPOINTS".into(), endpoint)];
 }
 
 /// A cluster of one is scaled up, and the new pod finds no cluster at first.
@@ -171,17 +181,29 @@ async fn empty_pods_do_not_bootstrap_while_an_initial_member_is_down() {
     cluster.wait_all().await;
     put(&cluster, 0, "kept").await;
     // A quiet member records the commit position in the background.
-    let (synced, index) =
-        (cluster.members[0].data_dir.join("member/db-1/SYNCED"), cluster.client(0).status().await.expect("a status").raft_index);
-    let recorded = || Some(u64::from_le_bytes(fs::read(&synced).ok()?.get(72..80)?.try_into().ok()?));
-    eventually("a recorded commit", || async { recorded().filter(|recorded| recorded + 1 >= index) }).await;
+    let (synced, index) = (
+        cluster.members[0].data_dir.join("member/db-1/SYNCED"),
+        cluster.client(0).status().await.expect("a status").raft_index,
+    );
+    let recorded =
+        || Some(u64::from_le_bytes(fs::read(&synced).ok()?.get(72..80)?.try_into().ok()?));
+    eventually("a recorded commit", || async {
+        recorded().filter(|recorded| recorded + 1 >= index)
+    })
+    .await;
     cluster.kill(0);
     (1..3).for_each(|member| wipe(&mut cluster, member));
     (1..3).for_each(|member| cluster.start(member));
     for member in 1..3 {
-        eventually("a wait", || async { cluster.log(member).contains("waiting for all initial members").then_some(()) }).await;
+        eventually("a wait", || async {
+            cluster.log(member).contains("waiting for all initial members").then_some(())
+        })
+        .await;
     }
     cluster.start(0);
     let survivor = cluster.client(0);
-    assert_eq!(retry("a serializable read", || survivor.read("kept", true)).await.as_deref(), Some(&b"here"[..]));
+    assert_eq!(
+        retry("a serializable read", || survivor.read("kept", true)).await.as_deref(),
+        Some(&b"here"[..])
+    );
 }

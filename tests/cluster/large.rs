@@ -18,15 +18,31 @@ async fn follower(cluster: &Cluster) -> usize {
 async fn the_largest_request_is_taken_everywhere() {
     // The request timeout is 5 s plus two election timeouts. A busy machine needs part of that to
     // write this on three members.
-    let mut cluster = Cluster::running(3, &["--election-timeout=25000", &format!("--max-request-bytes={REQUEST_BYTES_MAX}")]).await;
+    let mut cluster = Cluster::running(
+        3,
+        &["--election-timeout=25000", &format!("--max-request-bytes={REQUEST_BYTES_MAX}")],
+    )
+    .await;
     let follower = follower(&cluster).await;
     let client = Client::over(channel(&cluster.members[follower].client_url(), TEST_TIMEOUT));
     let part = |number: u8, bytes: usize| {
-        let put = PutRequest { key: format!("part/{number}").into(), value: vec![b'0' + number; bytes].into(), ..Default::default() };
+        let put = PutRequest {
+            key: format!("part/{number}").into(),
+            value: vec![b'0' + number; bytes].into(),
+            ..Default::default()
+        };
         RequestOp { request: Some(request_op::Request::RequestPut(put)) }
     };
-    let txn = |bytes| TxnRequest { success: (0..8).map(|number| part(number, bytes)).collect(), ..Default::default() };
-    let refused = client.kv.clone().txn(txn(REQUEST_BYTES_MAX / 8)).await.expect_err("with its keys it is too large");
+    let txn = |bytes| TxnRequest {
+        success: (0..8).map(|number| part(number, bytes)).collect(),
+        ..Default::default()
+    };
+    let refused = client
+        .kv
+        .clone()
+        .txn(txn(REQUEST_BYTES_MAX / 8))
+        .await
+        .expect_err("with its keys it is too large");
     assert_eq!(refused.message(), "etcdserver: request is too large");
     let bytes = REQUEST_BYTES_MAX / 8 - 50;
     client.kv.clone().txn(txn(bytes)).await.expect("it is small enough");
@@ -37,7 +53,13 @@ async fn the_largest_request_is_taken_everywhere() {
     cluster.wait_all().await;
     for member in 0..3 {
         let client = Client::over(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
-        let value = eventually("a read", || async { client.get("part/7").await.ok() }).await.expect("it is there");
-        assert!(value.len() == bytes && value.iter().all(|byte| *byte == b'7'), "member {member} has {} bytes", value.len());
+        let value = eventually("a read", || async { client.get("part/7").await.ok() })
+            .await
+            .expect("it is there");
+        assert!(
+            value.len() == bytes && value.iter().all(|byte| *byte == b'7'),
+            "member {member} has {} bytes",
+            value.len()
+        );
     }
 }

@@ -43,14 +43,18 @@ async fn learner(cluster: &mut Cluster) -> (usize, u64) {
     start_joining(cluster, learner, &[0]);
     cluster.wait_ready(learner).await;
     let client = cluster.client(learner);
-    eventually("the learner has the key", || async { client.read("k", true).await.ok().flatten() }).await;
+    eventually("the learner has the key", || async { client.read("k", true).await.ok().flatten() })
+        .await;
     (learner, id)
 }
 
 /// Requests the promotion, which must be rejected without effect.
 async fn gets_no_vote(cluster: &Cluster, id: u64) {
     let refused = promote(cluster, 0, id).await.expect_err("promoting it would lose the quorum");
-    assert_eq!(refused.message(), "etcdserver: can only promote a learner member which is in sync with leader");
+    assert_eq!(
+        refused.message(),
+        "etcdserver: can only promote a learner member which is in sync with leader"
+    );
     cluster.client(0).put("after", "it").await.expect("the single voter is a quorum");
 }
 
@@ -67,7 +71,13 @@ async fn a_dead_learner_gets_no_vote() {
             client.put(format!("k{number}"), "v").await.expect("a put");
         }
         gets_no_vote(&cluster, id).await;
-        assert!(members(&client).await.expect("it lists").iter().any(|member| member.id == id && member.is_learner));
+        assert!(
+            members(&client)
+                .await
+                .expect("it lists")
+                .iter()
+                .any(|member| member.id == id && member.is_learner)
+        );
     }
 }
 

@@ -12,7 +12,10 @@ use std::process::Command;
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 
 fn limit(cluster: &Cluster, args: &str) -> RunOutput {
-    run(command(cluster, &["limit"].into_iter().chain(args.split(' ')).collect::<Vec<_>>()), TEST_TIMEOUT)
+    run(
+        command(cluster, &["limit"].into_iter().chain(args.split(' ')).collect::<Vec<_>>()),
+        TEST_TIMEOUT,
+    )
 }
 
 fn done(ended: &RunOutput) {
@@ -42,19 +45,27 @@ async fn all_members_keep_a_limit_through_restarts() {
     for member in 0..3 {
         must_be_full(&cluster.client(member)).await;
     }
-    let row = |kind: &str, name: &str, limit: u64| json!({ "kind": kind, "name": name, "limit": limit });
+    let row =
+        |kind: &str, name: &str, limit: u64| json!({ "kind": kind, "name": name, "limit": limit });
     let rows = |cluster: &Cluster| {
-        let mut rows = json_lines(&limit(cluster, "list -wjson")).remove(0)["limits"].as_array().expect("a list").clone();
+        let mut rows = json_lines(&limit(cluster, "list -wjson")).remove(0)["limits"]
+            .as_array()
+            .expect("a list")
+            .clone();
         rows.iter_mut()
             .filter_map(|row| row.as_object_mut())
             .for_each(|row| row.retain(|name, _| !["used", "refused"].contains(&&name[..])));
         rows
     };
-    let expected = [row("size", "/a/", 100), row("writes", "/a/", 1000), row("client", "127.0.0.9", 7)];
+    let expected =
+        [row("size", "/a/", 100), row("writes", "/a/", 1000), row("client", "127.0.0.9", 7)];
     assert_eq!(rows(&cluster), expected);
     // Each member has rejected a put, and their counts are summed.
     let first = &json_lines(&limit(&cluster, "list -wjson"))[0]["limits"][0];
-    assert!(first["used"] == 100 && first["refused"].as_u64().is_some_and(|refused| refused >= 3), "{first}");
+    assert!(
+        first["used"] == 100 && first["refused"].as_u64().is_some_and(|refused| refused >= 3),
+        "{first}"
+    );
     let text = limit(&cluster, "list").stdout;
     assert!(text.starts_with("size /a/: 100 B of 100 B, "), "{text}");
     assert!(limit(&cluster, "list -wtable").stdout.contains("REFUSED"));
@@ -102,20 +113,33 @@ async fn no_limit_is_set_before_all_members_know_limits() {
     // Wait until all members have reported their version.
     for member in 0..3 {
         let client = cluster.client(member);
-        eventually("a version", || async { (!client.status().await.ok()?.storage_version.is_empty()).then_some(()) }).await;
+        eventually("a version", || async {
+            (!client.status().await.ok()?.storage_version.is_empty()).then_some(())
+        })
+        .await;
     }
     let refused = limit(&cluster, "set /a/ --size=1GiB");
-    assert!(refused.code == Some(1) && refused.stderr.contains("an older release without support for limits"), "{refused:?}");
+    assert!(
+        refused.code == Some(1)
+            && refused.stderr.contains("an older release without support for limits"),
+        "{refused:?}"
+    );
     cluster.terminate(2).await;
     announce(&mut cluster, "1-4");
     cluster.start(2);
     cluster.wait_ready(2).await;
-    eventually("a limit", || async { (limit(&cluster, "set /a/ --size=1GiB").code == Some(0)).then_some(()) }).await;
+    eventually("a limit", || async {
+        (limit(&cluster, "set /a/ --size=1GiB").code == Some(0)).then_some(())
+    })
+    .await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     cluster.terminate(2).await;
     announce(&mut cluster, "1-3");
     cluster.start(2);
-    eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
+    eventually("a refusal", || async {
+        cluster.log(0).contains("verdict\":\"OtherVersion").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,7 +155,13 @@ async fn invalid_arguments_are_explained() {
         ("list /a/", "unexpected argument"),
     ] {
         let ended = limit(&cluster, args);
-        assert!(matches!(ended.code, Some(1 | 2)) && ended.stderr.contains(why), "{args}: {ended:?}");
+        assert!(
+            matches!(ended.code, Some(1 | 2)) && ended.stderr.contains(why),
+            "{args}: {ended:?}"
+        );
     }
-    assert_eq!((limit(&cluster, "list").stdout.as_str(), limit(&cluster, "list -wjson").stdout.as_str()), ("", "{\"limits\":[]}\n"));
+    assert_eq!(
+        (limit(&cluster, "list").stdout.as_str(), limit(&cluster, "list -wjson").stdout.as_str()),
+        ("", "{\"limits\":[]}\n")
+    );
 }

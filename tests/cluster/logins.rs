@@ -33,14 +33,18 @@ async fn a_login_outlives_a_leader() {
     for is_silent in [true, false] {
         let leader = leader(&cluster).await;
         let others = (0..3).filter(|member| *member != leader);
-        let clients: Vec<Client> = others.map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
+        let clients: Vec<Client> = others
+            .map(|member| Client::long_timeout(&cluster.members[member].client_url()))
+            .collect();
         if is_silent {
             cluster.stop(leader);
         } else {
             cluster.kill(leader);
         }
         let request = || AuthenticateRequest { name: "root".into(), password: "pw".into() };
-        let logins = clients.iter().map(|client| async { client.auth.clone().authenticate(request()).await });
+        let logins = clients
+            .iter()
+            .map(|client| async { client.auth.clone().authenticate(request()).await });
         for login in futures::future::join_all(logins).await {
             login.expect("a token");
         }

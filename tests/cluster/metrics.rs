@@ -1,6 +1,6 @@
 //! Metrics for peers, for clients, and for linearizable reads that no quorum confirmed.
 
-use crate::cluster::operator::{QUICK, id_of, retry, leadership, wait_equal};
+use crate::cluster::operator::{QUICK, id_of, leadership, retry, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -10,8 +10,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The value of one series; `None` if there is no such series.
 pub async fn value(cluster: &Cluster, member: usize, series: &str) -> Option<f64> {
-    let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", cluster.members[member].client_port)).await.ok()?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.ok()?;
+    let mut stream =
+        tokio::net::TcpStream::connect(("127.0.0.1", cluster.members[member].client_port))
+            .await
+            .ok()?;
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        .await
+        .ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).await.ok()?;
     text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
@@ -35,18 +41,30 @@ async fn peers_and_failed_reads_are_counted() {
         let remote = id_of(cluster, leader, other).await;
         for family in ["etcd_network_known_peers", "etcd_network_active_peers"] {
             let series = format!("{family}{{Local=\"{local:x}\",Remote=\"{remote:x}\"}}");
-            eventually(&series, || async { (value(cluster, leader, &series).await? == 1.0).then_some(()) }).await;
+            eventually(&series, || async {
+                (value(cluster, leader, &series).await? == 1.0).then_some(())
+            })
+            .await;
         }
         let sent = format!("etcd_network_peer_sent_bytes_total{{To=\"{remote:x}\"}}");
-        eventually(&sent, || async { (value(cluster, leader, &sent).await? >= 10_000.0).then_some(()) }).await;
+        eventually(&sent, || async {
+            (value(cluster, leader, &sent).await? >= 10_000.0).then_some(())
+        })
+        .await;
         let received = format!("etcd_network_peer_received_bytes_total{{From=\"{local:x}\"}}");
-        eventually(&received, || async { (value(cluster, other, &received).await? >= 10_000.0).then_some(()) }).await;
+        eventually(&received, || async {
+            (value(cluster, other, &received).await? >= 10_000.0).then_some(())
+        })
+        .await;
     }
     // A follower forwards writes to the leader.
     eventually("a follower that forwards", || async {
         let leader = cluster.leader().await?;
         let follower = (leader + 1) % 3;
-        let sent = format!("etcd_network_peer_sent_bytes_total{{To=\"{:x}\"}}", id_of(cluster, follower, leader).await);
+        let sent = format!(
+            "etcd_network_peer_sent_bytes_total{{To=\"{:x}\"}}",
+            id_of(cluster, follower, leader).await
+        );
         let before = value(cluster, follower, &sent).await?;
         cluster.client(follower).put("k", "v".repeat(10_000)).await.ok()?;
         (value(cluster, follower, &sent).await? >= before + 10_000.0).then_some(())
@@ -58,7 +76,10 @@ async fn peers_and_failed_reads_are_counted() {
         cluster.stop(other);
     }
     let reads = (0..5).map(|_| client.get("k"));
-    assert!(futures::future::join_all(reads).await.iter().all(Result::is_err), "no quorum confirms them");
+    assert!(
+        futures::future::join_all(reads).await.iter().all(Result::is_err),
+        "no quorum confirms them"
+    );
     // All reads shared one ReadIndex batch.
     assert_eq!(value(cluster, leader, "etcd_server_slow_read_indexes_total").await, Some(1.0));
     for other in (0..3).filter(|member| *member != leader) {
@@ -70,7 +91,11 @@ async fn peers_and_failed_reads_are_counted() {
         let follower = (leader + 1) % 3;
         cluster.stop(leader);
         // etcd would let it fail.
-        let read = Client::long_timeout(&cluster.members[follower].client_url()).kv.clone().range(get("k")).await;
+        let read = Client::long_timeout(&cluster.members[follower].client_url())
+            .kv
+            .clone()
+            .range(get("k"))
+            .await;
         cluster.resume(leader);
         read.expect("the next leader confirms it");
         // The leader may have been replaced before the read began.
@@ -87,14 +112,17 @@ async fn client_metrics_show_writers_and_slow_watchers() {
     for _ in 0..7 {
         client.put("secret-key", "v".repeat(1000)).await.expect("it is written");
     }
-    let of = |family: &str, user: &str| format!("rusd_client_{family}{{client=\"127.0.0.1\",user=\"{user}\"}}");
+    let of = |family: &str, user: &str| {
+        format!("rusd_client_{family}{{client=\"127.0.0.1\",user=\"{user}\"}}")
+    };
     assert_eq!(value(cluster, 0, &of("writes_total", "")).await, Some(7.0));
     assert!(value(cluster, 0, &of("written_bytes_total", "")).await > Some(7000.0));
 
     // A watch whose client doesn't read: events beyond the flow-control window queue up in the
     // member.
     let create = WatchCreateRequest { key: "secret-key".into(), ..Default::default() };
-    let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
+    let request =
+        WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
     let mut events = client.watch.clone().watch(requests).await.expect("a stream").into_inner();
     assert!(events.message().await.expect("an answer").expect("an answer").created);
@@ -104,9 +132,19 @@ async fn client_metrics_show_writers_and_slow_watchers() {
     })
     .await;
     let taken = "rusd_watch_delay_seconds_count{watch=\"kept_up\"}";
-    let (before, last) = (value(cluster, 0, taken).await, client.put("secret-key", "").await.expect("it is written"));
+    let (before, last) = (
+        value(cluster, 0, taken).await,
+        client.put("secret-key", "").await.expect("it is written"),
+    );
     assert!(before > Some(0.0));
-    while events.message().await.expect("an event").expect("an event").header.is_none_or(|header| header.revision < last) {}
+    while events
+        .message()
+        .await
+        .expect("an event")
+        .expect("an event")
+        .header
+        .is_none_or(|header| header.revision < last)
+    {}
     assert!(value(cluster, 0, taken).await > before);
     assert_eq!(value(cluster, 0, &of("waiting_events", "")).await, None);
 }

@@ -10,11 +10,13 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 /// Elections are quick, and a change needn't wait until a link has been up for five seconds.
-pub const QUICK: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
+pub const QUICK: [&str; 3] =
+    ["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
 
 /// Like `QUICK`, but with an election timeout so long that no member campaigns while the leader is
 /// up, even on a busy machine.
-pub const CALM: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=5000", "--strict-reconfig-check=false"];
+pub const CALM: [&str; 3] =
+    ["--heartbeat-interval=50", "--election-timeout=5000", "--strict-reconfig-check=false"];
 
 /// The members as one member knows them.
 pub async fn members(client: &Client) -> Result<Vec<pb::Member>, Status> {
@@ -43,7 +45,12 @@ pub async fn leadership(cluster: &Cluster) -> (usize, u64) {
 }
 
 /// Asks one member to add another one, and returns the new id. It doesn't start the process.
-pub async fn add(cluster: &Cluster, asked: usize, member: usize, learner: bool) -> Result<u64, Status> {
+pub async fn add(
+    cluster: &Cluster,
+    asked: usize,
+    member: usize,
+    learner: bool,
+) -> Result<u64, Status> {
     add_at(cluster, asked, &cluster.members[member].peer_url(), learner).await
 }
 
@@ -74,8 +81,10 @@ pub fn newcomer(cluster: &mut Cluster, flags: &[&str]) -> usize {
 
 /// Starts a member that was added. `others` are the other members of the cluster.
 pub fn start_joining(cluster: &mut Cluster, member: usize, others: &[usize]) {
-    let named = |at: &usize| format!("{}={}", cluster.members[*at].name, cluster.members[*at].peer_url());
-    cluster.initial_cluster = others.iter().chain([&member]).map(named).collect::<Vec<_>>().join(",");
+    let named =
+        |at: &usize| format!("{}={}", cluster.members[*at].name, cluster.members[*at].peer_url());
+    cluster.initial_cluster =
+        others.iter().chain([&member]).map(named).collect::<Vec<_>>().join(",");
     cluster.start(member);
 }
 
@@ -108,27 +117,40 @@ pub async fn http(url: &str, path: &str) -> Option<serde_json::Value> {
     use http_body_util::{BodyExt, Empty};
     let address = url.strip_prefix("http://")?;
     let stream = tokio::net::TcpStream::connect(address).await.ok()?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await.ok()?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await.ok()?;
     let connection = tokio::spawn(connection);
-    let request = http::Request::get(path).header("Host", address).body(Empty::<bytes::Bytes>::new()).ok()?;
-    let body = sender.send_request(request).await.ok()?.into_body().collect().await.ok()?.to_bytes();
+    let request =
+        http::Request::get(path).header("Host", address).body(Empty::<bytes::Bytes>::new()).ok()?;
+    let body =
+        sender.send_request(request).await.ok()?.into_body().collect().await.ok()?.to_bytes();
     connection.abort();
     serde_json::from_slice(&body).ok()
 }
 
 /// Runs `etcdctl` with the endpoints of some members only.
 pub fn ctl(cluster: &Cluster, members: &[usize], arguments: &[&str]) -> RunOutput {
-    let endpoints: Vec<String> = members.iter().map(|member| cluster.members[*member].client_url()).collect();
+    let endpoints: Vec<String> =
+        members.iter().map(|member| cluster.members[*member].client_url()).collect();
     etcdctl(&endpoints, arguments)
 }
 
 /// The error message of an etcdctl that failed.
 pub fn error_of(ended: &RunOutput) -> String {
-    ended.stderr.lines().filter_map(|line| line.strip_prefix("Error: ")).next_back().unwrap_or_default().to_string()
+    ended
+        .stderr
+        .lines()
+        .filter_map(|line| line.strip_prefix("Error: "))
+        .next_back()
+        .unwrap_or_default()
+        .to_string()
 }
 
 /// Retries an RPC until it succeeds.
-pub async fn retry<T, F: Future<Output = Result<T, Status>>>(what: &str, mut call: impl FnMut() -> F) -> T {
+pub async fn retry<T, F: Future<Output = Result<T, Status>>>(
+    what: &str,
+    mut call: impl FnMut() -> F,
+) -> T {
     let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     loop {
         match call().await {
@@ -200,15 +222,16 @@ pub async fn wait_equal(cluster: &Cluster, which: &[usize]) {
         let revision = reached.load(Ordering::Relaxed);
         let mut seen = Vec::new();
         for client in &clients {
-            let hash = match client.maintenance.clone().hash_kv(pb::HashKvRequest { revision }).await {
-                Ok(answer) => answer.into_inner().hash,
-                Err(status) => {
-                    if status.message().contains("compacted") {
-                        reached.store(0, Ordering::Relaxed);
+            let hash =
+                match client.maintenance.clone().hash_kv(pb::HashKvRequest { revision }).await {
+                    Ok(answer) => answer.into_inner().hash,
+                    Err(status) => {
+                        if status.message().contains("compacted") {
+                            reached.store(0, Ordering::Relaxed);
+                        }
+                        return None;
                     }
-                    return None;
-                }
-            };
+                };
             seen.push((members(client).await.ok()?, hash));
         }
         seen.windows(2).all(|pair| pair[0] == pair[1]).then_some(())

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 const MAX_LATENCY: Duration = Duration::from_secs(5);
 
 async fn overview(cluster: &Cluster, member: usize) -> OverviewResponse {
-    let mut client = InspectClient::new(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
+    let mut client =
+        InspectClient::new(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
     let begin = Instant::now();
     let answer = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
     assert!(begin.elapsed() < MAX_LATENCY, "it took {:?}", begin.elapsed());
@@ -20,7 +21,11 @@ async fn overview(cluster: &Cluster, member: usize) -> OverviewResponse {
 }
 
 fn of<'a>(overview: &'a OverviewResponse, name: &str) -> &'a MemberState {
-    overview.members.iter().find(|member| member.name == name).unwrap_or_else(|| panic!("no {name} in {overview:?}"))
+    overview
+        .members
+        .iter()
+        .find(|member| member.name == name)
+        .unwrap_or_else(|| panic!("no {name} in {overview:?}"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,16 +38,31 @@ async fn each_member_reports_the_state_of_all() {
     for (asked, name) in names.iter().enumerate() {
         let seen = eventually("all members, with the put", || async {
             let seen = overview(&cluster, asked).await;
-            let are_there = seen.members.iter().all(|member| member.answers && member.applied_index >= applied && member.db_size > 100_000);
+            let are_there = seen.members.iter().all(|member| {
+                member.answers && member.applied_index >= applied && member.db_size > 100_000
+            });
             (seen.members.len() == 3 && are_there).then_some(seen)
         })
         .await;
-        assert_eq!((seen.quota_bytes, seen.revision, &seen.alarms), (1_000_000_000, revision, &Vec::new()));
+        assert_eq!(
+            (seen.quota_bytes, seen.revision, &seen.alarms),
+            (1_000_000_000, revision, &Vec::new())
+        );
         assert_eq!(seen.member_id, of(&seen, name).id);
         assert!(seen.members.iter().any(|member| member.id == seen.leader_id), "{seen:?}");
-        for (member, state) in cluster.members.iter().map(|member| (member, of(&seen, &member.name))) {
-            assert_eq!((&state.client_urls, &state.version[..]), (&vec![member.client_url()], env!("CARGO_PKG_VERSION")));
-            assert!(state.last_index >= state.applied_index && state.db_in_use > 100_000 && !state.is_learner, "{state:?}");
+        for (member, state) in
+            cluster.members.iter().map(|member| (member, of(&seen, &member.name)))
+        {
+            assert_eq!(
+                (&state.client_urls, &state.version[..]),
+                (&vec![member.client_url()], env!("CARGO_PKG_VERSION"))
+            );
+            assert!(
+                state.last_index >= state.applied_index
+                    && state.db_in_use > 100_000
+                    && !state.is_learner,
+                "{state:?}"
+            );
         }
     }
     // One member hangs and one is dead. The third still responds promptly.
@@ -52,14 +72,25 @@ async fn each_member_reports_the_state_of_all() {
         let seen = overview(&cluster, 0).await;
         let [hanging, dead] = [1, 2].map(|member| of(&seen, &names[member]));
         assert!(of(&seen, &names[0]).answers);
-        (!hanging.answers && !dead.answers && hanging.version.is_empty() && dead.db_size == 0 && seen.leader_id == 0).then_some(())
+        (!hanging.answers
+            && !dead.answers
+            && hanging.version.is_empty()
+            && dead.db_size == 0
+            && seen.leader_id == 0)
+            .then_some(())
     })
     .await;
     cluster.resume(1);
     cluster.start(2);
     cluster.wait_all().await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
-    let full = overview(&cluster, 0).await.members.into_iter().find(|member| member.name == names[1]).expect("it is there").id;
+    let full = overview(&cluster, 0)
+        .await
+        .members
+        .into_iter()
+        .find(|member| member.name == names[1])
+        .expect("it is there")
+        .id;
     // Action 1 raises the alarm 1, which is NOSPACE.
     let alarm = AlarmRequest { action: 1, member_id: full, alarm: 1 };
     client.maintenance.clone().alarm(alarm).await.expect("it is raised");

@@ -1,7 +1,9 @@
 //! Peer protocol validation: messages from non-members and faulty peers are rejected and logged,
 //! and the member is unaffected.
 
-use crate::cluster::operator::{QUICK, id_of, retry, add_with_retry, remove_with_retry, leadership, newcomer, wait_equal};
+use crate::cluster::operator::{
+    QUICK, add_with_retry, id_of, leadership, newcomer, remove_with_retry, retry, wait_equal,
+};
 use crate::harness::client::channel;
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually};
@@ -12,8 +14,9 @@ use rusd::pb::etcdserverpb::HashKvRequest;
 use rusd_network::pb::raft_internal_client::RaftInternalClient;
 use rusd_network::pb::snapshot_part::Part;
 use rusd_network::pb::{
-    AppendRequest, Entry, ForwardRequest, ForwardedProposal, PingRequest, Refusal, SnapshotChunk, SnapshotEnd, SnapshotHead, SnapshotPart,
-    SnapshotPosition, SnapshotProgressRequest, Vote, VoteRequest,
+    AppendRequest, Entry, ForwardRequest, ForwardedProposal, PingRequest, Refusal, SnapshotChunk,
+    SnapshotEnd, SnapshotHead, SnapshotPart, SnapshotPosition, SnapshotProgressRequest, Vote,
+    VoteRequest,
 };
 use rusd_network::{Caller, caller};
 use rusd_storage::command::state::{LogPosition, Membership, Node, StoredMembership, Voters};
@@ -65,7 +68,10 @@ impl FakePeer {
     }
 
     /// Sends the parts of a snapshot as the stream yields them.
-    pub async fn snapshot_stream(&self, parts: impl Stream<Item = Option<Part>> + Send + 'static) -> Result<(), Status> {
+    pub async fn snapshot_stream(
+        &self,
+        parts: impl Stream<Item = Option<Part>> + Send + 'static,
+    ) -> Result<(), Status> {
         let parts = parts.map(|part| SnapshotPart { part });
         self.client.clone().install_snapshot(self.request(parts)).await.map(drop)
     }
@@ -83,7 +89,11 @@ async fn forward(fake_peer: &FakePeer, term: u64) -> Option<Refusal> {
     forward_command(fake_peer, term, Some(proposal::Command::Put(put))).await
 }
 
-async fn forward_command(fake_peer: &FakePeer, term: u64, command: Option<proposal::Command>) -> Option<Refusal> {
+async fn forward_command(
+    fake_peer: &FakePeer,
+    term: u64,
+    command: Option<proposal::Command>,
+) -> Option<Refusal> {
     let proposal = Proposal { origin: 1, sequence: 1, term, command, ..Proposal::default() };
     forward_bytes(fake_peer, term, proposal.encode_to_vec().into()).await
 }
@@ -91,7 +101,8 @@ async fn forward_command(fake_peer: &FakePeer, term: u64, command: Option<propos
 async fn forward_bytes(fake_peer: &FakePeer, term: u64, proposal: Bytes) -> Option<Refusal> {
     let proposals = vec![ForwardedProposal { sequence: 1, proposal, term }];
     let request = fake_peer.request(stream::iter([ForwardRequest { proposals }]));
-    let mut answers = fake_peer.client.clone().forward(request).await.expect("a stream").into_inner();
+    let mut answers =
+        fake_peer.client.clone().forward(request).await.expect("a stream").into_inner();
     let answer = answers.message().await.expect("no failure")?;
     Some(answer.refusals[0].refusal())
 }
@@ -103,12 +114,17 @@ async fn forward_bytes(fake_peer: &FakePeer, term: u64, proposal: Bytes) -> Opti
 async fn a_forwarded_write_of_another_term_is_rejected() {
     let (mut cluster, revision, before) = running().await;
     let fake_peer_to = |cluster: &Cluster, leader: usize| {
-        let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
+        let client =
+            RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
         FakePeer { client, caller: identity(cluster, (leader + 1) % 3) }
     };
     let (leader, term) = leadership(&cluster).await;
     for other in [0, term - 1, term + 1] {
-        assert_eq!(forward(&fake_peer_to(&cluster, leader), other).await, Some(Refusal::NotLeader), "term {other} of {term}");
+        assert_eq!(
+            forward(&fake_peer_to(&cluster, leader), other).await,
+            Some(Refusal::NotLeader),
+            "term {other} of {term}"
+        );
     }
     unharmed(&mut cluster, revision, &before).await;
     loop {
@@ -119,7 +135,11 @@ async fn a_forwarded_write_of_another_term_is_rejected() {
             return;
         }
         // It may only be refused or lost if the leader was deposed in between.
-        assert_ne!(leadership(&cluster).await, (leader, term), "its own term is taken: {refused:?}, {read:?}");
+        assert_ne!(
+            leadership(&cluster).await,
+            (leader, term),
+            "its own term is taken: {refused:?}, {read:?}"
+        );
     }
 }
 
@@ -128,11 +148,13 @@ async fn a_forwarded_write_of_another_term_is_rejected() {
 async fn invalid_forwarded_proposals_are_rejected() {
     let (mut cluster, revision, before) = running().await;
     let (leader, term) = leadership(&cluster).await;
-    let client = RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
+    let client =
+        RaftInternalClient::new(channel(&cluster.members[leader].peer_url(), TEST_TIMEOUT));
     let fake_peer = FakePeer { client, caller: identity(&cluster, (leader + 1) % 3) };
     let nothing = Txn { success: vec![Operation { operation: None }], ..Txn::default() };
     // This command would change the member record but not the voters.
-    let alone = ChangeMember { change: Some(change_member::Change::Remove(fake_peer.caller.member_id)) };
+    let alone =
+        ChangeMember { change: Some(change_member::Change::Remove(fake_peer.caller.member_id)) };
     let refused = [
         forward_bytes(&fake_peer, term, Bytes::from_static(b"\x01garbage")).await,
         forward_bytes(&fake_peer, term, Bytes::new()).await,
@@ -146,14 +168,18 @@ async fn invalid_forwarded_proposals_are_rejected() {
 
 /// Member id, cluster id and data dir id, as the member has stored them.
 fn identity(cluster: &Cluster, member: usize) -> Caller {
-    let text = std::fs::read(cluster.members[member].data_dir.join("member/identity.json")).expect("it has one");
+    let text = std::fs::read(cluster.members[member].data_dir.join("member/identity.json"))
+        .expect("it has one");
     let stored: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
-    let number = |name: &str| stored["identity"][name].as_u64().unwrap_or_else(|| panic!("{name} in {stored}"));
+    let number = |name: &str| {
+        stored["identity"][name].as_u64().unwrap_or_else(|| panic!("{name} in {stored}"))
+    };
     Caller::new(number("cluster_id"), number("member_id"), number("data_dir_id"))
 }
 
 pub fn peer(cluster: &Cluster) -> FakePeer {
-    let client = RaftInternalClient::new(channel(&cluster.members[VICTIM].peer_url(), TEST_TIMEOUT));
+    let client =
+        RaftInternalClient::new(channel(&cluster.members[VICTIM].peer_url(), TEST_TIMEOUT));
     FakePeer { client, caller: identity(cluster, 1) }
 }
 
@@ -162,7 +188,8 @@ async fn hashes(cluster: &Cluster, revision: i64) -> Vec<u32> {
     let mut hashes = Vec::new();
     for member in 0..cluster.len().min(3) {
         let client = cluster.client(member);
-        let hash = || async { client.maintenance.clone().hash_kv(HashKvRequest { revision }).await };
+        let hash =
+            || async { client.maintenance.clone().hash_kv(HashKvRequest { revision }).await };
         hashes.push(retry("a hash", hash).await.into_inner().hash);
     }
     hashes
@@ -210,18 +237,44 @@ async fn non_members_are_rejected() {
     let me = honest.caller;
     let victim = id_of(&cluster, VICTIM, VICTIM).await;
     let cases = [
-        ("OtherCluster", "etcdserver: cluster ID mismatch", Caller { cluster_id: 1, member_id: 0xa1, ..me }),
-        ("OtherVersion", "no peer protocol version in common", Caller { version: 9, oldest_version: 8, member_id: 0xa2, ..me }),
+        (
+            "OtherCluster",
+            "etcdserver: cluster ID mismatch",
+            Caller { cluster_id: 1, member_id: 0xa1, ..me },
+        ),
+        (
+            "OtherVersion",
+            "no peer protocol version in common",
+            Caller { version: 9, oldest_version: 8, member_id: 0xa2, ..me },
+        ),
         ("Stranger", "not a member of this cluster", Caller { member_id: 0xa3, ..me }),
-        ("WrongTarget", "the call was meant for another member", Caller { member_id: 0xa4, target_id: victim ^ 1, ..me }),
-        ("Removed", "the member has been permanently removed from the cluster", Caller { member_id: removed, ..me }),
-        ("Wiped", "this member's data dir is not the one it joined with", Caller { data_dir_id: me.data_dir_id ^ 1, ..me }),
+        (
+            "WrongTarget",
+            "the call was meant for another member",
+            Caller { member_id: 0xa4, target_id: victim ^ 1, ..me },
+        ),
+        (
+            "Removed",
+            "the member has been permanently removed from the cluster",
+            Caller { member_id: removed, ..me },
+        ),
+        (
+            "Wiped",
+            "this member's data dir is not the one it joined with",
+            Caller { data_dir_id: me.data_dir_id ^ 1, ..me },
+        ),
     ];
     for (verdict, message, caller) in cases {
         let fake_peer = honest.as_if(caller);
         let answers = [
             fake_peer.ping().await,
-            fake_peer.vote(VoteRequest { vote: Some(false_vote(&me)), last: Some(position(u64::MAX - 1)), leadership_transfer: true }).await,
+            fake_peer
+                .vote(VoteRequest {
+                    vote: Some(false_vote(&me)),
+                    last: Some(position(u64::MAX - 1)),
+                    leadership_transfer: true,
+                })
+                .await,
             fake_peer.heartbeat(append(&me, vec![])).await,
             fake_peer.append(append(&me, vec![])).await.map(drop),
             fake_peer.snapshot(vec![Some(Part::Head(head(&me)))]).await,
@@ -229,15 +282,27 @@ async fn non_members_are_rejected() {
         ];
         for answer in answers {
             let status = answer.expect_err(verdict);
-            assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, message), "{verdict}");
+            assert_eq!(
+                (status.code(), status.message()),
+                (Code::FailedPrecondition, message),
+                "{verdict}"
+            );
         }
-        let (field, id) = (format!("\"verdict\":\"{verdict}\""), format!("\"peer\":\"{:x}\"", caller.member_id));
-        let is_logged = |log: String| log.lines().any(|line| line.contains(&field) && line.contains(&id)).then_some(());
-        eventually(&format!("a line about {verdict}"), || async { is_logged(cluster.log(VICTIM)) }).await;
+        let (field, id) =
+            (format!("\"verdict\":\"{verdict}\""), format!("\"peer\":\"{:x}\"", caller.member_id));
+        let is_logged = |log: String| {
+            log.lines().any(|line| line.contains(&field) && line.contains(&id)).then_some(())
+        };
+        eventually(&format!("a line about {verdict}"), || async { is_logged(cluster.log(VICTIM)) })
+            .await;
     }
-    let status = honest.client.clone().ping(PingRequest {}).await.expect_err("it doesn't say who it is");
+    let status =
+        honest.client.clone().ping(PingRequest {}).await.expect_err("it doesn't say who it is");
     assert_eq!(status.code(), Code::Unauthenticated);
-    eventually("a line", || async { cluster.log(VICTIM).contains("without an identity header").then_some(()) }).await;
+    eventually("a line", || async {
+        cluster.log(VICTIM).contains("without an identity header").then_some(())
+    })
+    .await;
     unharmed(&mut cluster, revision, &before).await;
 }
 
@@ -250,7 +315,13 @@ pub fn false_vote(from: &Caller) -> Vote {
 }
 
 fn append(from: &Caller, entries: Vec<Entry>) -> AppendRequest {
-    AppendRequest { vote: Some(false_vote(from)), previous: Some(position(5)), entries, committed: None, acknowledged: None }
+    AppendRequest {
+        vote: Some(false_vote(from)),
+        previous: Some(position(5)),
+        entries,
+        committed: None,
+        acknowledged: None,
+    }
 }
 
 fn entry(at: LogPosition) -> Entry {
@@ -273,23 +344,41 @@ async fn malformed_appends_are_refused() {
         ("entries are not contiguous", append(&me, vec![entry(older)])),
         (
             "log position out of range",
-            AppendRequest { previous: Some(position(u64::MAX)), ..append(&me, vec![entry(position(0))]) },
+            AppendRequest {
+                previous: Some(position(u64::MAX)),
+                ..append(&me, vec![entry(position(0))])
+            },
         ),
         (
             "sender is not a leader",
-            AppendRequest { vote: Some(Vote { committed: false, ..false_vote(&me) }), ..append(&me, vec![]) },
+            AppendRequest {
+                vote: Some(Vote { committed: false, ..false_vote(&me) }),
+                ..append(&me, vec![])
+            },
         ),
         ("entry term is greater than the leader's", append(&me, vec![entry(newer)])),
-        ("an inconsistent membership", append(&me, vec![Entry { membership: Some(inconsistent), ..entry(position(6)) }])),
+        (
+            "an inconsistent membership",
+            append(&me, vec![Entry { membership: Some(inconsistent), ..entry(position(6)) }]),
+        ),
     ];
     for (why, message) in cases {
         let status = fake_peer.heartbeat(message.clone()).await.expect_err(why);
-        assert_eq!((status.code(), status.message()), (Code::InvalidArgument, format!("malformed peer message: {why}").as_str()));
-        assert!(!fake_peer.append(message).await.unwrap_or(false), "{why}: a stream of it was answered");
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::InvalidArgument, format!("malformed peer message: {why}").as_str())
+        );
+        assert!(
+            !fake_peer.append(message).await.unwrap_or(false),
+            "{why}: a stream of it was answered"
+        );
         let line = format!("closed an append stream: malformed peer message: {why}");
         eventually(&line, || async { cluster.log(VICTIM).contains(&line).then_some(()) }).await;
     }
-    eventually("a line", || async { cluster.log(VICTIM).contains("rejected a heartbeat: malformed").then_some(()) }).await;
+    eventually("a line", || async {
+        cluster.log(VICTIM).contains("rejected a heartbeat: malformed").then_some(())
+    })
+    .await;
     let status = fake_peer.vote(VoteRequest::default()).await.expect_err("no vote");
     assert_eq!(status.code(), Code::InvalidArgument);
     unharmed(&mut cluster, revision, &before).await;
@@ -297,9 +386,16 @@ async fn malformed_appends_are_refused() {
 
 pub fn head(from: &Caller) -> SnapshotHead {
     let (ids, id) = (vec![from.member_id], from.member_id);
-    let membership = Membership { configs: vec![Voters { ids }], nodes: vec![Node { id, peer_urls: vec![] }] };
-    let membership = StoredMembership { log_position: Some(position(1)), membership: Some(membership) };
-    SnapshotHead { vote: Some(false_vote(from)), last: Some(position(1000)), membership: Some(membership), ..Default::default() }
+    let membership =
+        Membership { configs: vec![Voters { ids }], nodes: vec![Node { id, peer_urls: vec![] }] };
+    let membership =
+        StoredMembership { log_position: Some(position(1)), membership: Some(membership) };
+    SnapshotHead {
+        vote: Some(false_vote(from)),
+        last: Some(position(1000)),
+        membership: Some(membership),
+        ..Default::default()
+    }
 }
 
 /// A snapshot chunk whose own checksum is right.
@@ -315,7 +411,8 @@ pub fn crc32c(data: &[u8]) -> u32 {
 
 /// A chunk of kind 1: a position, the checksum of an image, and the image.
 pub fn image(bytes: &[u8], checksum: u32) -> Vec<u8> {
-    [&[1][..], &FALSE_TERM.to_le_bytes(), &1000_u64.to_le_bytes(), &checksum.to_le_bytes(), bytes].concat()
+    [&[1][..], &FALSE_TERM.to_le_bytes(), &1000_u64.to_le_bytes(), &checksum.to_le_bytes(), bytes]
+        .concat()
 }
 
 fn end(chunks: u64, bytes: usize) -> Option<Part> {
@@ -334,8 +431,16 @@ async fn malformed_snapshots_are_refused() {
     let cases = [
         (Code::InvalidArgument, "must begin with its header", vec![]),
         (Code::InvalidArgument, "must begin with its header", vec![end(0, 0)]),
-        (Code::InvalidArgument, "no vote", vec![Some(Part::Head(SnapshotHead { vote: None, ..head(&me) }))]),
-        (Code::ResourceExhausted, "free some space", vec![Some(Part::Head(SnapshotHead { bytes: u64::MAX, ..head(&me) }))]),
+        (
+            Code::InvalidArgument,
+            "no vote",
+            vec![Some(Part::Head(SnapshotHead { vote: None, ..head(&me) }))],
+        ),
+        (
+            Code::ResourceExhausted,
+            "free some space",
+            vec![Some(Part::Head(SnapshotHead { bytes: u64::MAX, ..head(&me) }))],
+        ),
         (Code::Aborted, "ended early", vec![begin()]),
         (Code::InvalidArgument, "an unknown snapshot part", vec![begin(), None]),
         (Code::InvalidArgument, "out of order", vec![begin(), begin()]),
@@ -346,7 +451,11 @@ async fn malformed_snapshots_are_refused() {
         (Code::Internal, "image", vec![begin(), chunk(image(b"xyz", 1))]),
         (Code::Internal, "image", vec![begin(), chunk(nonsense)]),
         (Code::Internal, "frame", vec![begin(), chunk(empty.clone()), chunk(vec![2; 100])]),
-        (Code::Internal, "end of the snapshot", vec![begin(), chunk(empty.clone()), chunk(vec![3; 17])]),
+        (
+            Code::Internal,
+            "end of the snapshot",
+            vec![begin(), chunk(empty.clone()), chunk(vec![3; 17])],
+        ),
         (Code::Internal, "end of the snapshot", vec![begin(), end(0, 0)]),
         (Code::Internal, "end of the snapshot", vec![begin(), chunk(empty.clone()), end(1, size)]),
         (Code::Aborted, "ended early", vec![begin(), chunk(empty)]),
@@ -355,6 +464,9 @@ async fn malformed_snapshots_are_refused() {
         let status = fake_peer.snapshot(parts).await.expect_err(why);
         assert!(status.code() == code && status.message().contains(why), "{why}: {status}");
     }
-    eventually("a line", || async { cluster.log(VICTIM).contains("refused a snapshot: ").then_some(()) }).await;
+    eventually("a line", || async {
+        cluster.log(VICTIM).contains("refused a snapshot: ").then_some(())
+    })
+    .await;
     unharmed(&mut cluster, revision, &before).await;
 }

@@ -1,7 +1,8 @@
 //! Member removal: it is permanent, and the others don't wait for the removed member.
 
 use crate::cluster::operator::{
-    self, CALM, QUICK, add, grow, id_of, retry, add_with_retry, remove_with_retry, members, newcomer, remove, start_joining, wait_equal,
+    self, CALM, QUICK, add, add_with_retry, grow, id_of, members, newcomer, remove,
+    remove_with_retry, retry, start_joining, wait_equal,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::cluster::Cluster;
@@ -16,7 +17,11 @@ async fn must_leave(cluster: &mut Cluster, member: usize) -> Duration {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     assert_eq!(status.code(), Some(0), "{log}");
-    assert!(log.contains(REMOVED_MESSAGE) && log.contains("data-dir used by this member must be removed"), "{log}");
+    assert!(
+        log.contains(REMOVED_MESSAGE)
+            && log.contains("data-dir used by this member must be removed"),
+        "{log}"
+    );
     cluster.kill(member);
     begin.elapsed()
 }
@@ -44,7 +49,11 @@ async fn a_removed_member_goes_and_never_returns() {
     let new = add_with_retry(&cluster, rest[0], victim, false).await;
     assert_ne!(new, id);
     cluster.start(victim);
-    assert_eq!(cluster.members[victim].process().wait().await.code(), Some(1), "its old data dir doesn't become the new member's");
+    assert_eq!(
+        cluster.members[victim].process().wait().await.code(),
+        Some(1),
+        "its old data dir doesn't become the new member's"
+    );
     cluster.kill(victim);
     std::fs::remove_dir_all(&cluster.members[victim].data_dir).expect("it was there");
     cluster.members[victim].flags.push("--initial-cluster-state=existing".into());
@@ -92,7 +101,8 @@ async fn an_offline_member_finds_the_new_members() {
     // Its vote counts in the new cluster of three: without the old leader, it and the new
     // member are a quorum.
     cluster.kill(leader);
-    retry("a write without the old leader", || async { cluster.client(away).put("k", "v").await }).await;
+    retry("a write without the old leader", || async { cluster.client(away).put("k", "v").await })
+        .await;
     assert_eq!(cluster.client(new).get("k").await.expect("it reads"), Some(b"v".to_vec()));
 }
 
@@ -105,7 +115,11 @@ async fn removing_the_leader_leaves_no_gap() {
     for size in [3, 2] {
         let leader = cluster.wait_leader().await;
         let id = id_of(&cluster, leader, leader).await;
-        let asked = if size == 3 { leader } else { *left.iter().find(|member| **member != leader).expect("two are left") };
+        let asked = if size == 3 {
+            leader
+        } else {
+            *left.iter().find(|member| **member != leader).expect("two are left")
+        };
         remove(&cluster, asked, id).await.expect("removed");
         must_leave(&mut cluster, leader).await;
         left.retain(|member| *member != leader);
@@ -113,7 +127,11 @@ async fn removing_the_leader_leaves_no_gap() {
     let written = writer.stop().await;
     assert_eq!(written.failed, []);
     println!("{} writes, longest gap {:?}", written.acknowledged.len(), written.gap);
-    assert!(written.gap < Duration::from_secs(5), "an election timeout was waited for: {:?}", written.gap);
+    assert!(
+        written.gap < Duration::from_secs(5),
+        "an election timeout was waited for: {:?}",
+        written.gap
+    );
     written.must_be_at(&cluster.client(left[0])).await;
     assert_eq!(members(&cluster.client(left[0])).await.expect("it lists").len(), 1);
 }
@@ -134,7 +152,10 @@ async fn a_mistyped_member_costs_nothing() {
     cluster.wait_ready(0).await;
     cluster.client(0).put("again", "v").await.expect("a cluster of one");
     let shown = members(&cluster.client(0)).await.expect("it lists");
-    assert!(shown.iter().any(|member| member.id == id && !member.is_learner && member.name.is_empty()), "{shown:?}");
+    assert!(
+        shown.iter().any(|member| member.id == id && !member.is_learner && member.name.is_empty()),
+        "{shown:?}"
+    );
     remove(&cluster, 0, id).await.expect("removed");
     let right = grow(&mut cluster, 0, &QUICK, &[0]).await;
     wait_equal(&cluster, &[0, right]).await;
@@ -142,5 +163,8 @@ async fn a_mistyped_member_costs_nothing() {
     start_joining(&mut cluster, typo, &[0, right]);
     assert_eq!(cluster.members[typo].process().wait().await.code(), Some(1));
     cluster.kill(typo);
-    eventually("a write", || async { operator::members(&cluster.client(0)).await.ok().filter(|members| members.len() == 2) }).await;
+    eventually("a write", || async {
+        operator::members(&cluster.client(0)).await.ok().filter(|members| members.len() == 2)
+    })
+    .await;
 }

@@ -3,7 +3,7 @@
 
 use crate::cluster::operator::{members, newcomer};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::{RunOutput, Process, run};
+use crate::harness::process::{Process, RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, eventually, ports, rusd, tool};
 use std::fs;
 use std::process::Command;
@@ -38,14 +38,19 @@ fn ended(cluster: &Cluster, args: &[&str]) -> RunOutput {
 
 /// Spawns a waiting command, and returns it once it has printed `MAY_START`.
 async fn waiting(cluster: &Cluster, args: &[&str]) -> Process {
-    let process = Process::spawn(command(cluster, args), &cluster.root().join(format!("{}.log", args[0])));
-    eventually("the member may start", || async { process.log().contains(MAY_START).then_some(()) }).await;
+    let process =
+        Process::spawn(command(cluster, args), &cluster.root().join(format!("{}.log", args[0])));
+    eventually("the member may start", || async {
+        process.log().contains(MAY_START).then_some(())
+    })
+    .await;
     process
 }
 
 /// Applies the settings that were printed for a member.
 fn set(cluster: &mut Cluster, member: usize, printed: &str) {
-    let list = printed.split("ETCD_INITIAL_CLUSTER=\"").nth(1).and_then(|rest| rest.split('"').next());
+    let list =
+        printed.split("ETCD_INITIAL_CLUSTER=\"").nth(1).and_then(|rest| rest.split('"').next());
     cluster.initial_cluster = list.unwrap_or_else(|| panic!("no settings: {printed}")).into();
     cluster.members[member].flags.push("--initial-cluster-state=existing".into());
 }
@@ -54,11 +59,17 @@ fn set(cluster: &mut Cluster, member: usize, printed: &str) {
 async fn all_vote(cluster: &Cluster, name: &str) {
     eventually(name, || async {
         let listed = members(&cluster.client(0)).await.ok()?;
-        (listed.len() == cluster.len() && listed.iter().all(|member| !member.is_learner && !member.name.is_empty())).then_some(())
+        (listed.len() == cluster.len()
+            && listed.iter().all(|member| !member.is_learner && !member.name.is_empty()))
+        .then_some(())
     })
     .await;
     for member in 0..cluster.len() {
-        assert_eq!(cluster.client(member).get("kept").await.expect("a read"), Some(b"here".to_vec()), "{name}");
+        assert_eq!(
+            cluster.client(member).get("kept").await.expect("a read"),
+            Some(b"here".to_vec()),
+            "{name}"
+        );
     }
 }
 
@@ -67,8 +78,15 @@ async fn a_dead_member_comes_back_by_one_command() {
     for (mut cluster, name) in both().await {
         let before = members(&cluster.client(0)).await.expect("a list");
         let refused = ended(&cluster, &["replace", "m2"]);
-        assert!(refused.code == Some(1) && refused.stderr.contains("m2 is still running at"), "{name}: {refused:?}");
-        assert_eq!(members(&cluster.client(0)).await.expect("a list"), before, "{name}: nothing was changed");
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains("m2 is still running at"),
+            "{name}: {refused:?}"
+        );
+        assert_eq!(
+            members(&cluster.client(0)).await.expect("a list"),
+            before,
+            "{name}: nothing was changed"
+        );
 
         cluster.kill(2);
         fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
@@ -77,7 +95,10 @@ async fn a_dead_member_comes_back_by_one_command() {
         let by_hand = format!("`rusd add m2 --peer-urls={} ", cluster.members[2].peer_url());
         assert!(replacing.log().contains(&by_hand), "{name}: {}", replacing.log());
         // While the member is down, it reports every few seconds what it waits for.
-        eventually("it says for what it waits", || async { replacing.log().contains("not started yet").then_some(()) }).await;
+        eventually("it says for what it waits", || async {
+            replacing.log().contains("not started yet").then_some(())
+        })
+        .await;
         if name == "etcd" {
             let printed = replacing.log();
             set(&mut cluster, 2, &printed);
@@ -85,11 +106,17 @@ async fn a_dead_member_comes_back_by_one_command() {
         // A rusd member keeps its original flags.
         cluster.start(2);
         let status = replacing.wait().await;
-        assert!(status.success() && replacing.log().contains("m2 has caught up and is a voter"), "{name}: {}", replacing.log());
+        assert!(
+            status.success() && replacing.log().contains("m2 has caught up and is a voter"),
+            "{name}: {}",
+            replacing.log()
+        );
         cluster.wait_ready(2).await;
         all_vote(&cluster, name).await;
         let after = members(&cluster.client(0)).await.expect("a list");
-        let id_of = |members: &[rusd::pb::etcdserverpb::Member]| members.iter().find(|member| member.name == "m2").map(|member| member.id);
+        let id_of = |members: &[rusd::pb::etcdserverpb::Member]| {
+            members.iter().find(|member| member.name == "m2").map(|member| member.id)
+        };
         assert_ne!(id_of(&before), id_of(&after), "{name}: a member id must not be reused");
     }
 }
@@ -106,7 +133,10 @@ async fn a_new_member_comes_by_one_command() {
         cluster.start(member);
         // Running the command again resumes it.
         let again = ended(&cluster, &["add", "m3", &url]);
-        assert!(again.code == Some(0) && again.stderr.contains("m3 has already been added"), "{name}: {again:?}");
+        assert!(
+            again.code == Some(0) && again.stderr.contains("m3 has already been added"),
+            "{name}: {again:?}"
+        );
         assert!(again.stdout.contains("m3 has caught up and is a voter"), "{name}: {again:?}");
         cluster.wait_ready(member).await;
         all_vote(&cluster, name).await;
@@ -118,7 +148,10 @@ async fn a_new_member_comes_by_one_command() {
 async fn an_impossible_replacement_changes_nothing() {
     let mut cluster = Cluster::running(3, &[]).await;
     let refused = ended(&cluster, &["replace", "m7"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("the members are m0, m1, m2"), "{refused:?}");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("the members are m0, m1, m2"),
+        "{refused:?}"
+    );
     let refused = ended(&cluster, &["replace"]);
     assert!(refused.code == Some(2) && refused.stderr.contains("rusd replace NAME"), "{refused:?}");
     let refused = ended(&cluster, &["add", "m2", "--peer-urls=http://127.0.0.1:1"]);
@@ -131,7 +164,10 @@ async fn an_impossible_replacement_changes_nothing() {
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 3, "m2 is still a member");
     cluster.kill(1);
     let refused = ended(&cluster, &["replace", "m2"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("1 of 3 voters reachable, 2 needed"), "{refused:?}");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("1 of 3 voters reachable, 2 needed"),
+        "{refused:?}"
+    );
     cluster.start(1);
     cluster.wait_ready(1).await;
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 3);
@@ -155,6 +191,7 @@ async fn without_metrics_replace_requires_is_down() {
     let replaced = ended(&cluster, &["replace", "m2", "--is-down", "--wait=false"]);
     assert!(replaced.code == Some(0) && replaced.stdout.contains(MAY_START), "{replaced:?}");
     let after = members(&cluster.client(0)).await.expect("a list");
-    let stay = after.iter().filter(|member| before.iter().any(|former| former.id == member.id)).count();
+    let stay =
+        after.iter().filter(|member| before.iter().any(|former| former.id == member.id)).count();
     assert_eq!((after.len(), stay), (3, 2), "{after:?}");
 }

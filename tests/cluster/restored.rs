@@ -16,7 +16,13 @@ fn restore(cluster: &Cluster, member: usize, backup: &Path, more: &[&str]) -> Ru
 }
 
 /// The same, with flags for `restore` itself.
-fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, more: &[&str]) -> RunOutput {
+fn restore_with(
+    cluster: &Cluster,
+    member: usize,
+    own: &[&str],
+    backup: &Path,
+    more: &[&str],
+) -> RunOutput {
     let start = cluster.command(member);
     let mut command = Command::new(rusd());
     command.arg("restore").args(own).arg(backup).args(start.get_args()).args(more);
@@ -27,7 +33,13 @@ fn restore_with(cluster: &Cluster, member: usize, own: &[&str], backup: &Path, m
 /// same cluster.
 fn incarnation(ended: &RunOutput) -> String {
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    ended.stdout.split("history ").nth(1).and_then(|rest| rest.split('.').next()).unwrap_or_else(|| panic!("{ended:?}")).to_owned()
+    ended
+        .stdout
+        .split("history ")
+        .nth(1)
+        .and_then(|rest| rest.split('.').next())
+        .unwrap_or_else(|| panic!("{ended:?}"))
+        .to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +48,8 @@ async fn a_lost_cluster_comes_back_and_stays() {
     let backup = disaster(&mut cluster).await;
     // One member has lost its disk; the others have obsolete data.
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("it was there");
-    let incarnations: Vec<String> = (0..3).map(|member| incarnation(&restore(&cluster, member, &backup, &[]))).collect();
+    let incarnations: Vec<String> =
+        (0..3).map(|member| incarnation(&restore(&cluster, member, &backup, &[]))).collect();
     assert!(incarnations.windows(2).all(|pair| pair[0] == pair[1]), "{incarnations:?}");
     for member in [0, 1] {
         let aside = cluster.members[member].data_dir.join("member.before-restore/identity.json");
@@ -66,13 +79,28 @@ async fn stale_member_lists_create_no_second_cluster() {
     let list = |url: &str| format!("--initial-cluster={},x={url}", cluster.peers());
     let (old, other) = (list("http://127.0.0.1:1"), list("http://127.0.0.1:2"));
     let refused = restore(&cluster, 0, &backup, &[&old]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("the backup has no member x. "), "{refused:?}");
-    let forced = restore_with(&cluster, 0, &["--other-members"], &backup, &[&old, "--force-new-cluster"]);
-    assert!(forced.code == Some(2) && forced.stderr.contains("would remove the others"), "{forced:?}");
-    assert!(!cluster.members[0].data_dir.join("member.before-restore").exists(), "nothing was changed");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("the backup has no member x. "),
+        "{refused:?}"
+    );
+    let forced =
+        restore_with(&cluster, 0, &["--other-members"], &backup, &[&old, "--force-new-cluster"]);
+    assert!(
+        forced.code == Some(2) && forced.stderr.contains("would remove the others"),
+        "{forced:?}"
+    );
+    assert!(
+        !cluster.members[0].data_dir.join("member.before-restore").exists(),
+        "nothing was changed"
+    );
     let meant = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&old]));
     let differs = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&other]));
-    let parts = |output: &str| output.split_once(", cluster ").map(|(history, id)| (history.to_owned(), id.to_owned())).expect("both are said");
+    let parts = |output: &str| {
+        output
+            .split_once(", cluster ")
+            .map(|(history, id)| (history.to_owned(), id.to_owned()))
+            .expect("both are said")
+    };
     let (meant, differs) = (parts(&meant), parts(&differs));
     assert!(meant.0 == differs.0 && meant.1 != differs.1, "{meant:?} {differs:?}");
 }
@@ -84,12 +112,19 @@ async fn backups_of_one_revision_differ_by_their_leases() {
     let mut cluster = Cluster::running(1, &[]).await;
     put(&cluster, 0, "kept").await;
     let first = save(&cluster, "first.db");
-    cluster.client(0).lease.clone().lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 }).await.expect("a lease");
+    cluster
+        .client(0)
+        .lease
+        .clone()
+        .lease_grant(LeaseGrantRequest { id: 77, ttl: 50_000 })
+        .await
+        .expect("a lease");
     let second = save(&cluster, "second.db");
     cluster.kill(0);
     let more = ["--other-members"];
     let list = format!("--initial-cluster={},x=http://127.0.0.1:1", cluster.peers());
-    let incarnation_of = |backup: &Path| incarnation(&restore_with(&cluster, 0, &more, backup, &[&list]));
+    let incarnation_of =
+        |backup: &Path| incarnation(&restore_with(&cluster, 0, &more, backup, &[&list]));
     let (one, other) = (incarnation_of(&first), incarnation_of(&second));
     assert_ne!(one, other);
     assert_eq!(incarnation_of(&first), one);
@@ -107,17 +142,27 @@ async fn nothing_is_changed_that_should_stay() {
     };
     // The member is running.
     let refused = restore(&cluster, 0, &backup, &[]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("in use by another process"), "{refused:?}");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("in use by another process"),
+        "{refused:?}"
+    );
     must_have(&cluster, &[0], &["kept", "since"]).await;
     cluster.kill(0);
     // The flags are another member's, or the file is no backup.
     let url = cluster.members[0].peer_url();
-    let refused = restore(&cluster, 0, &backup, &["--name=x", &format!("--initial-cluster=x={url}")]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("belongs to the member \"m0\""), "{refused:?}");
+    let refused =
+        restore(&cluster, 0, &backup, &["--name=x", &format!("--initial-cluster=x={url}")]);
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("belongs to the member \"m0\""),
+        "{refused:?}"
+    );
     let broken = cluster.root().join("broken.db");
     fs::write(&broken, &fs::read(&backup).expect("it reads")[..9000]).expect("it writes");
     let refused = restore(&cluster, 0, &broken, &[]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("Nothing was changed"), "{refused:?}");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("Nothing was changed"),
+        "{refused:?}"
+    );
     assert_eq!(names(&cluster), ["member"]);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -154,12 +199,19 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     let restore = |cluster: &Cluster, own: &[&str]| restore_with(cluster, 0, own, &backup, &[]);
     let advice = |ended: RunOutput| {
         assert!(ended.code == Some(1) && ended.stderr.contains("Nothing was changed"), "{ended:?}");
-        ended.stderr.split(' ').find(|word| word.starts_with("--bump-revision=")).expect("advice").to_owned()
+        ended
+            .stderr
+            .split(' ')
+            .find(|word| word.starts_with("--bump-revision="))
+            .expect("advice")
+            .to_owned()
     };
     let mut seen = serve(&mut cluster).await;
     let mut must_advance = |now: ResponseHeader| {
         assert!(
-            now.cluster_id == seen.cluster_id && now.revision > seen.revision + 1 && now.raft_term > seen.raft_term,
+            now.cluster_id == seen.cluster_id
+                && now.revision > seen.revision + 1
+                && now.raft_term > seen.raft_term,
             "{seen:?} {now:?}"
         );
         seen = now;
@@ -195,7 +247,10 @@ async fn a_cluster_that_was_restored_with_a_huge_jump_can_grow() {
     let mut cluster = Cluster::running(1, &[]).await;
     let backup = save(&cluster, "backup.db");
     cluster.kill(0);
-    assert_eq!(restore_with(&cluster, 0, &["--bump-revision=1800000000000000"], &backup, &[]).code, Some(0));
+    assert_eq!(
+        restore_with(&cluster, 0, &["--bump-revision=1800000000000000"], &backup, &[]).code,
+        Some(0)
+    );
     cluster.start(0);
     cluster.wait_ready(0).await;
     crate::cluster::operator::grow(&mut cluster, 0, &[], &[0]).await;
@@ -210,13 +265,23 @@ async fn without_a_data_dir_only_an_existing_member_is_restored() {
         let start = cluster.command(0);
         let mut command = Command::new(rusd());
         command.current_dir(cluster.root()).arg("restore").arg(&backup);
-        command.args(start.get_args().filter(|flag| !flag.to_string_lossy().starts_with("--data-dir")));
+        command.args(
+            start.get_args().filter(|flag| !flag.to_string_lossy().starts_with("--data-dir")),
+        );
         run(command, TEST_TIMEOUT)
     };
     let (refused, default) = (restore(), cluster.root().join("m0.etcd"));
-    assert!(refused.code == Some(2) && refused.stderr.contains("neither --data-dir nor ETCD_DATA_DIR"), "{refused:?}");
+    assert!(
+        refused.code == Some(2) && refused.stderr.contains("neither --data-dir nor ETCD_DATA_DIR"),
+        "{refused:?}"
+    );
     assert!(!default.exists());
     fs::rename(&cluster.members[0].data_dir, &default).expect("it was there");
     let done = restore();
-    assert!(done.code == Some(0) && done.stdout.contains("Restored m0 in /") && done.stdout.contains("/m0.etcd at revision"), "{done:?}");
+    assert!(
+        done.code == Some(0)
+            && done.stdout.contains("Restored m0 in /")
+            && done.stdout.contains("/m0.etcd at revision"),
+        "{done:?}"
+    );
 }

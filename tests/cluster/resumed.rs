@@ -3,14 +3,17 @@
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::metrics::value as value_of;
-use crate::cluster::operator::{QUICK, add, id_of, retry, newcomer, start_joining, wait_equal, wait_votes};
+use crate::cluster::operator::{
+    QUICK, add, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
+};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, ports};
 use rusd::pb::etcdserverpb as pb;
 
-const FLAGS: [&str; 5] = [QUICK[0], QUICK[1], QUICK[2], "--snapshot-count=100", "--snapshot-catchup-entries=10"];
+const FLAGS: [&str; 5] =
+    [QUICK[0], QUICK[1], QUICK[2], "--snapshot-count=100", "--snapshot-catchup-entries=10"];
 const KEYS: usize = 1600;
 const VALUE_BYTES: usize = 25_000;
 /// The least number of bytes that a transfer takes.
@@ -34,13 +37,17 @@ async fn fill(cluster: &Cluster) {
     let grant = pb::LeaseGrantRequest { ttl: 3600, id: 7 };
     client.lease.clone().lease_grant(grant).await.expect("a lease");
     for from in (0..KEYS).step_by(16) {
-        let puts = (from..from + 16).map(|number| {
-            let client = client.clone();
-            async move { client.put(format!("big/{number:05}"), value(number)).await.expect("a put") }
-        });
+        let puts =
+            (from..from + 16).map(|number| {
+                let client = client.clone();
+                async move {
+                    client.put(format!("big/{number:05}"), value(number)).await.expect("a put")
+                }
+            });
         futures::future::join_all(puts).await;
     }
-    let leased = pb::PutRequest { key: "leased".into(), value: "v".into(), lease: 7, ..Default::default() };
+    let leased =
+        pb::PutRequest { key: "leased".into(), value: "v".into(), lease: 7, ..Default::default() };
     client.kv.clone().put(leased).await.expect("a put");
     client.put("deleted", "v").await.expect("a put");
     let deletion = pb::DeleteRangeRequest { key: "deleted".into(), ..Default::default() };
@@ -66,12 +73,19 @@ fn installed(cluster: &Cluster, member: usize) -> usize {
 
 /// Waits until a member has continued a transfer this many times.
 async fn wait_resumed(cluster: &Cluster, member: usize, times: usize) {
-    eventually("a resumed transfer", || async { (resumed(cluster, member) >= times).then_some(()) }).await;
+    eventually("a resumed transfer", || async {
+        (resumed(cluster, member) >= times).then_some(())
+    })
+    .await;
 }
 
 async fn has_leased_key(cluster: &Cluster, member: usize) {
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-    let answer = retry("the lease", || async { cluster.client(member).lease.lease_time_to_live(request).await }).await.into_inner();
+    let answer = retry("the lease", || async {
+        cluster.client(member).lease.lease_time_to_live(request).await
+    })
+    .await
+    .into_inner();
     assert_eq!(answer.keys, ["leased"]);
 }
 
@@ -90,8 +104,22 @@ async fn a_joiner_resumes_after_broken_connections() {
     let client = Client::long_timeout(&cluster.members[0].client_url());
     client.put("big/00001", "overwritten").await.expect("a put");
     let deletion = pb::DeleteRangeRequest { key: "big/00002".into(), ..Default::default() };
-    let revision = client.kv.clone().delete_range(deletion).await.expect("a delete").into_inner().header.expect("a header").revision;
-    client.kv.clone().compact(pb::CompactionRequest { revision, physical: false }).await.expect("compacts");
+    let revision = client
+        .kv
+        .clone()
+        .delete_range(deletion)
+        .await
+        .expect("a delete")
+        .into_inner()
+        .header
+        .expect("a header")
+        .revision;
+    client
+        .kv
+        .clone()
+        .compact(pb::CompactionRequest { revision, physical: false })
+        .await
+        .expect("compacts");
     // The hash that a compaction leaves at its own revision is a different one and remembered only
     // until a restart, so the hashes are compared at a later revision.
     client.put("after", "the compaction").await.expect("a put");
@@ -100,7 +128,12 @@ async fn a_joiner_resumes_after_broken_connections() {
     println!("{cuts} cuts, resumed {times} times, {bytes} bytes for a state of {STATE_BYTES}");
     assert!(cuts >= 4 && times >= 4, "{cuts} cuts, resumed {times} times");
     let leader = id_of(&cluster, 0, 0).await;
-    let counted = value_of(&cluster, member, &format!("rusd_network_snapshot_receive_resumed_total{{From=\"{leader:x}\"}}")).await;
+    let counted = value_of(
+        &cluster,
+        member,
+        &format!("rusd_network_snapshot_receive_resumed_total{{From=\"{leader:x}\"}}"),
+    )
+    .await;
     assert_eq!(counted, Some(times as f64));
     assert_eq!(installed(&cluster, member), 1, "log that was needed next is gone");
     assert!(bytes < STATE_BYTES + STATE_BYTES / 2, "{bytes} bytes for a state of {STATE_BYTES}");
@@ -136,7 +169,12 @@ async fn a_member_killed_in_a_resumed_transfer_starts_again() {
         cluster.start(member);
         wait_resumed(&cluster, member, 1 + round).await;
         cluster.kill(member);
-        assert!(std::fs::read_dir(cluster.members[member].data_dir.join("member")).expect("it was there").count() > 0);
+        assert!(
+            std::fs::read_dir(cluster.members[member].data_dir.join("member"))
+                .expect("it was there")
+                .count()
+                > 0
+        );
     }
     cluster.start(member);
     cluster.wait_ready(member).await;

@@ -7,7 +7,8 @@ use crate::harness::process::{RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, request_op,
 };
 use rusd::pb::inspect::{PrefixesRequest, inspect_client::InspectClient};
 use serde_json::Value;
@@ -32,14 +33,19 @@ async fn fill(client: &Client, prefix: &str, count: usize, value: usize) {
             value: vec![b'v'; value].into(),
             ..Default::default()
         };
-        let success = some.iter().map(|number| RequestOp { request: Some(request_op::Request::RequestPut(put(number))) }).collect();
+        let success = some
+            .iter()
+            .map(|number| RequestOp { request: Some(request_op::Request::RequestPut(put(number))) })
+            .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
 }
 
 fn row<'a>(top: &'a Value, list: &str, field: &str, name: &str) -> &'a Value {
     let rows = top[list].as_array().expect("a list");
-    rows.iter().find(|row| row[field] == name).unwrap_or_else(|| panic!("{name} isn't there: {top:#}"))
+    rows.iter()
+        .find(|row| row[field] == name)
+        .unwrap_or_else(|| panic!("{name} isn't there: {top:#}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +61,11 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     }
     // Put a watcher on every member, since any may be queried.
     let mut watches = Vec::new();
-    let create = WatchCreateRequest { key: "/registry/nodes/".into(), range_end: "/registry/nodes0".into(), ..Default::default() };
+    let create = WatchCreateRequest {
+        key: "/registry/nodes/".into(),
+        range_end: "/registry/nodes0".into(),
+        ..Default::default()
+    };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     for member in &cluster.members {
         let requests = tokio_stream::once(request.clone()).chain(tokio_stream::pending());
@@ -66,7 +76,9 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     }
     let seen = eventually("all members with all keys", || async {
         let top = top(&cluster, &[]);
-        (top["members"].as_array()?.iter().all(|member| member["behind_entries"] == 0) && top["keys"]["keys"] == 3520).then_some(top)
+        (top["members"].as_array()?.iter().all(|member| member["behind_entries"] == 0)
+            && top["keys"]["keys"] == 3520)
+            .then_some(top)
     })
     .await;
     assert_eq!(seen["members"].as_array().map(Vec::len), Some(3), "{seen:#}");
@@ -78,13 +90,22 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     );
     let bytes = |keys: u64, name: &str, value: u64| keys * (name.len() as u64 + 5 + value);
     let pods = row(&seen, "prefixes", "prefix", "/registry/pods/default/");
-    assert_eq!((&pods["keys"], &pods["bytes"]), (&3000.into(), &bytes(3000, "/registry/pods/default/", 500).into()), "{seen:#}");
+    assert_eq!(
+        (&pods["keys"], &pods["bytes"]),
+        (&3000.into(), &bytes(3000, "/registry/pods/default/", 500).into()),
+        "{seen:#}"
+    );
     assert_eq!(pods["history"], pods["bytes"]);
     assert_eq!(row(&seen, "prefixes", "prefix", "/registry/nodes/")["watchers"], 1, "{seen:#}");
     assert_eq!(pods["watchers"], 0, "{seen:#}");
     // Compacted revisions stop counting once they are garbage-collected.
     let newest = seen["revision"].as_i64().expect("a revision");
-    client.kv.clone().compact(CompactionRequest { revision: newest, physical: true }).await.expect("compacted");
+    client
+        .kv
+        .clone()
+        .compact(CompactionRequest { revision: newest, physical: true })
+        .await
+        .expect("compacted");
     let first = eventually("a smaller history", || async {
         let first = top(&cluster, &["/registry/"])["prefixes"][0].clone();
         (first["prefix"] == "/registry/pods/default/").then_some(first)
@@ -93,10 +114,19 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     assert_eq!(first["keys"], 3000);
     // One level down there are too many keys to list individually.
     let deeper = top(&cluster, &["/registry/pods/default/"]);
-    let keys = deeper["prefixes"].as_array().expect("a list").iter().map(|row| row["keys"].as_u64().expect("a number"));
+    let keys = deeper["prefixes"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|row| row["keys"].as_u64().expect("a number"));
     assert_eq!((keys.sum::<u64>(), &deeper["keys"]["keys"]), (3000, &3000.into()), "{deeper:#}");
     let text = run_top(&cluster, &["--sort=writes"]).stdout;
-    assert!(text.contains("WITH HISTORY") && text.contains("/registry/nodes/*") && text.contains("127.0.0.1"), "{text}");
+    assert!(
+        text.contains("WITH HISTORY")
+            && text.contains("/registry/nodes/*")
+            && text.contains("127.0.0.1"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,18 +141,29 @@ async fn writes_and_their_client_are_seen() {
     let seen = eventually("writes", || async {
         let top = top(&cluster, &["--sort=writes"]);
         let has_several = top["clients"][0]["written_bytes"].as_u64()? > 200;
-        (top["prefixes"][0]["changes_per_second"].as_f64()? > 1.0 && top["clients"][0]["writes_per_second"].as_f64()? > 1.0 && has_several)
+        (top["prefixes"][0]["changes_per_second"].as_f64()? > 1.0
+            && top["clients"][0]["writes_per_second"].as_f64()? > 1.0
+            && has_several)
             .then_some(top)
     })
     .await;
     writes.abort();
     assert_eq!(seen["clients"][0]["client"], "127.0.0.1", "{seen:#}");
-    assert!(seen["prefixes"][0]["prefix"].as_str().is_some_and(|prefix| prefix.starts_with("/busy/")), "{seen:#}");
+    assert!(
+        seen["prefixes"][0]["prefix"].as_str().is_some_and(|prefix| prefix.starts_with("/busy/")),
+        "{seen:#}"
+    );
     assert_eq!(seen["clients"][0]["asks_for"], serde_json::json!(["Put /busy/*"]), "{seen:#}");
     assert_eq!(top(&cluster, &["/other/"])["clients"][0]["asks_for"], serde_json::json!([]));
     let slow = seen["slow_calls"].as_array().expect("a list");
-    let put = slow.iter().find(|call| call["method"] == "Put").unwrap_or_else(|| panic!("a slow put: {seen:#}"));
-    assert!(put["content"].as_str().is_some_and(|content| content.starts_with("key:\"/busy/")), "{put}");
+    let put = slow
+        .iter()
+        .find(|call| call["method"] == "Put")
+        .unwrap_or_else(|| panic!("a slow put: {seen:#}"));
+    assert!(
+        put["content"].as_str().is_some_and(|content| content.starts_with("key:\"/busy/")),
+        "{put}"
+    );
 }
 
 /// A prefix deletion is one revision among many, and must not skew the estimate for the others.
@@ -133,15 +174,25 @@ async fn a_large_deletion_hides_no_writes() {
     fill(&client, "/big/", 5000, 1).await;
     let long = format!("/big/{}", "k".repeat(2000));
     fill(&client, &long, 3000, 1).await;
-    let prefix = DeleteRangeRequest { key: "/big/".into(), range_end: "/big0".into(), ..Default::default() };
+    let prefix =
+        DeleteRangeRequest { key: "/big/".into(), range_end: "/big0".into(), ..Default::default() };
     client.kv.clone().delete_range(prefix).await.expect("a deletion");
-    let mut inspect = InspectClient::connect(cluster.members[0].client_url()).await.expect("a connection");
+    let mut inspect =
+        InspectClient::connect(cluster.members[0].client_url()).await.expect("a connection");
     let (big, hot) = loop {
         for _ in 0..100 {
             client.put("/hot/key", "x").await.expect("a put");
         }
-        let answer = inspect.prefixes(PrefixesRequest::default()).await.expect("an answer").into_inner();
-        let changes = |name: &[u8]| answer.parts.iter().filter(|part| part.name.starts_with(name)).map(|part| part.changes).sum::<u64>();
+        let answer =
+            inspect.prefixes(PrefixesRequest::default()).await.expect("an answer").into_inner();
+        let changes = |name: &[u8]| {
+            answer
+                .parts
+                .iter()
+                .filter(|part| part.name.starts_with(name))
+                .map(|part| part.changes)
+                .sum::<u64>()
+        };
         if let seen @ ((1.., _) | (_, 1..)) = (changes(b"/big/"), changes(b"/hot/")) {
             break seen;
         }
@@ -169,9 +220,19 @@ async fn users_see_what_they_may_read() {
         let ended = cluster.etcdctl(&args.split(' ').collect::<Vec<_>>());
         assert_eq!(ended.code, Some(0), "{args}: {}", ended.stderr);
     }
-    for (user, prefix, keys) in [("root", "", 20), ("ann", "/app/", 10), ("ann", "", 0), ("ann", "/", 0), ("ann", "/secret/", 0)] {
+    for (user, prefix, keys) in [
+        ("root", "", 20),
+        ("ann", "/app/", 10),
+        ("ann", "", 0),
+        ("ann", "/", 0),
+        ("ann", "/secret/", 0),
+    ] {
         let seen = top(&cluster, &[&format!("--user={user}:pw"), prefix]);
-        assert_eq!(seen["keys"]["keys"].as_u64().unwrap_or_default(), keys, "{user}, {prefix}: {seen:#}");
+        assert_eq!(
+            seen["keys"]["keys"].as_u64().unwrap_or_default(),
+            keys,
+            "{user}, {prefix}: {seen:#}"
+        );
         assert_eq!(seen["clients"] != Value::Array(Vec::new()), user == "root", "{seen:#}");
         assert!(user == "root" || !seen.to_string().contains("/secret/"), "{seen:#}");
         assert!(keys > 0 || seen["notes"].to_string().contains("permission denied"), "{seen:#}");
@@ -183,7 +244,11 @@ async fn top_shows_the_members_of_an_etcd() {
     let [(cluster, _), _] = both().await;
     let seen = top(&cluster, &[]);
     let member = &seen["members"][0];
-    assert_eq!((&member["role"], &member["behind_entries"]), (&"leader".into(), &0.into()), "{seen:#}");
+    assert_eq!(
+        (&member["role"], &member["behind_entries"]),
+        (&"leader".into(), &0.into()),
+        "{seen:#}"
+    );
     assert!(member["answer_millis"].is_f64() && member["calls_per_second"].is_f64(), "{seen:#}");
     assert!(seen["notes"].to_string().contains("not supported by etcd members"), "{seen:#}");
     let ended = run_top(&cluster, &["--sort=name"]);
@@ -195,11 +260,22 @@ async fn top_shows_the_members_of_an_etcd() {
 async fn the_terminal_is_restored() {
     let cluster = Cluster::running(1, &[]).await;
     cluster.client(0).put("/config/\x1b[2J", "x").await.expect("a put");
-    let args = format!("stty rows 30 cols 120; {} top --interval=200ms --endpoints={}", rusd().display(), cluster.endpoints().join(","));
+    let args = format!(
+        "stty rows 30 cols 120; {} top --interval=200ms --endpoints={}",
+        rusd().display(),
+        cluster.endpoints().join(",")
+    );
     let mut terminal = Command::new("script");
-    terminal.args(["-qefc", &args, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let Ok(mut child) = terminal.spawn() else { return skipped("rusd top on a terminal", "there is no script of util-linux") };
-    let (mut typed, mut shown) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+    terminal
+        .args(["-qefc", &args, "/dev/null"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let Ok(mut child) = terminal.spawn() else {
+        return skipped("rusd top on a terminal", "there is no script of util-linux");
+    };
+    let (mut typed, mut shown) =
+        (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
     let watching = tokio::task::spawn_blocking(move || {
         let (mut all, mut part, mut is_asked) = (Vec::new(), [0; 4096], false);
         while let Ok(count @ 1..) = shown.read(&mut part) {
@@ -217,5 +293,10 @@ async fn the_terminal_is_restored() {
     }
     let shown = ended.expect("it ends").expect("no panic");
     assert!(child.wait().expect("it ends").success(), "{shown:?}");
-    assert!(shown.contains("\x1b[?1049h") && shown.trim_end().ends_with("\x1b[?1049l") && !shown.contains("\x1b[2J"), "{shown:?}");
+    assert!(
+        shown.contains("\x1b[?1049h")
+            && shown.trim_end().ends_with("\x1b[?1049l")
+            && !shown.contains("\x1b[2J"),
+        "{shown:?}"
+    );
 }

@@ -6,8 +6,8 @@ use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, tool};
 use rusd::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    request_op,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use rusd::pb::mvccpb::KeyValue;
 use serde_json::Value;
@@ -40,28 +40,53 @@ pub fn json_lines(ended: &RunOutput) -> Vec<Value> {
 }
 
 async fn all(client: &Client, prefix: &str) -> Vec<KeyValue> {
-    let end = [&prefix.as_bytes()[..prefix.len() - 1], &[prefix.as_bytes()[prefix.len() - 1] + 1]].concat();
-    let request = RangeRequest { key: prefix.to_owned().into(), range_end: end.into(), ..Default::default() };
+    let end = [&prefix.as_bytes()[..prefix.len() - 1], &[prefix.as_bytes()[prefix.len() - 1] + 1]]
+        .concat();
+    let request =
+        RangeRequest { key: prefix.to_owned().into(), range_end: end.into(), ..Default::default() };
     client.kv.clone().range(request).await.expect("a range").into_inner().kvs
 }
 
 async fn texts(client: &Client, prefix: &str) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    all(client, prefix).await.iter().map(|kv| format!("{}={}", text(&kv.key), text(&kv.value))).collect()
+    all(client, prefix)
+        .await
+        .iter()
+        .map(|kv| format!("{}={}", text(&kv.key), text(&kv.value)))
+        .collect()
 }
 
 pub async fn delete(client: &Client, prefix: &str) {
     let keys: Vec<_> = all(client, prefix).await.into_iter().map(|kv| kv.key).collect();
     for some in keys.chunks(100) {
-        let delete = |key: &bytes::Bytes| DeleteRangeRequest { key: key.clone(), ..Default::default() };
-        let success = some.iter().map(|key| RequestOp { request: Some(request_op::Request::RequestDeleteRange(delete(key))) }).collect();
+        let delete =
+            |key: &bytes::Bytes| DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        let success = some
+            .iter()
+            .map(|key| RequestOp {
+                request: Some(request_op::Request::RequestDeleteRange(delete(key))),
+            })
+            .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("deleted");
     }
 }
 
 pub async fn put_on(client: &Client, key: &str, lease: i64) -> i64 {
-    let request = PutRequest { key: key.to_owned().into(), value: "leased".into(), lease, ..Default::default() };
-    client.kv.clone().put(request).await.expect("a put").into_inner().header.map_or(0, |header| header.revision)
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: "leased".into(),
+        lease,
+        ..Default::default()
+    };
+    client
+        .kv
+        .clone()
+        .put(request)
+        .await
+        .expect("a put")
+        .into_inner()
+        .header
+        .map_or(0, |header| header.revision)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +94,12 @@ async fn what_was_deleted_or_changed_comes_back() {
     for (cluster, name) in both().await {
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for id in [77, 78] {
-            client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
+            client
+                .lease
+                .clone()
+                .lease_grant(LeaseGrantRequest { id, ttl: 50_000 })
+                .await
+                .expect("a lease");
         }
         for key in ["a", "b", "c", "d"] {
             client.put(format!("/config/{key}"), key).await.expect("a put");
@@ -84,7 +114,8 @@ async fn what_was_deleted_or_changed_comes_back() {
         client.put("/config/new", "new").await.expect("a put");
         client.put("/elsewhere", "x").await.expect("a put");
         let revision = format!("--to-revision={then}");
-        let shown = json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--dry-run", "-wjson"]));
+        let shown =
+            json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--dry-run", "-wjson"]));
         let [plan] = &shown[..] else { panic!("{name}: {shown:?}") };
         assert_eq!(
             (&plan["deleted"]["keys"], &plan["changed"]["keys"], &plan["created"]["keys"]),
@@ -92,34 +123,74 @@ async fn what_was_deleted_or_changed_comes_back() {
             "{name}"
         );
         assert_eq!(
-            (&plan["with_lease"], &plan["without_expired_lease"], &plan["skipped_expired"], &plan["transactions"]),
+            (
+                &plan["with_lease"],
+                &plan["without_expired_lease"],
+                &plan["skipped_expired"],
+                &plan["transactions"]
+            ),
             (&1.into(), &0.into(), &1.into(), &1.into()),
             "{name}"
         );
-        assert_eq!(texts(&client, "/config/").await, ["/config/b=other", "/config/new=new"], "{name}: showing changes nothing");
+        assert_eq!(
+            texts(&client, "/config/").await,
+            ["/config/b=other", "/config/new=new"],
+            "{name}: showing changes nothing"
+        );
         // Without confirmation nothing is written.
         let ended = undo(&cluster, &["--prefix=/config/", &revision]);
-        assert!(ended.code == Some(1) && ended.stderr.contains("nothing was changed"), "{name}: {ended:?}");
-        assert!(ended.stdout.contains("4 deleted since: will be restored") && ended.stdout.contains("deleted \"/config/a\", 10 B"), "{ended:?}");
+        assert!(
+            ended.code == Some(1) && ended.stderr.contains("nothing was changed"),
+            "{name}: {ended:?}"
+        );
+        assert!(
+            ended.stdout.contains("4 deleted since: will be restored")
+                && ended.stdout.contains("deleted \"/config/a\", 10 B"),
+            "{ended:?}"
+        );
         // One key by its name, and then the others.
-        assert_eq!(json_lines(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"], 1, "{name}");
-        assert_eq!(json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"], 4, "{name}");
+        assert_eq!(
+            json_lines(&undo(&cluster, &["/config/c", &revision, "--yes", "-wjson"]))[1]["written"],
+            1,
+            "{name}"
+        );
+        assert_eq!(
+            json_lines(&undo(&cluster, &["--prefix=/config/", &revision, "--yes", "-wjson"]))[1]["written"],
+            4,
+            "{name}"
+        );
         // Without its lease a key would never expire, so restoring it is opt-in.
         assert_eq!(client.get("/config/over").await.expect("a read"), None, "{name}");
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--skip-expired"]);
-        assert!(ended.code == Some(0) && ended.stdout.contains("their leases have expired: 1."), "{name}: {ended:?}");
-        let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--with-expired", "-wjson"]);
+        assert!(
+            ended.code == Some(0) && ended.stdout.contains("their leases have expired: 1."),
+            "{name}: {ended:?}"
+        );
+        let ended =
+            undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--with-expired", "-wjson"]);
         assert_eq!(json_lines(&ended)[1]["written"], 1, "{name}");
         let mut expected = before.clone();
         expected.push("/config/new=new".into());
         expected.sort();
         assert_eq!(texts(&client, "/config/").await, expected, "{name}");
-        let leases: Vec<i64> = all(&client, "/config/").await.iter().map(|kv| kv.lease).filter(|lease| *lease != 0).collect();
+        let leases: Vec<i64> = all(&client, "/config/")
+            .await
+            .iter()
+            .map(|kv| kv.lease)
+            .filter(|lease| *lease != 0)
+            .collect();
         assert_eq!(leases, [77], "{name}: the other lease is over");
         // A second run finds only the new key, and deletes it on request.
         let ended = undo(&cluster, &["--prefix=/config/", &revision, "--yes"]);
-        assert!(ended.code == Some(0) && ended.stdout.contains("1 created since: will be kept"), "{name}: {ended:?}");
-        assert_eq!(undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--delete-new"]).code, Some(0), "{name}");
+        assert!(
+            ended.code == Some(0) && ended.stdout.contains("1 created since: will be kept"),
+            "{name}: {ended:?}"
+        );
+        assert_eq!(
+            undo(&cluster, &["--prefix=/config/", &revision, "--yes", "--delete-new"]).code,
+            Some(0),
+            "{name}"
+        );
         assert_eq!(texts(&client, "/config/").await, before, "{name}");
         assert_eq!(client.get("/elsewhere").await.expect("a read"), Some(b"x".to_vec()), "{name}");
     }
@@ -131,16 +202,32 @@ async fn keys_stay_with_the_lease_that_has_them_now() {
     for (cluster, name) in both().await {
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for id in [80, 81] {
-            client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
+            client
+                .lease
+                .clone()
+                .lease_grant(LeaseGrantRequest { id, ttl: 50_000 })
+                .await
+                .expect("a lease");
         }
         let then = put_on(&client, "/lead/er", 80).await;
         client.lease.clone().lease_revoke(LeaseRevokeRequest { id: 80 }).await.expect("revoked");
         put_on(&client, "/lead/er", 81).await;
         put_on(&client, "/lead/new", 81).await;
         let revision = format!("--to-revision={then}");
-        let told = json_lines(&undo(&cluster, &["--prefix=/lead/", &revision, "--yes", "--with-expired", "--delete-new", "-wjson"]));
-        assert_eq!((told.len(), &told[0]["held_by_other_leases"]), (1, &2.into()), "{name}: {told:?}");
-        assert_eq!(all(&client, "/lead/").await.iter().map(|kv| kv.lease).collect::<Vec<_>>(), [81, 81], "{name}");
+        let told = json_lines(&undo(
+            &cluster,
+            &["--prefix=/lead/", &revision, "--yes", "--with-expired", "--delete-new", "-wjson"],
+        ));
+        assert_eq!(
+            (told.len(), &told[0]["held_by_other_leases"]),
+            (1, &2.into()),
+            "{name}: {told:?}"
+        );
+        assert_eq!(
+            all(&client, "/lead/").await.iter().map(|kv| kv.lease).collect::<Vec<_>>(),
+            [81, 81],
+            "{name}"
+        );
     }
 }
 
@@ -150,23 +237,49 @@ async fn thousands_of_keys_and_large_ones_take_several_transactions() {
         let client = Client::long_timeout(&cluster.members[0].client_url());
         let mut then = 0;
         let puts: Vec<PutRequest> = (0..2500)
-            .map(|number| PutRequest { key: format!("/many/{number:05}").into(), value: number.to_string().into(), ..Default::default() })
+            .map(|number| PutRequest {
+                key: format!("/many/{number:05}").into(),
+                value: number.to_string().into(),
+                ..Default::default()
+            })
             .collect();
         for some in puts.chunks(100) {
-            let success = some.iter().map(|put| RequestOp { request: Some(request_op::Request::RequestPut(put.clone())) }).collect();
-            client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
+            let success = some
+                .iter()
+                .map(|put| RequestOp {
+                    request: Some(request_op::Request::RequestPut(put.clone())),
+                })
+                .collect();
+            client
+                .kv
+                .clone()
+                .txn(TxnRequest { success, ..Default::default() })
+                .await
+                .expect("a txn");
         }
         for number in 0..4 {
-            then = client.put(format!("/many/large{number}"), vec![b'x'; 700_000]).await.expect("a put");
+            then = client
+                .put(format!("/many/large{number}"), vec![b'x'; 700_000])
+                .await
+                .expect("a put");
         }
-        let before: Vec<_> = all(&client, "/many/").await.into_iter().map(|kv| (kv.key, kv.value)).collect();
+        let before: Vec<_> =
+            all(&client, "/many/").await.into_iter().map(|kv| (kv.key, kv.value)).collect();
         delete(&client, "/many/").await;
-        let ended = undo(&cluster, &["--from-key=/many/", &format!("--to-revision={then}"), "--yes", "-wjson"]);
+        let ended = undo(
+            &cluster,
+            &["--from-key=/many/", &format!("--to-revision={then}"), "--yes", "-wjson"],
+        );
         let told = json_lines(&ended);
         // 20 of up to 128 keys, and one for each large value, of which two don't fit together.
         assert!(told[0]["transactions"].as_u64() >= Some(23), "{name}: {told:?}");
-        assert_eq!((&told[1]["written"], &told[1]["left_alone"]), (&2504.into(), &0.into()), "{name}");
-        let now: Vec<_> = all(&client, "/many/").await.into_iter().map(|kv| (kv.key, kv.value)).collect();
+        assert_eq!(
+            (&told[1]["written"], &told[1]["left_alone"]),
+            (&2504.into(), &0.into()),
+            "{name}"
+        );
+        let now: Vec<_> =
+            all(&client, "/many/").await.into_iter().map(|kv| (kv.key, kv.value)).collect();
         assert!(now == before, "{name}: {} keys of {}", now.len(), before.len());
     }
 }
@@ -180,10 +293,12 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
         client.put("k/b", "then").await.expect("a put");
         let then = client.put("k/c", "then").await.expect("a put");
         delete(&client, "k/").await;
-        let mut command = command(&cluster, &["undo", "--prefix=k/", &format!("--to-revision={then}")]);
+        let mut command =
+            command(&cluster, &["undo", "--prefix=k/", &format!("--to-revision={then}")]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("it starts");
-        let (mut asked, mut stderr) = (Vec::new(), std::io::BufReader::new(child.stderr.take().expect("piped")));
+        let (mut asked, mut stderr) =
+            (Vec::new(), std::io::BufReader::new(child.stderr.take().expect("piped")));
         stderr.read_until(b')', &mut asked).expect("a question");
         assert!(String::from_utf8_lossy(&asked).contains("Proceed? (yes/no)"), "{name}");
         client.put("k/b", "now").await.expect("a put");
@@ -191,7 +306,11 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
         let mut stdout = String::new();
         child.stdout.take().expect("piped").read_to_string(&mut stdout).expect("text");
         assert!(child.wait().expect("it ends").success(), "{name}: {stdout}");
-        assert!(stdout.contains("skipped: \"k/b\" was modified concurrently") && stdout.contains("2 keys done, 1 skipped"), "{name}: {stdout}");
+        assert!(
+            stdout.contains("skipped: \"k/b\" was modified concurrently")
+                && stdout.contains("2 keys done, 1 skipped"),
+            "{name}: {stdout}"
+        );
         assert_eq!(texts(&client, "k/").await, ["k/a=then", "k/b=now", "k/c=then"], "{name}");
     }
 }
@@ -208,17 +327,43 @@ async fn after_a_compaction_a_backup_has_them() {
         // Without a revision it lists the most recent deletions.
         let ended = undo(&cluster, &["--prefix=/config/"]);
         assert!(
-            ended.code == Some(2) && ended.stdout.contains(&format!("--to-revision={then} restores \"/config/a\" and 1 more")),
+            ended.code == Some(2)
+                && ended
+                    .stdout
+                    .contains(&format!("--to-revision={then} restores \"/config/a\" and 1 more")),
             "{ended:?}"
         );
         let newest = client.put("x", "y").await.expect("a put");
-        client.kv.clone().compact(CompactionRequest { revision: newest, physical: true }).await.expect("compacted");
-        let ended = undo(&cluster, &["--prefix=/config/", &format!("--to-revision={then}"), "--yes"]);
-        let message = format!("revision {then} was compacted: the oldest available revision is {newest}");
-        assert!(ended.code == Some(1) && ended.stderr.contains(&message) && ended.stderr.contains("snapshot get"), "{name}: {ended:?}");
+        client
+            .kv
+            .clone()
+            .compact(CompactionRequest { revision: newest, physical: true })
+            .await
+            .expect("compacted");
+        let ended =
+            undo(&cluster, &["--prefix=/config/", &format!("--to-revision={then}"), "--yes"]);
+        let message =
+            format!("revision {then} was compacted: the oldest available revision is {newest}");
+        assert!(
+            ended.code == Some(1)
+                && ended.stderr.contains(&message)
+                && ended.stderr.contains("snapshot get"),
+            "{name}: {ended:?}"
+        );
         let ended = undo(&cluster, &["x", &format!("--to-revision={}", newest + 5)]);
-        assert!(ended.code == Some(1) && ended.stderr.contains("is in the future"), "{name}: {ended:?}");
-        let get = |more: &[&str]| run(command(&cluster, &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat()), TEST_TIMEOUT);
+        assert!(
+            ended.code == Some(1) && ended.stderr.contains("is in the future"),
+            "{name}: {ended:?}"
+        );
+        let get = |more: &[&str]| {
+            run(
+                command(
+                    &cluster,
+                    &[&["snapshot", "get", &backup, "--prefix=/config/"], more].concat(),
+                ),
+                TEST_TIMEOUT,
+            )
+        };
         assert_eq!(get(&[]).stdout, "/config/a\n1\n/config/b\n2\n", "{name}");
         assert_eq!(json_lines(&get(&["--put", "--yes", "-wjson"]))[1]["written"], 2, "{name}");
         assert_eq!(texts(&client, "/config/").await, ["/config/a=1", "/config/b=2"], "{name}");
@@ -250,9 +395,15 @@ async fn users_bring_back_what_they_may_write() {
         }
         let revision = format!("--to-revision={then}");
         for (user, prefix, code) in [("ann", "/app/", 1), ("bob", "/", 1), ("bob", "/app/", 0)] {
-            let ended = undo(&cluster, &[&format!("--prefix={prefix}"), &revision, "--yes", &format!("--user={user}:pw")]);
+            let ended = undo(
+                &cluster,
+                &[&format!("--prefix={prefix}"), &revision, "--yes", &format!("--user={user}:pw")],
+            );
             assert_eq!(ended.code, Some(code), "{name}, {user}, {prefix}: {ended:?}");
-            assert!(code == 0 || ended.stderr.contains("permission denied"), "{name}, {user}: {ended:?}");
+            assert!(
+                code == 0 || ended.stderr.contains("permission denied"),
+                "{name}, {user}: {ended:?}"
+            );
         }
         let ended = cluster.etcdctl(&["--user=root:pw", "get", "--prefix", "/app/"]);
         assert_eq!(ended.stdout, "/app/a\n1\n", "{name}");
@@ -263,7 +414,10 @@ async fn users_bring_back_what_they_may_write() {
 async fn members_map_times_to_revisions() {
     let [(etcd, _), (cluster, _)] = both().await;
     let ended = undo(&etcd, &["--prefix=", "--before=1s"]);
-    assert!(ended.code == Some(1) && ended.stderr.contains("etcd does not record them"), "{ended:?}");
+    assert!(
+        ended.code == Some(1) && ended.stderr.contains("etcd does not record them"),
+        "{ended:?}"
+    );
     let ended = undo(&cluster, &["--prefix=", "--before=1000h"]);
     assert!(ended.code == Some(1) && ended.stderr.contains("only since they started"), "{ended:?}");
     let client = Client::long_timeout(&cluster.members[0].client_url());

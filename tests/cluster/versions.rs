@@ -2,7 +2,7 @@
 //! they support.
 
 use crate::cluster::corruption::alter;
-use crate::cluster::operator::{QUICK, grow, retry, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{QUICK, grow, newcomer, retry, start_joining, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
@@ -24,7 +24,10 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
         cluster.wait_ready(member).await;
         for asked in 0..3 {
             let client = cluster.client(asked);
-            retry("a write", || async { client.put(format!("k{member}"), asked.to_string()).await }).await;
+            retry("a write", || async {
+                client.put(format!("k{member}"), asked.to_string()).await
+            })
+            .await;
         }
         wait_equal(&cluster, &[0, 1, 2]).await;
     }
@@ -40,7 +43,10 @@ async fn peers_without_a_common_version_are_rejected() {
     announce(&mut cluster, 2, "5-6");
     cluster.start(2);
     let client = cluster.client(0);
-    eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
+    eventually("a refusal", || async {
+        cluster.log(0).contains("verdict\":\"OtherVersion").then_some(())
+    })
+    .await;
     retry("a write of the other two", || async { client.put("k", "v").await }).await;
     assert!(cluster.client(2).status().await.is_err(), "it must not serve");
     cluster.kill(2);
@@ -51,7 +57,11 @@ async fn peers_without_a_common_version_are_rejected() {
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     let status = cluster.members[joining].process().wait().await;
     assert_eq!(status.code(), Some(1));
-    assert!(cluster.log(joining).contains("incompatible with current running cluster"), "{}", cluster.log(joining));
+    assert!(
+        cluster.log(joining).contains("incompatible with current running cluster"),
+        "{}",
+        cluster.log(joining)
+    );
 }
 
 /// Downgrade is a command that the first release doesn't support; such a member would fail
@@ -68,10 +78,16 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     cluster.start_all();
     cluster.wait_all().await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
-    eventually("a version", || async { (!client.status().await.ok()?.storage_version.is_empty()).then_some(()) }).await;
+    eventually("a version", || async {
+        (!client.status().await.ok()?.storage_version.is_empty()).then_some(())
+    })
+    .await;
     assert_eq!(ask(&client, Validate).await.expect("it could begin"), "3.7");
     let refused = ask(&client, Enable).await.expect_err("a member couldn't read it");
-    assert_eq!((refused.code(), refused.message()), (tonic::Code::FailedPrecondition, "etcdserver: not capable"));
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (tonic::Code::FailedPrecondition, "etcdserver: not capable")
+    );
 
     cluster.terminate(2).await;
     announce(&mut cluster, 2, "1-2");
@@ -88,11 +104,18 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     announce(&mut cluster, joining, "1-1");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     assert_eq!(cluster.members[joining].process().wait().await.code(), Some(1));
-    assert!(cluster.log(joining).contains("incompatible with current running cluster"), "{}", cluster.log(joining));
+    assert!(
+        cluster.log(joining).contains("incompatible with current running cluster"),
+        "{}",
+        cluster.log(joining)
+    );
     cluster.terminate(2).await;
     announce(&mut cluster, 2, "1-1");
     cluster.start(2);
-    eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
+    eventually("a refusal", || async {
+        cluster.log(0).contains("verdict\":\"OtherVersion").then_some(())
+    })
+    .await;
     retry("a write of the other two", || async { client.put("k", "v").await }).await;
 }
 
@@ -110,10 +133,19 @@ async fn members_of_two_releases_agree_on_roles() {
         ended.stdout
     };
     let grant = |cluster: &Cluster, role: &str| {
-        for args in ["add ROLE", "grant-permission ROLE read a", "grant-permission ROLE read a b", "grant-permission ROLE write a b"] {
+        for args in [
+            "add ROLE",
+            "grant-permission ROLE read a",
+            "grant-permission ROLE read a b",
+            "grant-permission ROLE write a b",
+        ] {
             run(cluster, &format!("role {}", args.replace("ROLE", role)));
         }
-        run(cluster, &format!("role get {role}")).split_once("KV Read:").expect("what may be read").1.to_owned()
+        run(cluster, &format!("role get {role}"))
+            .split_once("KV Read:")
+            .expect("what may be read")
+            .1
+            .to_owned()
     };
     let made = grant(&cluster, "before");
     assert!(made.starts_with("\n\ta\nKV Write:\n\t[a, b)"), "{made}");
@@ -130,7 +162,10 @@ async fn members_of_two_releases_agree_on_roles() {
     cluster.terminate(2).await;
     announce(&mut cluster, 2, "1-2");
     cluster.start(2);
-    eventually("a refusal", || async { cluster.log(0).contains("verdict\":\"OtherVersion").then_some(()) }).await;
+    eventually("a refusal", || async {
+        cluster.log(0).contains("verdict\":\"OtherVersion").then_some(())
+    })
+    .await;
 }
 
 /// A later release has written a command to the log that this one can't apply. If a member skipped

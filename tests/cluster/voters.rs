@@ -2,7 +2,9 @@
 
 use crate::cluster::bridge::Bridge;
 use crate::cluster::histories::{STEADY, must_have, put};
-use crate::cluster::operator::{QUICK, id_of, add_with_retry, remove_with_retry, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{
+    QUICK, add_with_retry, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
+};
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, ports};
 use std::time::Duration;
@@ -44,7 +46,8 @@ async fn a_removal_leaves_no_voter_pending_that_a_majority_needs() {
     cluster.kill(2);
     remove_with_retry(&cluster, cluster.wait_leader().await, removed).await;
     // The promotion is an entry of its own, which follows the removal.
-    let is_promoted = || (0..2).any(|member| cluster.log(member).contains("promoted a pending voter early"));
+    let is_promoted =
+        || (0..2).any(|member| cluster.log(member).contains("promoted a pending voter early"));
     eventually("the promotion", || async { is_promoted().then_some(()) }).await;
     put(&cluster, 0, "kept").await;
     wait_equal(&cluster, &[0, 1]).await;
@@ -73,7 +76,10 @@ async fn a_new_member_outlasts_the_crash_of_the_others_during_its_join() {
     let before = bridge.bytes();
     bridge.shape(Duration::ZERO, 1_000_000);
     start_joining(&mut cluster, 2, &[0, 1]);
-    eventually("a part of the log", || async { (bridge.bytes() - before > 2_000_000).then_some(()) }).await;
+    eventually("a part of the log", || async {
+        (bridge.bytes() - before > 2_000_000).then_some(())
+    })
+    .await;
     cluster.kill(leader);
     bridge.shape(Duration::ZERO, 0);
     cluster.start(1 - leader);

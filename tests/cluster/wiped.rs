@@ -1,7 +1,9 @@
 //! Fencing of wiped members: a member that lost its data dir has lost its votes and log, so it must
 //! not rejoin under its old id.
 
-use crate::cluster::operator::{QUICK, id_of, retry, add_with_retry, remove_with_retry, start_joining, wait_equal};
+use crate::cluster::operator::{
+    QUICK, add_with_retry, id_of, remove_with_retry, retry, start_joining, wait_equal,
+};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::fs;
@@ -19,7 +21,10 @@ async fn must_be_refused(cluster: &mut Cluster, member: usize, reasons: &[&str])
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(reasons.iter().any(|why| log.contains(why)) && log.contains(ADVICE), "none of {reasons:?} in {log}");
+    assert!(
+        reasons.iter().any(|why| log.contains(why)) && log.contains(ADVICE),
+        "none of {reasons:?} in {log}"
+    );
     cluster.kill(member);
 }
 
@@ -65,7 +70,10 @@ async fn a_wiped_member_is_detected_once_its_peers_respond() {
     cluster.start(2);
     // The member opens its peer port once the probe has timed out.
     let url = cluster.members[2].peer_url();
-    eventually("a bootstrapped member", || async { crate::cluster::operator::http(&url, "/members").await }).await;
+    eventually("a bootstrapped member", || async {
+        crate::cluster::operator::http(&url, "/members").await
+    })
+    .await;
     cluster.resume(0);
     cluster.resume(1);
     must_be_refused(&mut cluster, 2, &[WIPE_DETECTED]).await;
@@ -91,7 +99,14 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
     cluster.wait_ready(2).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     assert_eq!(id_of(&cluster, 2, 2).await, new);
-    assert!(new != id && cluster.log(2).contains("a running cluster has an unstarted member with these peer URLs"), "{}", cluster.log(2));
+    assert!(
+        new != id
+            && cluster
+                .log(2)
+                .contains("a running cluster has an unstarted member with these peer URLs"),
+        "{}",
+        cluster.log(2)
+    );
 }
 
 /// All members start at once, the replaced one first. It reaches no peer, and must not bootstrap a
@@ -106,7 +121,10 @@ async fn a_replaced_member_that_could_ask_nobody_joins_later() {
     let new = add_with_retry(&cluster, 0, 2, false).await;
     [0, 1].iter().for_each(|member| cluster.kill(*member));
     cluster.start(2);
-    eventually("it waits", || async { cluster.log(2).contains("waiting for a quorum").then_some(()) }).await;
+    eventually("it waits", || async {
+        cluster.log(2).contains("waiting for a quorum").then_some(())
+    })
+    .await;
     [0, 1].iter().for_each(|member| cluster.start(*member));
     cluster.wait_all().await;
     wait_equal(&cluster, &[0, 1, 2]).await;
@@ -124,8 +142,9 @@ async fn a_damaged_member_is_told_the_same() {
     // Stop cleanly, so that all data is in the database and none in the journal.
     assert!(cluster.terminate(2).await.success());
     let db = fs::read_dir(cluster.members[2].data_dir.join("member")).expect("it lists");
-    let db =
-        db.flatten().map(|entry| entry.path()).find(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("db-")));
+    let db = db.flatten().map(|entry| entry.path()).find(|path| {
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("db-"))
+    });
     let file = db.expect("a Db").join("db");
     let mut bytes = fs::read(&file).expect("it reads");
     let middle = bytes.len() / 3;
@@ -135,7 +154,10 @@ async fn a_damaged_member_is_told_the_same() {
     let status = cluster.members[2].process().wait().await;
     let log = cluster.log(2);
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("Replace this member (rusd replace NAME) and start it with an empty data dir"), "{log}");
+    assert!(
+        log.contains("Replace this member (rusd replace NAME) and start it with an empty data dir"),
+        "{log}"
+    );
     wipe(&mut cluster, 2);
     remove_with_retry(&cluster, 0, id).await;
     add_with_retry(&cluster, 0, 2, false).await;

@@ -51,7 +51,10 @@ async fn write(clients: Vec<Client>, stop: Arc<AtomicBool>) -> Written {
         let mut error = String::new();
         let mut done = false;
         for _ in 0..clients.len() * 20 {
-            match clients[at % clients.len()].put(format!("w/{number:08}"), number.to_string()).await {
+            match clients[at % clients.len()]
+                .put(format!("w/{number:08}"), number.to_string())
+                .await
+            {
                 Ok(_) => {
                     done = true;
                     break;
@@ -78,7 +81,11 @@ impl Written {
     pub async fn must_be_at(&self, client: &Client) {
         for number in &self.acknowledged {
             let value = client.read(format!("w/{number:08}"), true).await.expect("it reads");
-            assert_eq!(value.as_deref(), Some(number.to_string().as_bytes()), "acknowledged write {number}");
+            assert_eq!(
+                value.as_deref(),
+                Some(number.to_string().as_bytes()),
+                "acknowledged write {number}"
+            );
         }
     }
 }

@@ -16,12 +16,20 @@ pub fn range(key: &str, end: &str) -> RangeRequest {
 
 /// Writes a key.
 pub fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_string().into(), value: value.to_string().into(), ..Default::default() }
+    PutRequest {
+        key: key.to_string().into(),
+        value: value.to_string().into(),
+        ..Default::default()
+    }
 }
 
 /// Deletes [key, end), or one key if the end is empty.
 pub fn delete(key: &str, end: &str) -> DeleteRangeRequest {
-    DeleteRangeRequest { key: key.to_string().into(), range_end: end.to_string().into(), ..Default::default() }
+    DeleteRangeRequest {
+        key: key.to_string().into(),
+        range_end: end.to_string().into(),
+        ..Default::default()
+    }
 }
 
 /// Grants a lease with this id.

@@ -140,8 +140,16 @@ impl Normalize for StatusResponse {
     /// Sizes and log positions differ between servers, but must be plausible.
     fn normal(&mut self) {
         normalize_header(&mut self.header);
-        assert!(self.raft_index >= self.raft_applied_index && self.db_size >= self.db_size_in_use, "{self:?}");
-        for number in [&mut self.leader, &mut self.raft_index, &mut self.raft_applied_index, &mut self.raft_term] {
+        assert!(
+            self.raft_index >= self.raft_applied_index && self.db_size >= self.db_size_in_use,
+            "{self:?}"
+        );
+        for number in [
+            &mut self.leader,
+            &mut self.raft_index,
+            &mut self.raft_applied_index,
+            &mut self.raft_term,
+        ] {
             *number = u64::from(*number != 0);
         }
         for size in [&mut self.db_size, &mut self.db_size_in_use] {
@@ -161,7 +169,8 @@ pub fn outcome<T: Normalize>(result: Result<Response<T>, Status>) -> Outcome {
 impl Call {
     /// Sends the request.
     pub async fn send(&self, client: &Client) -> Outcome {
-        let Client { mut kv, mut lease, mut cluster, mut maintenance, mut auth, .. } = client.clone();
+        let Client { mut kv, mut lease, mut cluster, mut maintenance, mut auth, .. } =
+            client.clone();
         match self.clone() {
             Self::Range(request) => outcome(kv.range(request).await),
             Self::RangeStream(request) => outcome(range_stream(client, request).await),
@@ -189,7 +198,10 @@ impl Call {
 }
 
 /// Reads a stream, and joins its parts.
-pub async fn range_stream(client: &Client, request: RangeRequest) -> Result<Response<RangeResponse>, Status> {
+pub async fn range_stream(
+    client: &Client,
+    request: RangeRequest,
+) -> Result<Response<RangeResponse>, Status> {
     let mut pieces = client.kv.clone().range_stream(request).await?.into_inner();
     let mut whole = RangeResponse::default();
     while let Some(piece) = pieces.message().await? {

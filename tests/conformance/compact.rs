@@ -14,9 +14,18 @@ async fn what_may_be_compacted() {
     for value in 0..6 {
         pair.accepted(put("k", &value.to_string())).await;
     }
-    for (revision, physical) in
-        [(99, true), (99, false), (3, false), (3, true), (2, true), (5, true), (5, true), (7, false), (7, true), (8, true)]
-    {
+    for (revision, physical) in [
+        (99, true),
+        (99, false),
+        (3, false),
+        (3, true),
+        (2, true),
+        (5, true),
+        (5, true),
+        (7, false),
+        (7, true),
+        (8, true),
+    ] {
         pair.same(CompactionRequest { revision, physical }).await;
         for at in 0..=8 {
             pair.same(RangeRequest { revision: at, ..get("k") }).await;

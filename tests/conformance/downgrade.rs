@@ -21,7 +21,10 @@ async fn wait_for_version(pair: &Pair, version: &str) {
     let expected = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for cluster in [&pair.etcd, &pair.rusd] {
         let port = cluster.members[0].client_port;
-        eventually("the version", || async { fetch(port, "GET", "/version").await.body.contains(&expected).then_some(()) }).await;
+        eventually("the version", || async {
+            fetch(port, "GET", "/version").await.body.contains(&expected).then_some(())
+        })
+        .await;
     }
 }
 
@@ -35,7 +38,8 @@ fn snapshot_versions(cluster: &Cluster) -> Vec<(String, String)> {
     let meta = database.bucket(schema::META).expect("it reads").expect("it is there");
     let storage = meta.get(schema::STORAGE_VERSION).expect("it reads").expect("it is there");
     let all = database.bucket(schema::CLUSTER).expect("it reads").expect("it is there").records();
-    let records = all.map(|record| record.expect("it reads")).map(|(key, value)| (text(&key), text(&value)));
+    let records =
+        all.map(|record| record.expect("it reads")).map(|(key, value)| (text(&key), text(&value)));
     [("storage".to_owned(), text(&storage))].into_iter().chain(records).collect()
 }
 
@@ -43,10 +47,17 @@ fn snapshot_versions(cluster: &Cluster) -> Vec<(String, String)> {
 async fn assert_same_versions(pair: &Pair) {
     pair.accepted(Call::Status).await;
     let (etcd, rusd) = (&pair.etcd.members[0], &pair.rusd.members[0]);
-    for (method, path) in
-        [("GET", "/version"), ("GET", "/downgrade/enabled"), ("POST", "/downgrade/enabled"), ("HEAD", "/downgrade/enabled")]
-    {
-        assert_eq!(fetch(etcd.peer_port, method, path).await, fetch(rusd.peer_port, method, path).await, "{method} {path}");
+    for (method, path) in [
+        ("GET", "/version"),
+        ("GET", "/downgrade/enabled"),
+        ("POST", "/downgrade/enabled"),
+        ("HEAD", "/downgrade/enabled"),
+    ] {
+        assert_eq!(
+            fetch(etcd.peer_port, method, path).await,
+            fetch(rusd.peer_port, method, path).await,
+            "{method} {path}"
+        );
     }
     assert_eq!(snapshot_versions(&pair.etcd), snapshot_versions(&pair.rusd));
 }
@@ -71,14 +82,18 @@ async fn a_downgrade_is_enabled_and_cancelled() {
         pair.same(downgrade(Validate, version)).await;
         pair.same(downgrade(Enable, version)).await;
     }
-    pair.refused(downgrade(Enable, "3.5"), "etcdserver: cluster has a downgrade job in progress").await;
+    pair.refused(downgrade(Enable, "3.5"), "etcdserver: cluster has a downgrade job in progress")
+        .await;
 
     // It goes on after a restart.
     for cluster in [&mut pair.etcd, &mut pair.rusd] {
         cluster.terminate(0).await;
         cluster.start(0);
         cluster.wait_ready(0).await;
-        eventually("the log says so", || async { cluster.log(0).contains("cluster is downgrading to target version").then_some(()) }).await;
+        eventually("the log says so", || async {
+            cluster.log(0).contains("cluster is downgrading to target version").then_some(())
+        })
+        .await;
     }
     wait_for_version(&pair, "3.6.0").await;
     assert_same_versions(&pair).await;

@@ -140,7 +140,13 @@ impl Generator {
             _ => (CompareTarget::Value, TargetUnion::Value(self.one(VALUES))),
         };
         let (key, range_end) = self.span(70);
-        Compare { result: self.rng.random_range(0..4), target: target as i32, key, range_end, target_union: Some(union) }
+        Compare {
+            result: self.rng.random_range(0..4),
+            target: target as i32,
+            key,
+            range_end,
+            target_union: Some(union),
+        }
     }
 
     fn op(&mut self, depth: u32) -> RequestOp {
@@ -169,10 +175,14 @@ impl Generator {
             0..300 => self.put().into(),
             300..400 => self.delete().into(),
             400..550 => self.range().into(),
-            550..600 => Call::RangeStream(RangeRequest { sort_order: 0, sort_target: 0, ..self.range() }),
+            550..600 => {
+                Call::RangeStream(RangeRequest { sort_order: 0, sort_target: 0, ..self.range() })
+            }
             600..900 => self.txn(2).into(),
             900..930 => HashKvRequest { revision: self.some_revision() }.into(),
-            930..945 => CompactionRequest { revision: self.compacted_revision(), physical: true }.into(),
+            930..945 => {
+                CompactionRequest { revision: self.compacted_revision(), physical: true }.into()
+            }
             945..970 => grant(self.lease().max(1), LEASE_SECS).into(),
             970..980 => LeaseRevokeRequest { id: self.lease() }.into(),
             980..995 => LeaseTimeToLiveRequest { id: self.lease(), keys: true }.into(),
@@ -196,7 +206,11 @@ impl Generator {
         WatchCreateRequest {
             key,
             range_end,
-            start_revision: if self.chance(50) { 0 } else { self.rng.random_range(from..=self.revision + 10) },
+            start_revision: if self.chance(50) {
+                0
+            } else {
+                self.rng.random_range(from..=self.revision + 10)
+            },
             filters: if self.chance(70) { vec![] } else { vec![self.rng.random_range(0..2)] },
             prev_kv: self.chance(50),
             ..Default::default()

@@ -19,16 +19,25 @@ pub struct Page {
 pub async fn fetch(port: u16, method: &str, path: &str) -> Page {
     let talk = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let request = format!("{method} {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+        let request = format!(
+            "{method} {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n\
+             Content-Length: 0\r\n\r\n"
+        );
         stream.write_all(request.as_bytes()).await.expect("it reads");
         let mut bytes = Vec::new();
         // On its peer port etcd closes the connection seconds after the response.
-        while !is_complete(&bytes, method) && stream.read_buf(&mut bytes).await.expect("it answers") > 0 {}
+        while !is_complete(&bytes, method)
+            && stream.read_buf(&mut bytes).await.expect("it answers") > 0
+        {}
         String::from_utf8(bytes).expect("text")
     };
     let text = tokio::time::timeout(TEST_TIMEOUT, talk).await.expect("it answers");
     let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-    let field = |name: &str| head.lines().filter_map(|line| line.split_once(": ")).find(|(field, _)| field.eq_ignore_ascii_case(name));
+    let field = |name: &str| {
+        head.lines()
+            .filter_map(|line| line.split_once(": "))
+            .find(|(field, _)| field.eq_ignore_ascii_case(name))
+    };
     let chunked = field("transfer-encoding").is_some_and(|(_, value)| value == "chunked");
     Page {
         status: head.split(' ').nth(1).expect("a status").parse().expect("a number"),
@@ -41,7 +50,9 @@ pub async fn fetch(port: u16, method: &str, path: &str) -> Page {
 fn is_complete(answer: &[u8], method: &str) -> bool {
     let text = String::from_utf8_lossy(answer).to_ascii_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
-    let length = head.split_once("\r\ncontent-length: ").and_then(|(_, rest)| rest.lines().next()?.parse().ok());
+    let length = head
+        .split_once("\r\ncontent-length: ")
+        .and_then(|(_, rest)| rest.lines().next()?.parse().ok());
     method == "HEAD" || length == Some(body.len())
 }
 
@@ -111,7 +122,11 @@ const HEALTH: &[(&str, &str)] = &[
 /// Waits until the versions are decided, which happens shortly after the start.
 pub async fn versions_decided(cluster: &Cluster) {
     crate::harness::eventually("the versions are decided", || async {
-        fetch(cluster.members[0].client_port, "GET", "/version").await.body.contains(r#""storage":"3.7.0""#).then_some(())
+        fetch(cluster.members[0].client_port, "GET", "/version")
+            .await
+            .body
+            .contains(r#""storage":"3.7.0""#)
+            .then_some(())
     })
     .await;
 }

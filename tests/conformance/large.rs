@@ -6,7 +6,9 @@ use crate::conformance::watching::{Seen, Streams, span};
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{HashKvRequest, RangeRequest, RangeResponse, RequestOp, WatchCreateRequest, request_op};
+use rusd::pb::etcdserverpb::{
+    HashKvRequest, RangeRequest, RangeResponse, RequestOp, WatchCreateRequest, request_op,
+};
 
 /// How many operations a transaction may have by default.
 const OPS: usize = 128;
@@ -51,9 +53,15 @@ async fn large_ranges_are_the_same_at_all_revisions() {
 async fn large_ranges_are_sorted() {
     let pair = Pair::start(&[]).await;
     for number in (0..600).map(|number| number * 7 % 600) {
-        pair.accepted(put(&format!("key{number:03}"), &format!("{:03}{}", number * 11 % 600, "v".repeat(3000)))).await;
+        pair.accepted(put(
+            &format!("key{number:03}"),
+            &format!("{:03}{}", number * 11 % 600, "v".repeat(3000)),
+        ))
+        .await;
     }
-    for (sort_order, sort_target) in (0..3).flat_map(|order| [0, 2, 3, 4].map(|target| (order, target))) {
+    for (sort_order, sort_target) in
+        (0..3).flat_map(|order| [0, 2, 3, 4].map(|target| (order, target)))
+    {
         for limit in [0, 1, 550] {
             pair.same(RangeRequest { sort_order, sort_target, limit, ..range("key", "kez") }).await;
         }
@@ -70,7 +78,10 @@ async fn what_mass_deletes_leave_is_the_same() {
         pair.accepted(then(ops)).await;
     }
     let key = |number: usize| format!("key{number:06}");
-    let gaps: Vec<RequestOp> = (0..keys).step_by(left).map(|number| delete(&key(number + 1), &key(number + left)).op()).collect();
+    let gaps: Vec<RequestOp> = (0..keys)
+        .step_by(left)
+        .map(|number| delete(&key(number + 1), &key(number + left)).op())
+        .collect();
     for gaps in gaps.chunks(OPS) {
         pair.accepted(then(gaps.to_vec())).await;
     }
@@ -79,8 +90,14 @@ async fn what_mass_deletes_leave_is_the_same() {
     let all = range("key", "kez");
     for restarted in [false, true] {
         for number in (0..keys).step_by(37) {
-            let absent = compare(&key(number), CompareResult::Equal, TargetUnion::CreateRevision(0));
-            pair.same(txn(vec![absent], vec![put(&key(number), "new").op()], vec![get(&key(number)).op()])).await;
+            let absent =
+                compare(&key(number), CompareResult::Equal, TargetUnion::CreateRevision(0));
+            pair.same(txn(
+                vec![absent],
+                vec![put(&key(number), "new").op()],
+                vec![get(&key(number)).op()],
+            ))
+            .await;
         }
         pair.same(all.clone()).await;
         pair.same(RangeRequest { count_only: true, ..range(&key(1111), &key(7777)) }).await;
@@ -151,6 +168,7 @@ async fn a_large_range_shows_one_revision_whatever_happens_meanwhile() {
         let again = list(client, revision).await;
         assert!(again.kvs == answer.kvs && again.count == 4000, "at revision {revision}");
     }
-    let revisions: std::collections::BTreeSet<i64> = seen.iter().filter_map(|answer| Some(answer.header.as_ref()?.revision)).collect();
+    let revisions: std::collections::BTreeSet<i64> =
+        seen.iter().filter_map(|answer| Some(answer.header.as_ref()?.revision)).collect();
     assert!(revisions.len() > 1, "nothing was written meanwhile: {revisions:?}");
 }

@@ -4,7 +4,8 @@ use crate::conformance::build::{put, range};
 use crate::conformance::call::Call;
 use crate::conformance::pair::Pair;
 use rusd::pb::etcdserverpb::{
-    AlarmRequest, AuthenticateRequest, DefragmentRequest, DowngradeRequest, MemberListRequest, MoveLeaderRequest, StatusRequest,
+    AlarmRequest, AuthenticateRequest, DefragmentRequest, DowngradeRequest, MemberListRequest,
+    MoveLeaderRequest, StatusRequest,
 };
 
 #[tokio::test]
@@ -19,7 +20,11 @@ async fn member_status() {
         pair.accepted(Call::AuthStatus).await;
         pair.accepted(put("k", "v")).await;
     }
-    pair.same(Call::Authenticate(AuthenticateRequest { name: "root".into(), password: "root".into() })).await;
+    pair.same(Call::Authenticate(AuthenticateRequest {
+        name: "root".into(),
+        password: "root".into(),
+    }))
+    .await;
     pair.same(MoveLeaderRequest { target_id: 99 }).await;
     pair.same(MoveLeaderRequest { target_id: 0 }).await;
     pair.same(range("\0", "\0")).await;
@@ -38,11 +43,23 @@ async fn newer_clients_get_the_leader_id() {
     let [_, rusd] = pair.clients();
     let mut maintenance = rusd.maintenance.clone();
     for (version, has_leader_id) in [("3.8", true), ("3.7", false)] {
-        let status = maintenance.status(from(version, StatusRequest {})).await.expect("a status").into_inner();
+        let status = maintenance
+            .status(from(version, StatusRequest {}))
+            .await
+            .expect("a status")
+            .into_inner();
         let header = status.header.expect("a header");
         assert_eq!(header.leader_id, if has_leader_id { status.leader } else { 0 }, "{version}");
-        let answer = maintenance.defragment(from(version, DefragmentRequest {})).await.expect("it is defragmented").into_inner();
-        assert_eq!(answer.header.map(|header| header.leader_id), has_leader_id.then_some(status.leader), "{version}");
+        let answer = maintenance
+            .defragment(from(version, DefragmentRequest {}))
+            .await
+            .expect("it is defragmented")
+            .into_inner();
+        assert_eq!(
+            answer.header.map(|header| header.leader_id),
+            has_leader_id.then_some(status.leader),
+            "{version}"
+        );
     }
 }
 
@@ -50,7 +67,8 @@ async fn newer_clients_get_the_leader_id() {
 async fn wait_for_version(pair: &Pair) {
     for client in pair.clients() {
         crate::harness::eventually("a storage version", || async {
-            let status = client.maintenance.clone().status(StatusRequest {}).await.ok()?.into_inner();
+            let status =
+                client.maintenance.clone().status(StatusRequest {}).await.ok()?.into_inner();
             (status.storage_version == "3.7.0").then_some(())
         })
         .await;

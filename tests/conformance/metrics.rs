@@ -20,7 +20,8 @@ async fn page(cluster: &Cluster) -> String {
     let page = fetch(cluster.members[0].client_port, "GET", "/metrics").await;
     assert_eq!(page.status, 200);
     let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
-    let mut all: Vec<String> = page.body.lines().filter(|line| !line.starts_with('#')).filter_map(series).collect();
+    let mut all: Vec<String> =
+        page.body.lines().filter(|line| !line.starts_with('#')).filter_map(series).collect();
     all.sort_unstable();
     assert!(all.is_sorted_by(|a, b| a < b), "duplicate series:\n{}", page.body);
     page.body
@@ -47,20 +48,34 @@ async fn families_of_metrics() {
     pair.accepted(put("k", "v")).await;
     // Some families are only there once something has happened.
     let mut streams = Streams::open(&pair);
-    streams.send(RequestUnion::CreateRequest(WatchCreateRequest { key: vec![b'k'; 3 << 20].into(), ..Default::default() })).await;
+    streams
+        .send(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: vec![b'k'; 3 << 20].into(),
+            ..Default::default()
+        }))
+        .await;
     for stream in &mut streams.0 {
         stream.next().await.expect("a status").expect_err("no key is so long");
     }
     for cluster in [&pair.etcd, &pair.rusd] {
         assert_eq!(fetch(cluster.members[0].client_port, "GET", "/readyz").await.status, 200);
     }
-    pair.accepted(AlarmRequest { action: AlarmAction::Activate as i32, alarm: AlarmType::Nospace as i32, member_id: 0 }).await;
+    pair.accepted(AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        alarm: AlarmType::Nospace as i32,
+        member_id: 0,
+    })
+    .await;
     let mut families = Vec::new();
     for cluster in [&pair.etcd, &pair.rusd] {
         versions_decided(cluster).await;
         let page = fetch(cluster.members[0].client_port, "GET", "/metrics").await;
         assert_eq!(page.status, 200);
-        assert!(page.body.contains("etcd_cluster_version{cluster_version=\"3.7\"} 1\n"), "{}", page.body);
+        assert!(
+            page.body.contains("etcd_cluster_version{cluster_version=\"3.7\"} 1\n"),
+            "{}",
+            page.body
+        );
         families.push(parse(&page.body));
     }
     let rusd = families.pop().expect("two");
@@ -72,7 +87,10 @@ async fn families_of_metrics() {
         .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let missing = etcd.keys().filter(|name| !rusd.contains_key(*name));
-    assert_eq!(missing.collect::<Vec<_>>(), ABSENT.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    assert_eq!(
+        missing.collect::<Vec<_>>(),
+        ABSENT.iter().map(|(name, _)| *name).collect::<Vec<_>>()
+    );
     // With a single member etcd doesn't use the store of version 2. Without TLS it doesn't notice
     // that a stream failed: its gRPC library ends the stream's context first, and then it looks as
     // if the client had left.
@@ -81,7 +99,11 @@ async fn families_of_metrics() {
     // Added in etcd 3.8.
     let later = "etcd_disk_backend_defrag_blocking_duration_seconds";
     let known = [failures, later];
-    let ours = |name: &&String| name.starts_with("rusd_") || name.starts_with("etcd_debugging_store_") || known.contains(&name.as_str());
+    let ours = |name: &&String| {
+        name.starts_with("rusd_")
+            || name.starts_with("etcd_debugging_store_")
+            || known.contains(&name.as_str())
+    };
     let invented = rusd.keys().filter(|name| !etcd.contains_key(*name) && !ours(name));
     assert_eq!(invented.collect::<Vec<_>>(), Vec::<&str>::new());
 }
@@ -191,7 +213,12 @@ async fn same_values(pair: &Pair, when: &str) -> Values {
 /// came after etcd 3.7, and etcd keeps no remaining times of leases by default.
 fn comparable(series: &str) -> bool {
     let asked = |service| series.contains(&format!("grpc_service=\"etcdserverpb.{service}\""));
-    let only_ours = ["=\"Cluster", "\"NonBlockingDefrag\"", "op=\"LeaseCheckpoint\"", "type=\"LeaseCheckpoint\""];
+    let only_ours = [
+        "=\"Cluster",
+        "\"NonBlockingDefrag\"",
+        "op=\"LeaseCheckpoint\"",
+        "type=\"LeaseCheckpoint\"",
+    ];
     let only_ours = only_ours.into_iter().any(|part| series.contains(part));
     !only_ours && (!series.starts_with("grpc_") || ["KV", "Watch"].into_iter().any(asked))
 }
@@ -208,13 +235,17 @@ async fn same_in(pair: &Pair, families: &[&str], when: &str) -> Values {
         });
         let names: BTreeSet<&String> = etcd.keys().chain(rusd.keys()).collect();
         let differs = |name: &&&String| etcd.get(**name) != rusd.get(**name);
-        let wrong: Vec<String> =
-            names.iter().filter(differs).map(|name| format!("{name}: {:?}, rusd {:?}", etcd.get(*name), rusd.get(*name))).collect();
+        let wrong: Vec<String> = names
+            .iter()
+            .filter(differs)
+            .map(|name| format!("{name}: {:?}, rusd {:?}", etcd.get(*name), rusd.get(*name)))
+            .collect();
         let same = wrong.is_empty();
         *last.lock() = wrong;
         same.then_some(rusd)
     };
-    let outcome = tokio::time::timeout(std::time::Duration::from_secs(10), eventually(when, look)).await;
+    let outcome =
+        tokio::time::timeout(std::time::Duration::from_secs(10), eventually(when, look)).await;
     outcome.unwrap_or_else(|_| panic!("{when}: not the same:\n{}", last.lock().join("\n")))
 }
 
@@ -251,7 +282,8 @@ async fn counts_of_keys_and_leases() {
     pair.accepted(grant(9, 1)).await;
     let expired = "etcd_debugging_server_lease_expired_total";
     eventually("both have ended the lease", || async {
-        let [etcd, rusd] = [page(&pair.etcd).await, page(&pair.rusd).await].map(|page| values_of(&page, expired));
+        let [etcd, rusd] =
+            [page(&pair.etcd).await, page(&pair.rusd).await].map(|page| values_of(&page, expired));
         (etcd == 1.0 && rusd == 1.0).then_some(())
     })
     .await;
@@ -283,14 +315,24 @@ async fn counts_of_compactions_and_hashes() {
     }
     pair.accepted(Call::Defragment).await;
     // etcd reads a key when it compacts, and counts that as a range.
-    let families: Vec<&str> = SAME.iter().copied().filter(|family| *family != "etcd_mvcc_range_total").collect();
+    let families: Vec<&str> =
+        SAME.iter().copied().filter(|family| *family != "etcd_mvcc_range_total").collect();
     let values = same_in(&pair, &families, "compactions").await;
-    assert_eq!(values["etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count"], compactions);
+    assert_eq!(
+        values["etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count"],
+        compactions
+    );
     for cluster in [&pair.etcd, &pair.rusd] {
         let page = page(cluster).await;
         assert!(values_of(&page, "etcd_debugging_mvcc_db_compaction_last") > 1e9);
-        assert!(values_of(&page, "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds") >= compactions);
-        assert!(values_of(&page, "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds") >= compactions);
+        assert!(
+            values_of(&page, "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
+                >= compactions
+        );
+        assert!(
+            values_of(&page, "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds")
+                >= compactions
+        );
     }
 }
 
@@ -310,7 +352,10 @@ async fn counts_of_watches() {
     streams.cancel(0).await;
     streams.same("cancelled").await;
     let values = same_in(&pair, &[SAME, SENDS].concat(), "one watcher").await;
-    assert_eq!(values["etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds_count"], 3.0);
+    assert_eq!(
+        values["etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds_count"],
+        3.0
+    );
     assert_eq!(values["etcd_debugging_mvcc_watch_stream_total"], 1.0);
     // A stream ends when its client has dropped both directions.
     drop(streams);
@@ -324,17 +369,33 @@ async fn counts_of_watches() {
 async fn outcomes_of_health_checks() {
     let pair = Pair::start(&NEVER_SLOW).await;
     let look = async || {
-        for path in ["/health", "/livez", "/readyz", "/readyz?exclude=linearizable_read", "/readyz/non_learner", "/readyz/nonsense"] {
+        for path in [
+            "/health",
+            "/livez",
+            "/readyz",
+            "/readyz?exclude=linearizable_read",
+            "/readyz/non_learner",
+            "/readyz/nonsense",
+        ] {
             for cluster in [&pair.etcd, &pair.rusd] {
                 fetch(cluster.members[0].client_port, "GET", path).await;
             }
         }
-        let families =
-            ["etcd_server_health_failures", "etcd_server_health_success", "etcd_server_healthcheck", "etcd_server_healthchecks_total"];
+        let families = [
+            "etcd_server_health_failures",
+            "etcd_server_health_success",
+            "etcd_server_healthcheck",
+            "etcd_server_healthchecks_total",
+        ];
         same_in(&pair, &[SAME, &families].concat(), "checks").await
     };
     look().await;
-    pair.accepted(AlarmRequest { action: AlarmAction::Activate as i32, alarm: AlarmType::Corrupt as i32, member_id: 0 }).await;
+    pair.accepted(AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        alarm: AlarmType::Corrupt as i32,
+        member_id: 0,
+    })
+    .await;
     let values = look().await;
     assert_eq!(values["etcd_server_health_failures"], 1.0);
     assert_eq!(values["etcd_server_healthcheck{name=\"data_corruption\",type=\"readyz\"}"], 0.0);
@@ -356,7 +417,10 @@ async fn versions_of_clients() {
     let (etcd, rusd) = (of_etcdctl(page(&pair.etcd).await), of_etcdctl(page(&pair.rusd).await));
     assert_eq!((etcd.len(), &etcd), (2, &rusd));
     for cluster in [&pair.etcd, &pair.rusd] {
-        assert!(!page(cluster).await.contains("grpc_server_handling_seconds"), "it was not enabled");
+        assert!(
+            !page(cluster).await.contains("grpc_server_handling_seconds"),
+            "it was not enabled"
+        );
     }
 }
 
@@ -377,13 +441,15 @@ async fn families_of_all(cluster: &Cluster) -> BTreeMap<String, Family> {
 /// Members come and go, and one needs a snapshot.
 #[tokio::test]
 async fn families_of_peers() {
-    let mut pair = Pair::with_members(3, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
+    let mut pair =
+        Pair::with_members(3, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]).await;
     for cluster in [&mut pair.etcd, &mut pair.rusd] {
         let leader = cluster.wait_leader().await;
         let away = (1..3).find(|member| *member != leader).expect("two of three");
         let client = cluster.client(0);
         // The member is restarted until it was away for so long that it needs a snapshot.
-        while !families_of_all(cluster).await.contains_key("etcd_network_snapshot_receive_success") {
+        while !families_of_all(cluster).await.contains_key("etcd_network_snapshot_receive_success")
+        {
             cluster.kill(away);
             for _ in 0..100 {
                 eventually("a put", || async { client.put("k", "v").await.ok() }).await;
@@ -414,14 +480,16 @@ async fn families_of_peers() {
         ] {
             let mut count = 0.0;
             for member in &cluster.members {
-                count += values_of(&fetch(member.client_port, "GET", "/metrics").await.body, family);
+                count +=
+                    values_of(&fetch(member.client_port, "GET", "/metrics").await.body, family);
             }
             assert!(count >= 1.0, "{family}");
         }
     }
     let (etcd, rusd) = (families_of_all(&pair.etcd).await, families_of_all(&pair.rusd).await);
     // It is random whether a snapshot was being sent to a member when that was killed.
-    let chance = |name: &str| name.starts_with("etcd_network_snapshot_") && name.ends_with("_failures");
+    let chance =
+        |name: &str| name.starts_with("etcd_network_snapshot_") && name.ends_with("_failures");
     for name in etcd.keys().filter(|name| !chance(name)) {
         assert_eq!(rusd.get(name), etcd.get(name), "{name}");
     }

@@ -7,7 +7,8 @@ use crate::conformance::pair::Pair;
 use crate::harness::client::Client;
 use crate::harness::eventually;
 use rusd::pb::etcdserverpb::{
-    DeleteRangeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, MemberListRequest, RangeRequest, StatusRequest,
+    DeleteRangeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, MemberListRequest,
+    RangeRequest, StatusRequest,
 };
 use tonic::{Code, Request};
 
@@ -15,13 +16,18 @@ use tonic::{Code, Request};
 async fn what_is_answered_without_a_leader() {
     let mut pair = Pair::with_members(2, &[]).await;
     pair.accepted(put("k", "v")).await;
-    let silent: Vec<_> = pair.clients().iter().map(|client| tokio::spawn(keep_alive_nothing((*client).clone()))).collect();
+    let silent: Vec<_> = pair
+        .clients()
+        .iter()
+        .map(|client| tokio::spawn(keep_alive_nothing((*client).clone())))
+        .collect();
     for cluster in [&mut pair.etcd, &mut pair.rusd] {
         cluster.kill(1);
     }
     for client in pair.clients() {
         eventually("the leader is missed", || async {
-            let status = client.maintenance.clone().status(StatusRequest {}).await.ok()?.into_inner();
+            let status =
+                client.maintenance.clone().status(StatusRequest {}).await.ok()?.into_inner();
             (status.leader == 0).then_some(())
         })
         .await;
@@ -46,14 +52,22 @@ async fn what_is_answered_without_a_leader() {
     // All requests are sent at once, because each takes the request timeout of 7 s. A read queued
     // behind a failing ReadIndex batch takes twice that.
     let all = futures::future::join_all(calls.iter().map(|call| pair.send(call))).await;
-    let differ = |(_, [etcd, rusd]): &(&Call, [Outcome; 2])| etcd != rusd && !unknown_fate(etcd, rusd);
-    let wrong: Vec<String> = calls.iter().zip(all).filter(differ).map(|pair| format!("{pair:#?}")).collect();
+    let differ =
+        |(_, [etcd, rusd]): &(&Call, [Outcome; 2])| etcd != rusd && !unknown_fate(etcd, rusd);
+    let wrong: Vec<String> =
+        calls.iter().zip(all).filter(differ).map(|pair| format!("{pair:#?}")).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     for client in pair.clients() {
-        assert_eq!(wants_leader(client).await, Outcome::Refusal(Code::Unavailable, "etcdserver: no leader".into()));
+        assert_eq!(
+            wants_leader(client).await,
+            Outcome::Refusal(Code::Unavailable, "etcdserver: no leader".into())
+        );
     }
     for stream in silent {
-        assert_eq!(stream.await.expect("no panic"), Some((Code::Unavailable, "etcdserver: no leader".into())));
+        assert_eq!(
+            stream.await.expect("no panic"),
+            Some((Code::Unavailable, "etcdserver: no leader".into()))
+        );
     }
 }
 
@@ -71,8 +85,10 @@ async fn keep_alive_nothing(client: Client) -> Option<(Code, String)> {
 /// If the survivor was the leader, it has appended the write to its log, and the write may still
 /// commit. rusd reports that. etcd's leader steps down before it accepts the write.
 fn unknown_fate(etcd: &Outcome, rusd: &Outcome) -> bool {
-    let refused = |outcome: &Outcome, code, text: &str| *outcome == Outcome::Refusal(code, text.to_string());
-    refused(etcd, Code::DeadlineExceeded, "context deadline exceeded") && refused(rusd, Code::Unavailable, "etcdserver: request timed out")
+    let refused =
+        |outcome: &Outcome, code, text: &str| *outcome == Outcome::Refusal(code, text.to_string());
+    refused(etcd, Code::DeadlineExceeded, "context deadline exceeded")
+        && refused(rusd, Code::Unavailable, "etcdserver: request timed out")
 }
 
 async fn wants_leader(client: &Client) -> Outcome {

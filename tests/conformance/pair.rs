@@ -44,7 +44,8 @@ impl Pair {
         };
         let (mut etcd, mut rusd) = (cluster(tool("etcd"), etcd), cluster(rusd(), ours));
         tokio::join!(etcd.wait_all(), rusd.wait_all());
-        let clients = [&etcd, &rusd].map(|cluster| Client::long_timeout(&cluster.members[0].client_url()));
+        let clients =
+            [&etcd, &rusd].map(|cluster| Client::long_timeout(&cluster.members[0].client_url()));
         Self { etcd, rusd, clients }
     }
 
@@ -57,7 +58,11 @@ impl Pair {
     pub async fn send(&self, call: &Call) -> [Outcome; 2] {
         let [etcd, rusd] = self.clients();
         let (etcd, rusd) = tokio::join!(call.send(etcd), call.send(rusd));
-        let rusd = if matches!(call, Call::TimeToLive(_)) { with_time_of(&etcd, rusd, MAX_TTL_DIFF_SECS) } else { rusd };
+        let rusd = if matches!(call, Call::TimeToLive(_)) {
+            with_time_of(&etcd, rusd, MAX_TTL_DIFF_SECS)
+        } else {
+            rusd
+        };
         [etcd, rusd]
     }
 
@@ -103,10 +108,24 @@ impl Pair {
 /// etcd's counts as the same.
 pub fn with_time_of(etcd: &Outcome, rusd: Outcome, apart_max_secs: i64) -> Outcome {
     let (Outcome::Answer(theirs), Outcome::Answer(ours)) = (etcd, &rusd) else { return rusd };
-    let times = (number_after(theirs, " ttl: "), number_after(ours, " ttl: "), number_after(ours, " granted_ttl: "));
+    let times = (
+        number_after(theirs, " ttl: "),
+        number_after(ours, " ttl: "),
+        number_after(ours, " granted_ttl: "),
+    );
     let (Some(their_time), Some(our_time), Some(granted)) = times else { return rusd };
-    let near = their_time > 0 && (1..=granted + EXTENSION_MAX_SECS).contains(&our_time) && (their_time - our_time).abs() <= apart_max_secs;
-    if near { Outcome::Answer(ours.replacen(&format!(" ttl: {our_time},"), &format!(" ttl: {their_time},"), 1)) } else { rusd }
+    let near = their_time > 0
+        && (1..=granted + EXTENSION_MAX_SECS).contains(&our_time)
+        && (their_time - our_time).abs() <= apart_max_secs;
+    if near {
+        Outcome::Answer(ours.replacen(
+            &format!(" ttl: {our_time},"),
+            &format!(" ttl: {their_time},"),
+            1,
+        ))
+    } else {
+        rusd
+    }
 }
 
 fn number_after(text: &str, name: &str) -> Option<i64> {

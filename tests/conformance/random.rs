@@ -41,7 +41,11 @@ async fn step(pair: &Pair, generator: &mut Generator, sent: &mut SentRequests, c
     }
     if etcd != rusd {
         let before = &sent.calls[sent.calls.len().saturating_sub(12)..];
-        panic!("after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: {rusd:?}", sent.calls.len());
+        panic!(
+            "after {} calls, the last of them {before:#?}\n{call:#?}\n  etcd: {etcd:?}\n  rusd: \
+             {rusd:?}",
+            sent.calls.len()
+        );
     }
     generator.revision = generator.revision.max(rusd.revision().unwrap_or(0));
     sent.recreated.note(&call, &rusd);
@@ -91,7 +95,8 @@ async fn what_watchers_see() {
             }
         }
         let call = generator.call();
-        if !matches!(call, Call::Compact(_)) && !step(&pair, &mut generator, &mut sent, call).await {
+        if !matches!(call, Call::Compact(_)) && !step(&pair, &mut generator, &mut sent, call).await
+        {
             return;
         }
     }

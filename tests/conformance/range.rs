@@ -8,7 +8,17 @@ use rusd::pb::etcdserverpb::RangeRequest;
 /// Writes keys whose revisions, versions and values have different orders, and some of
 /// which are equal.
 async fn fill(pair: &Pair) {
-    for (key, value) in [("a", "5"), ("b", "4"), ("c", "3"), ("d", "3"), ("e", "1"), ("b", "6"), ("d", "3"), ("d", "2"), ("f", "")] {
+    for (key, value) in [
+        ("a", "5"),
+        ("b", "4"),
+        ("c", "3"),
+        ("d", "3"),
+        ("e", "1"),
+        ("b", "6"),
+        ("d", "3"),
+        ("d", "2"),
+        ("f", ""),
+    ] {
         pair.accepted(put(key, value)).await;
     }
     pair.accepted(delete("c", "")).await;
@@ -23,8 +33,17 @@ async fn every_order_target_limit_and_shape() {
     for order in -1..=3 {
         for target in -1..=5 {
             for limit in [-1, 0, 1, 2, 4, 7, 8, 100] {
-                for (keys_only, count_only) in [(false, false), (true, false), (false, true), (true, true)] {
-                    let request = RangeRequest { sort_order: order, sort_target: target, limit, keys_only, count_only, ..range("a", "z") };
+                for (keys_only, count_only) in
+                    [(false, false), (true, false), (false, true), (true, true)]
+                {
+                    let request = RangeRequest {
+                        sort_order: order,
+                        sort_target: target,
+                        limit,
+                        keys_only,
+                        count_only,
+                        ..range("a", "z")
+                    };
                     pair.same(request).await;
                 }
             }
@@ -46,10 +65,33 @@ async fn revisions_and_filters_combined() {
     for least in [-1, 0, 2, 5, 9, 99] {
         for most in [-1, 0, 2, 5, 9, 99] {
             let base = RangeRequest { limit: 2, ..range("a", "z") };
-            pair.same(RangeRequest { min_mod_revision: least, max_mod_revision: most, ..base.clone() }).await;
-            pair.same(RangeRequest { min_create_revision: least, max_create_revision: most, ..base.clone() }).await;
-            pair.same(RangeRequest { min_mod_revision: least, max_create_revision: most, limit: 0, ..base.clone() }).await;
-            pair.same(RangeRequest { min_mod_revision: least, sort_order: 2, sort_target: 1, count_only: most == 0, ..base }).await;
+            pair.same(RangeRequest {
+                min_mod_revision: least,
+                max_mod_revision: most,
+                ..base.clone()
+            })
+            .await;
+            pair.same(RangeRequest {
+                min_create_revision: least,
+                max_create_revision: most,
+                ..base.clone()
+            })
+            .await;
+            pair.same(RangeRequest {
+                min_mod_revision: least,
+                max_create_revision: most,
+                limit: 0,
+                ..base.clone()
+            })
+            .await;
+            pair.same(RangeRequest {
+                min_mod_revision: least,
+                sort_order: 2,
+                sort_target: 1,
+                count_only: most == 0,
+                ..base
+            })
+            .await;
         }
     }
     pair.accepted(compact(9)).await;
@@ -71,7 +113,13 @@ async fn keys_and_ends() {
             pair.same(range(key, end)).await;
             pair.same(Call::RangeStream(range(key, end))).await;
             pair.same(RangeRequest { count_only: true, ..range(key, end) }).await;
-            pair.same(RangeRequest { limit: 1, keys_only: true, serializable: true, ..range(key, end) }).await;
+            pair.same(RangeRequest {
+                limit: 1,
+                keys_only: true,
+                serializable: true,
+                ..range(key, end)
+            })
+            .await;
         }
     }
 }
@@ -92,10 +140,20 @@ async fn streams_refuse_what_they_can_not_do() {
                 if order == 0 && (1..=4).contains(&target) && (1..=3).contains(&limit) {
                     continue;
                 }
-                let request = RangeRequest { sort_order: order, sort_target: target, limit, ..range("a", "z") };
+                let request = RangeRequest {
+                    sort_order: order,
+                    sort_target: target,
+                    limit,
+                    ..range("a", "z")
+                };
                 pair.same(Call::RangeStream(request.clone())).await;
-                pair.same(Call::RangeStream(RangeRequest { count_only: true, ..request.clone() })).await;
-                pair.same(Call::RangeStream(RangeRequest { max_mod_revision: 5, ..request.clone() })).await;
+                pair.same(Call::RangeStream(RangeRequest { count_only: true, ..request.clone() }))
+                    .await;
+                pair.same(Call::RangeStream(RangeRequest {
+                    max_mod_revision: 5,
+                    ..request.clone()
+                }))
+                .await;
                 pair.same(Call::RangeStream(RangeRequest { keys_only: true, ..request })).await;
             }
         }

@@ -37,8 +37,14 @@ impl Recreated {
             return false;
         }
         // A single older key makes etcd's hash right. A compacted revision has no wrong one.
-        let older = RangeRequest { revision, max_create_revision: revision - 1, ..range("\0", "\0") };
-        pair.clients()[0].kv.clone().range(older).await.is_ok_and(|found| found.into_inner().kvs.is_empty())
+        let older =
+            RangeRequest { revision, max_create_revision: revision - 1, ..range("\0", "\0") };
+        pair.clients()[0]
+            .kv
+            .clone()
+            .range(older)
+            .await
+            .is_ok_and(|found| found.into_inner().kvs.is_empty())
     }
 }
 
@@ -77,7 +83,10 @@ async fn a_compaction_at_its_revision_keeps_the_key() {
     let txn = Call::from(then(vec![delete("a", "\0").op(), put("b", "new").op()]));
     let mut recreated = Recreated::default();
     recreated.note(&txn, &pair.same(txn.clone()).await);
-    assert!(recreated.misleads(&pair, &compact(3).into(), 3).await && !recreated.misleads(&pair, &compact(2).into(), 3).await);
+    assert!(
+        recreated.misleads(&pair, &compact(3).into(), 3).await
+            && !recreated.misleads(&pair, &compact(2).into(), 3).await
+    );
     let key = pair.same(get("b")).await;
     pair.accepted(compact(3)).await;
     let url = pair.rusd.members[0].client_url();
@@ -85,5 +94,9 @@ async fn a_compaction_at_its_revision_keeps_the_key() {
     pair.rusd.kill(0);
     pair.rusd.start(0);
     pair.rusd.wait_ready(0).await;
-    assert_eq!(Call::from(get("b")).send(&Client::long_timeout(&url)).await, key, "after a restart");
+    assert_eq!(
+        Call::from(get("b")).send(&Client::long_timeout(&url)).await,
+        key,
+        "after a restart"
+    );
 }

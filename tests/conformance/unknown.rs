@@ -20,10 +20,17 @@ async fn unknown_services_and_methods() {
     ] {
         let mut refusals = Vec::new();
         for cluster in [&pair.etcd, &pair.rusd] {
-            let mut grpc = Grpc::new(channel(&cluster.members[0].client_url(), crate::harness::TEST_TIMEOUT));
+            let mut grpc =
+                Grpc::new(channel(&cluster.members[0].client_url(), crate::harness::TEST_TIMEOUT));
             grpc.ready().await.expect("it serves");
             let codec = tonic_prost::ProstCodec::<RangeRequest, RangeResponse>::default();
-            let answer = grpc.unary(Request::new(RangeRequest::default()), PathAndQuery::from_static(path), codec).await;
+            let answer = grpc
+                .unary(
+                    Request::new(RangeRequest::default()),
+                    PathAndQuery::from_static(path),
+                    codec,
+                )
+                .await;
             let status = answer.expect_err("it is not implemented");
             refusals.push((status.code(), status.message().to_string()));
         }

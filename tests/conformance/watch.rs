@@ -66,7 +66,8 @@ async fn events_as_they_happen() {
     pair.accepted(grant(7, 600)).await;
     pair.accepted(put("a", "old")).await;
     let mut streams = Streams::open(&pair);
-    let filters = [vec![], vec![FilterType::Noput as i32], vec![FilterType::Nodelete as i32], vec![0, 1]];
+    let filters =
+        [vec![], vec![FilterType::Noput as i32], vec![FilterType::Nodelete as i32], vec![0, 1]];
     for prev_kv in [false, true] {
         for filters in filters.clone() {
             streams.create(WatchCreateRequest { prev_kv, filters, ..span("a", "c") }).await;
@@ -126,10 +127,19 @@ async fn past_events_come_first() {
     received.progress().await;
     received.same("all events are delivered").await;
     for start_revision in [1, 2, 3, 9, 16] {
-        for (prev_kv, filters) in [(false, vec![]), (true, vec![0]), (true, vec![1]), (false, vec![0, 1])] {
+        for (prev_kv, filters) in
+            [(false, vec![]), (true, vec![0]), (true, vec![1]), (false, vec![0, 1])]
+        {
             let mut streams = Streams::open(&pair);
             let nothing = filters.len() == 2;
-            streams.create(WatchCreateRequest { start_revision, prev_kv, filters: filters.clone(), ..span("a", "d") }).await;
+            streams
+                .create(WatchCreateRequest {
+                    start_revision,
+                    prev_kv,
+                    filters: filters.clone(),
+                    ..span("a", "d")
+                })
+                .await;
             // All earlier events come in a single response.
             let no_put_at_the_end = start_revision == 16 && filters == [0];
             if !nothing && !no_put_at_the_end {
@@ -182,7 +192,9 @@ async fn compaction_right_after_a_write() {
         for client in pair.clients() {
             let mut kv = client.kv.clone();
             kv.put(put("a", &revision.to_string())).await.expect("accepted");
-            kv.compact(rusd::pb::etcdserverpb::CompactionRequest { revision, physical: false }).await.expect("accepted");
+            kv.compact(rusd::pb::etcdserverpb::CompactionRequest { revision, physical: false })
+                .await
+                .expect("accepted");
         }
         streams.same("the change").await;
     }
@@ -201,12 +213,15 @@ async fn no_compaction_overtakes_a_watcher() {
         assert!(stream.answer().await.created);
     }
     let last = 2 * ROUNDS + 1;
-    let watching: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(all_revisions(stream, last))).collect();
+    let watching: Vec<_> =
+        streams.into_iter().map(|stream| tokio::spawn(all_revisions(stream, last))).collect();
     let mut compactions = 0;
     for revision in (3..=last).step_by(2) {
         let (mut kv, mut compacting) = (client.kv.clone(), client.kv.clone());
-        let compact = compacting.compact(rusd::pb::etcdserverpb::CompactionRequest { revision, physical: false });
-        let (first, second, compacted) = tokio::join!(client.put("a", "1"), kv.put(put("b", "2")), compact);
+        let compact = compacting
+            .compact(rusd::pb::etcdserverpb::CompactionRequest { revision, physical: false });
+        let (first, second, compacted) =
+            tokio::join!(client.put("a", "1"), kv.put(put("b", "2")), compact);
         assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
         // If the compaction arrives before the puts, it asks for a future revision and is refused.
         compactions += usize::from(compacted.is_ok());

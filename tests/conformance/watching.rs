@@ -126,7 +126,8 @@ impl Streams {
 
     /// Checks that no response is pending: the response to the next request must come first.
     pub async fn silent(&mut self, what: &str) {
-        let refused = WatchCreateRequest { key: "b".into(), range_end: "a".into(), ..Default::default() };
+        let refused =
+            WatchCreateRequest { key: "b".into(), range_end: "a".into(), ..Default::default() };
         let answer = self.create(refused).await;
         assert!(answer.created && answer.canceled, "{what}: {answer:?}");
     }
@@ -185,12 +186,19 @@ impl Seen {
         if let (Some(before), Some(first)) = (events.last(), answer.events.first()) {
             let (before, first) = (revision_of(before), revision_of(first));
             let goes_on = self.unfinished == Some(id) && before == first;
-            assert!(before < first || goes_on, "{of}: a revision is never split, and never sent twice: watch {id}, {first} after {before}");
+            assert!(
+                before < first || goes_on,
+                "{of}: a revision is never split, and never sent twice: watch {id}, {first} \
+                 after {before}"
+            );
         }
         if let (Some(first), Some(last)) = (answer.events.first(), answer.events.last()) {
             assert!(header >= revision_of(last), "{of}: the header is not older than the events");
             let complete = self.complete[&id];
-            assert!(revision_of(first) > complete, "{of}: watch {id} was reported complete up to {complete} before {first:?}");
+            assert!(
+                revision_of(first) > complete,
+                "{of}: watch {id} was reported complete up to {complete} before {first:?}"
+            );
             self.unfinished = answer.fragment.then_some(id);
         } else if id == -1 {
             self.complete.values_mut().for_each(|complete| *complete = header);
@@ -209,12 +217,20 @@ impl Seen {
     }
 
     /// Like [`Self::catch_up`]; the error names the watch that has stalled.
-    pub async fn try_to_catch_up(&mut self, stream: &mut Stream, revision: i64) -> Result<(), String> {
+    pub async fn try_to_catch_up(
+        &mut self,
+        stream: &mut Stream,
+        revision: i64,
+    ) -> Result<(), String> {
         let mut deadline = Instant::now() + TEST_TIMEOUT;
-        while let Some((id, complete)) = self.complete.iter().find(|(_, complete)| **complete < revision) {
+        while let Some((id, complete)) =
+            self.complete.iter().find(|(_, complete)| **complete < revision)
+        {
             let (id, complete) = (*id, *complete);
             stream.send(RequestUnion::ProgressRequest(Default::default())).await;
-            while let Ok(news) = tokio::time::timeout(Duration::from_millis(50), self.take(stream)).await {
+            while let Ok(news) =
+                tokio::time::timeout(Duration::from_millis(50), self.take(stream)).await
+            {
                 deadline = if news { Instant::now() + TEST_TIMEOUT } else { deadline };
             }
             if Instant::now() >= deadline {
@@ -233,9 +249,18 @@ impl Seen {
     pub fn assert_same(etcd: &Self, rusd: &Self) {
         for (id, events) in &etcd.events {
             let ours = rusd.events.get(id).map_or(&[][..], Vec::as_slice);
-            let at = events.iter().zip(ours).position(|(a, b)| a != b).unwrap_or(events.len().min(ours.len()));
+            let at = events
+                .iter()
+                .zip(ours)
+                .position(|(a, b)| a != b)
+                .unwrap_or(events.len().min(ours.len()));
             let counts = (events.len(), ours.len());
-            assert!(events == ours, "watch {id}: {counts:?} events\n  etcd: {:?}\n  rusd: {:?}", events.get(at), ours.get(at));
+            assert!(
+                events == ours,
+                "watch {id}: {counts:?} events\n  etcd: {:?}\n  rusd: {:?}",
+                events.get(at),
+                ours.get(at)
+            );
         }
         assert_eq!(etcd.events.len(), rusd.events.len());
     }

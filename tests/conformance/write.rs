@@ -12,8 +12,16 @@ async fn every_flag_of_put() {
         for value in ["", "v"] {
             for lease in [0, 7, 8, -1] {
                 for flags in 0..8 {
-                    let (prev_kv, ignore_value, ignore_lease) = (flags & 1 > 0, flags & 2 > 0, flags & 4 > 0);
-                    pair.same(PutRequest { lease, prev_kv, ignore_value, ignore_lease, ..put(key, value) }).await;
+                    let (prev_kv, ignore_value, ignore_lease) =
+                        (flags & 1 > 0, flags & 2 > 0, flags & 4 > 0);
+                    pair.same(PutRequest {
+                        lease,
+                        prev_kv,
+                        ignore_value,
+                        ignore_lease,
+                        ..put(key, value)
+                    })
+                    .await;
                     pair.same(get("k")).await;
                 }
             }

@@ -42,7 +42,12 @@ async fn what_is_no_snapshot_is_refused() {
     let files = tempfile::tempdir().expect("a directory");
     let path = files.path().join("it");
     refused(&path, "no file");
-    for (what, content) in [("empty", vec![]), ("text", b"hello".repeat(2000)), ("zeros", vec![0; 65_536]), ("ones", vec![0xff; 65_536])] {
+    for (what, content) in [
+        ("empty", vec![]),
+        ("text", b"hello".repeat(2000)),
+        ("zeros", vec![0; 65_536]),
+        ("ones", vec![0xff; 65_536]),
+    ] {
         std::fs::write(&path, content).expect("it writes");
         refused(&path, what);
     }
@@ -71,8 +76,16 @@ async fn a_snapshot_that_was_cut_or_flipped_is_refused() {
         std::fs::write(&path, &bad).expect("it writes");
         // The digest detects a flip at any position.
         let data_dir = files.path().join("data");
-        let (code, stderr) = snapshot(&["restore", &path.display().to_string(), "--data-dir", &data_dir.display().to_string()]);
-        assert!(code == Some(1) && stderr.contains("expected sha256 ["), "a flip at {at}: {code:?} {stderr}");
+        let (code, stderr) = snapshot(&[
+            "restore",
+            &path.display().to_string(),
+            "--data-dir",
+            &data_dir.display().to_string(),
+        ]);
+        assert!(
+            code == Some(1) && stderr.contains("expected sha256 ["),
+            "a flip at {at}: {code:?} {stderr}"
+        );
         assert!(!data_dir.exists());
     }
 }
@@ -85,8 +98,12 @@ async fn a_damaged_log_or_a_missing_one_is_refused_and_stays_as_it_is() {
     fill(&cluster.client(0), 50, &mut rng()).await;
     cluster.terminate(0).await;
     let member = cluster.members[0].data_dir.join("member");
-    let segment = std::fs::read_dir(member.join("wal")).expect("a log").flatten().map(|entry| entry.path());
-    let segment = segment.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).min().expect("a segment");
+    let segment =
+        std::fs::read_dir(member.join("wal")).expect("a log").flatten().map(|entry| entry.path());
+    let segment = segment
+        .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
+        .min()
+        .expect("a segment");
     let good = std::fs::read(&segment).expect("it reads");
     let mut flipped = good.clone();
     flipped[3000] ^= 4;
@@ -118,9 +135,21 @@ async fn a_copied_database_is_restored_as_it_says() {
     cluster.terminate(0).await;
     let (copied, data_dir) = (cluster.root().join("copied.db"), cluster.root().join("restored"));
     std::fs::copy(cluster.members[0].data_dir.join("member/snap/db"), &copied).expect("copied");
-    let (file, directory, peer) = (copied.display().to_string(), data_dir.display().to_string(), cluster.members[0].peer_url());
-    let args =
-        ["restore", &file, "--data-dir", &directory, "--name", &cluster.members[0].name, "--initial-cluster", &cluster.initial_cluster];
+    let (file, directory, peer) = (
+        copied.display().to_string(),
+        data_dir.display().to_string(),
+        cluster.members[0].peer_url(),
+    );
+    let args = [
+        "restore",
+        &file,
+        "--data-dir",
+        &directory,
+        "--name",
+        &cluster.members[0].name,
+        "--initial-cluster",
+        &cluster.initial_cluster,
+    ];
     let args = [&args[..], &["--initial-advertise-peer-urls", &peer]].concat();
     let (code, stderr) = snapshot(&args);
     assert!(code == Some(1) && stderr.contains("it can be restored with that flag"), "{stderr}");

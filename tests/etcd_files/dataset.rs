@@ -12,7 +12,10 @@ use rusd::pb::etcdserverpb::*;
 /// A generator seeded with `RUSD_SEED`, or differently on each run. The seed is printed, so a
 /// failure can be reproduced.
 pub fn rng() -> StdRng {
-    let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = std::env::var("RUSD_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
     StdRng::seed_from_u64(seed)
 }
@@ -28,7 +31,10 @@ fn key(number: usize) -> String {
 /// Puts these keys, a hundred with each txn.
 async fn put_all(client: &Client, puts: Vec<PutRequest>) {
     for some in puts.chunks(100) {
-        let success = some.iter().map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) }).collect();
+        let success = some
+            .iter()
+            .map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) })
+            .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
 }
@@ -38,24 +44,42 @@ async fn put_all(client: &Client, puts: Vec<PutRequest>) {
 /// left disabled.
 pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
     for id in [7, 1 << 40, -5] {
-        client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: 50_000 }).await.expect("a lease");
+        client
+            .lease
+            .clone()
+            .lease_grant(LeaseGrantRequest { id, ttl: 50_000 })
+            .await
+            .expect("a lease");
     }
     let mut numbers: Vec<usize> = (0..keys).collect();
     numbers.shuffle(rng);
     let mut value = |rng: &mut StdRng| vec![b'v'; rng.random_range(0..400)];
-    let puts = |numbers: &[usize], rng: &mut StdRng, value: &mut dyn FnMut(&mut StdRng) -> Vec<u8>| {
-        numbers.iter().map(|number| put(key(*number), value(rng), if number % 10 == 0 { 7 } else { 0 })).collect::<Vec<_>>()
-    };
+    let puts =
+        |numbers: &[usize], rng: &mut StdRng, value: &mut dyn FnMut(&mut StdRng) -> Vec<u8>| {
+            numbers
+                .iter()
+                .map(|number| put(key(*number), value(rng), if number % 10 == 0 { 7 } else { 0 }))
+                .collect::<Vec<_>>()
+        };
     put_all(client, puts(&numbers, rng, &mut value)).await;
     put_all(client, puts(&numbers[..keys / 2], rng, &mut value)).await;
     for (name, bytes) in [("empty", 0), ("page", 4096), ("beyond", 4097), ("large", 1_400_000)] {
         client.put(name, vec![b'x'; bytes]).await.expect("a put");
     }
     let half = client.put("half", "way").await.expect("a put");
-    client.kv.clone().compact(CompactionRequest { revision: half, physical: true }).await.expect("compacted");
+    client
+        .kv
+        .clone()
+        .compact(CompactionRequest { revision: half, physical: true })
+        .await
+        .expect("compacted");
     for some in numbers[..keys / 4].chunks(50) {
-        let delete = |number: &usize| DeleteRangeRequest { key: key(*number).into(), ..Default::default() };
-        let success = some.iter().map(|number| RequestOp { request: Some(Request::RequestDeleteRange(delete(number))) }).collect();
+        let delete =
+            |number: &usize| DeleteRangeRequest { key: key(*number).into(), ..Default::default() };
+        let success = some
+            .iter()
+            .map(|number| RequestOp { request: Some(Request::RequestDeleteRange(delete(number))) })
+            .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
     put_all(client, puts(&numbers[keys / 8..keys / 4], rng, &mut value)).await;
@@ -74,9 +98,22 @@ async fn add_users(client: &Client) {
     let mut auth = client.auth.clone();
     auth.role_add(AuthRoleAddRequest { name: "reader".into() }).await.expect("a role");
     let perm = authpb::Permission { perm_type: 0, key: "a".into(), range_end: "b".into() };
-    auth.role_grant_permission(AuthRoleGrantPermissionRequest { name: "reader".into(), perm: Some(perm) }).await.expect("granted");
-    auth.user_add(AuthUserAddRequest { name: "ann".into(), password: "secret".into(), ..Default::default() }).await.expect("a user");
-    auth.user_grant_role(AuthUserGrantRoleRequest { user: "ann".into(), role: "reader".into() }).await.expect("granted");
+    auth.role_grant_permission(AuthRoleGrantPermissionRequest {
+        name: "reader".into(),
+        perm: Some(perm),
+    })
+    .await
+    .expect("granted");
+    auth.user_add(AuthUserAddRequest {
+        name: "ann".into(),
+        password: "secret".into(),
+        ..Default::default()
+    })
+    .await
+    .expect("a user");
+    auth.user_grant_role(AuthUserGrantRoleRequest { user: "ann".into(), role: "reader".into() })
+        .await
+        .expect("granted");
 }
 
 /// Everything that a migration must preserve. Comparing two of them names the first difference.
@@ -92,7 +129,13 @@ pub struct Contents {
 }
 
 async fn hash(client: &Client, revision: i64) -> HashKvResponse {
-    client.maintenance.clone().hash_kv(HashKvRequest { revision }).await.expect("a hash").into_inner()
+    client
+        .maintenance
+        .clone()
+        .hash_kv(HashKvRequest { revision })
+        .await
+        .expect("a hash")
+        .into_inner()
 }
 
 /// Reads a server's contents. Hashes start above the compact revision, where a server may return
@@ -102,26 +145,56 @@ pub async fn read_contents(client: &Client) -> Contents {
     let (revision, compact_revision) = (now.hash_revision, now.compact_revision);
     let mut hashes = Vec::new();
     let first = compact_revision.max(1) + 1;
-    for at in (first..=revision).step_by(((revision - first) / 20).max(1) as usize).chain([revision]) {
+    for at in
+        (first..=revision).step_by(((revision - first) / 20).max(1) as usize).chain([revision])
+    {
         hashes.push((at, hash(client, at).await.hash));
     }
-    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
+    let all = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        count_only: true,
+        ..Default::default()
+    };
     let keys = client.kv.clone().range(all).await.expect("a count").into_inner().count;
     let mut leases = Vec::new();
-    for lease in client.lease.clone().lease_leases(LeaseLeasesRequest {}).await.expect("leases").into_inner().leases {
+    for lease in client
+        .lease
+        .clone()
+        .lease_leases(LeaseLeasesRequest {})
+        .await
+        .expect("leases")
+        .into_inner()
+        .leases
+    {
         let request = LeaseTimeToLiveRequest { id: lease.id, keys: true };
-        let found = client.lease.clone().lease_time_to_live(request).await.expect("a lease").into_inner();
+        let found =
+            client.lease.clone().lease_time_to_live(request).await.expect("a lease").into_inner();
         leases.push((lease.id, found.granted_ttl * 1_000_000 + found.keys.len() as i64));
     }
     leases.sort_unstable();
     if !supports_auth(client).await {
-        return Contents { revision, compact_revision, hashes, keys, leases, auth: (false, 1, Vec::new(), Vec::new()) };
+        return Contents {
+            revision,
+            compact_revision,
+            hashes,
+            keys,
+            leases,
+            auth: (false, 1, Vec::new(), Vec::new()),
+        };
     }
     let mut auth = client.auth.clone();
     let status = auth.auth_status(AuthStatusRequest {}).await.expect("a status").into_inner();
     let users = auth.user_list(AuthUserListRequest {}).await.expect("users").into_inner().users;
     let roles = auth.role_list(AuthRoleListRequest {}).await.expect("roles").into_inner().roles;
-    Contents { revision, compact_revision, hashes, keys, leases, auth: (status.enabled, status.auth_revision, users, roles) }
+    Contents {
+        revision,
+        compact_revision,
+        hashes,
+        keys,
+        leases,
+        auth: (status.enabled, status.auth_revision, users, roles),
+    }
 }
 
 /// A cluster of the real etcd that isn't started yet.

@@ -2,7 +2,7 @@
 //! `tests/etcd_files/stores`. Each is the data dir of a killed member, as `COMMIT.tar.gz`, with its
 //! expected content beside it.
 
-use crate::etcd_files::dataset::{fill, rng, read_contents};
+use crate::etcd_files::dataset::{fill, read_contents, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, skipped};
@@ -14,7 +14,13 @@ fn stores() -> PathBuf {
 }
 
 fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
-    let status = Command::new("tar").args(arguments).arg(archive).arg("-C").arg(directory).arg("m0").status();
+    let status = Command::new("tar")
+        .args(arguments)
+        .arg(archive)
+        .arg("-C")
+        .arg(directory)
+        .arg("m0")
+        .status();
     assert!(status.is_ok_and(|status| status.success()), "tar {arguments:?} {archive:?}");
 }
 
@@ -24,17 +30,25 @@ async fn content(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_of_former_releases_open() {
-    let files = std::fs::read_dir(stores()).into_iter().flatten().map(|file| file.expect("an entry").path());
-    let archives: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|extension| extension == "gz")).collect();
+    let files = std::fs::read_dir(stores())
+        .into_iter()
+        .flatten()
+        .map(|file| file.expect("an entry").path());
+    let archives: Vec<PathBuf> =
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "gz")).collect();
     if archives.is_empty() {
-        skipped("stores of former releases", "none is kept in tests/etcd_files/stores; `make keep-store` makes one");
+        skipped(
+            "stores of former releases",
+            "none is kept in tests/etcd_files/stores; `make keep-store` makes one",
+        );
     }
     for archive in archives {
         let mut cluster = Cluster::prepare(1, &[]);
         tar(&["-xzf"], &archive, cluster.root());
         cluster.start_all();
         cluster.wait_all().await;
-        let expected = std::fs::read_to_string(archive.with_extension("").with_extension("txt")).expect("what was in it");
+        let expected = std::fs::read_to_string(archive.with_extension("").with_extension("txt"))
+            .expect("what was in it");
         assert_eq!(content(&cluster).await, expected, "{archive:?}");
     }
 }
@@ -43,7 +57,8 @@ async fn stores_of_former_releases_open() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes into the source tree, once for each release: make keep-store"]
 async fn keep_a_store() {
-    let commit = rusd().parent().and_then(Path::file_name).expect("a directory").display().to_string();
+    let commit =
+        rusd().parent().and_then(Path::file_name).expect("a directory").display().to_string();
     std::fs::create_dir_all(stores()).expect("a directory");
     let path = stores().join(&commit[..7]);
     let mut cluster = Cluster::running(1, &["--snapshot-count=100"]).await;

@@ -1,8 +1,8 @@
 //! `rusd snapshot get` prints the keys of a backup as `etcdctl get` prints them from the original
 //! server.
 
-use crate::etcd_files::round::{save, run_tool};
 use crate::etcd_files::dataset::{etcd_cluster, fill, rng};
+use crate::etcd_files::round::{run_tool, save};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::rusd;
@@ -17,7 +17,14 @@ fn compare(cluster: &Cluster, expected: &[(Vec<&str>, String)], path: &str) {
                 answer.remove("header");
                 format!("{answer:?}")
             }
-            _ => text.lines().filter(|line| !["\"ClusterID", "\"MemberID", "\"RaftTerm"].iter().any(|id| line.starts_with(id))).collect(),
+            _ => text
+                .lines()
+                .filter(|line| {
+                    !["\"ClusterID", "\"MemberID", "\"RaftTerm"]
+                        .iter()
+                        .any(|id| line.starts_with(id))
+                })
+                .collect(),
         };
         assert!(
             keys(&ours) == keys(printed),
@@ -45,9 +52,18 @@ async fn a_backup_lists_the_keys_that_its_server_had() {
             (vec!["beyond", "half", "-wfields"], vec!["beyond", "half", "-wfields"]),
             (vec!["half"], vec!["half"]),
             (vec!["nothing", "-wjson"], vec!["nothing", "-wjson"]),
-            (vec!["/registry/pods/", "--prefix", "--keys-only"], vec!["--prefix=/registry/pods/", "--keys-only"]),
-            (vec!["/registry/pods/a", "--print-value-only"], vec!["/registry/pods/a", "--print-value-only"]),
-            (vec!["/registry/pods/a", "--rev", &then, "-wjson"], vec!["/registry/pods/a", "--rev", &then, "-wjson"]),
+            (
+                vec!["/registry/pods/", "--prefix", "--keys-only"],
+                vec!["--prefix=/registry/pods/", "--keys-only"],
+            ),
+            (
+                vec!["/registry/pods/a", "--print-value-only"],
+                vec!["/registry/pods/a", "--print-value-only"],
+            ),
+            (
+                vec!["/registry/pods/a", "--rev", &then, "-wjson"],
+                vec!["/registry/pods/a", "--rev", &then, "-wjson"],
+            ),
             (vec!["m", "--from-key", "--hex"], vec!["--from-key=m", "--hex"]),
         ];
         let ask = |words: &[&str]| {
@@ -55,19 +71,33 @@ async fn a_backup_lists_the_keys_that_its_server_had() {
             assert_eq!(ended.code, Some(0), "{words:?}: {}", ended.stderr);
             ended.stdout
         };
-        let expected: Vec<_> = questions.into_iter().map(|(etcdctl, ours)| (ours, ask(&etcdctl))).collect();
+        let expected: Vec<_> =
+            questions.into_iter().map(|(etcdctl, ours)| (ours, ask(&etcdctl))).collect();
         let file = cluster.root().join("backup.db");
         save(&cluster, &file);
         compare(&cluster, &expected, &file.display().to_string());
         // The same for the data dir, once the member has stopped.
         cluster.terminate(0).await;
         compare(&cluster, &expected, &cluster.members[0].data_dir.display().to_string());
-        let status = run_tool(rusd(), &["snapshot", "status", &file.display().to_string(), "--prefixes=1", "-wjson"]).stdout;
+        let status = run_tool(
+            rusd(),
+            &["snapshot", "status", &file.display().to_string(), "--prefixes=1", "-wjson"],
+        )
+        .stdout;
         let status: Value = serde_json::from_str(&status).expect("JSON");
         let prefixes = status["prefixes"].as_array().expect("a list");
         let number = |prefix: &Value, name: &str| prefix[name].as_u64().expect("a number");
-        assert!(prefixes.is_sorted_by_key(|prefix| std::cmp::Reverse(number(prefix, "history"))), "{prefixes:?}");
-        assert_eq!(prefixes.iter().map(|prefix| number(prefix, "keys")).sum::<u64>(), number(&status, "totalKey"));
-        assert!(prefixes.iter().all(|prefix| number(prefix, "history") >= number(prefix, "bytes")), "{prefixes:?}");
+        assert!(
+            prefixes.is_sorted_by_key(|prefix| std::cmp::Reverse(number(prefix, "history"))),
+            "{prefixes:?}"
+        );
+        assert_eq!(
+            prefixes.iter().map(|prefix| number(prefix, "keys")).sum::<u64>(),
+            number(&status, "totalKey")
+        );
+        assert!(
+            prefixes.iter().all(|prefix| number(prefix, "history") >= number(prefix, "bytes")),
+            "{prefixes:?}"
+        );
     }
 }

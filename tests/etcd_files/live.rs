@@ -1,15 +1,16 @@
 //! Live migration (`--rusd-take-over`): three members switch from etcd to rusd one at a time, while
 //! clients write, watch and hold leases.
 
-use crate::etcd_files::load::Load;
 use crate::etcd_files::dataset::{etcd_cluster, fill, rng};
+use crate::etcd_files::load::Load;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::Process;
 use crate::harness::rusd;
 use rusd::pb::etcdserverpb::DefragmentRequest;
 
-const PREPARED: &str = "ready to take over from the etcd on this data dir: stop it now, and don't start it again";
+const PREPARED: &str =
+    "ready to take over from the etcd on this data dir: stop it now, and don't start it again";
 
 /// Starts the rusd of a member beside its etcd, and waits until it is prepared.
 async fn prepared(cluster: &Cluster, member: usize) -> Process {
@@ -115,7 +116,9 @@ async fn the_data_have_their_usual_name_at_once() {
 async fn an_etcd_is_read_over_tls_while_it_runs() {
     let mut cluster = etcd_cluster(1, &["--auto-tls"]);
     let url = cluster.members[0].client_url().replace("http:", "https:");
-    cluster.members[0].flags.extend([format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
+    cluster.members[0]
+        .flags
+        .extend([format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
     cluster.start_all();
     cluster.wait_all().await;
     prepared(&cluster, 0).await;

@@ -50,14 +50,42 @@ pub struct Load {
 impl Load {
     /// Starts them all, with one watcher for each member.
     pub async fn start(cluster: &Cluster) -> Self {
-        let clients = Clients(cluster.members.iter().map(|member| Client::new(&member.client_url())).collect());
-        let id = clients.0[0].lease.clone().lease_grant(LeaseGrantRequest { id: 99, ttl: 12 }).await.expect("a lease").into_inner().id;
-        let put = PutRequest { key: "leased".into(), value: "1".into(), lease: id, ..Default::default() };
-        let from = clients.0[0].kv.clone().put(put).await.expect("a put").into_inner().header.expect("a header").revision + 1;
-        let (acks, stop, until) = (Arc::new(Acknowledgements::default()), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let mut tasks: Vec<_> = (0..WRITERS).map(|name| tokio::spawn(write(clients.clone(), name, acks.clone(), stop.clone()))).collect();
+        let clients = Clients(
+            cluster.members.iter().map(|member| Client::new(&member.client_url())).collect(),
+        );
+        let id = clients.0[0]
+            .lease
+            .clone()
+            .lease_grant(LeaseGrantRequest { id: 99, ttl: 12 })
+            .await
+            .expect("a lease")
+            .into_inner()
+            .id;
+        let put =
+            PutRequest { key: "leased".into(), value: "1".into(), lease: id, ..Default::default() };
+        let from = clients.0[0]
+            .kv
+            .clone()
+            .put(put)
+            .await
+            .expect("a put")
+            .into_inner()
+            .header
+            .expect("a header")
+            .revision
+            + 1;
+        let (acks, stop, until) = (
+            Arc::new(Acknowledgements::default()),
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(AtomicUsize::new(0)),
+        );
+        let mut tasks: Vec<_> = (0..WRITERS)
+            .map(|name| tokio::spawn(write(clients.clone(), name, acks.clone(), stop.clone())))
+            .collect();
         tasks.push(tokio::spawn(keep_alive(clients.clone(), id, stop.clone())));
-        let watchers = (0..cluster.len()).map(|first| tokio::spawn(watch(clients.clone(), first, from, until.clone()))).collect();
+        let watchers = (0..cluster.len())
+            .map(|first| tokio::spawn(watch(clients.clone(), first, from, until.clone())))
+            .collect();
         let patient = Client::long_timeout(&cluster.members[0].client_url());
         Self { clients, patient, acks, stop, until, from, lease: id, tasks, watchers }
     }
@@ -80,7 +108,12 @@ impl Load {
         let client = self.patient;
         assert_eq!(client.get("leased").await.expect("an answer"), Some(b"1".to_vec()));
         // It is no longer renewed, and nothing may change after this.
-        client.lease.clone().lease_revoke(LeaseRevokeRequest { id: self.lease }).await.expect("revoked");
+        client
+            .lease
+            .clone()
+            .lease_revoke(LeaseRevokeRequest { id: self.lease })
+            .await
+            .expect("revoked");
         let last = client.put("w/last", "").await.expect("a put");
         self.until.store(last as usize, Ordering::Relaxed);
         let history = watch(self.clients.clone(), 0, self.from, self.until.clone());
@@ -88,12 +121,18 @@ impl Load {
         for (name, acknowledged) in self.acks.acknowledged.iter().enumerate() {
             let own = history.iter().filter(|(_, key, _)| *key == format!("w/{name}").into_bytes());
             // A writer that got no response has retried the same write.
-            let numbers: BTreeSet<usize> = own.map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number")).collect();
-            let lost = (1..=acknowledged.load(Ordering::Relaxed)).find(|number| !numbers.contains(number));
+            let numbers: BTreeSet<usize> = own
+                .map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number"))
+                .collect();
+            let lost =
+                (1..=acknowledged.load(Ordering::Relaxed)).find(|number| !numbers.contains(number));
             assert_eq!(lost, None, "writer {name} lost an acknowledged write");
         }
         for watcher in self.watchers {
-            let live = tokio::time::timeout(TEST_TIMEOUT, watcher).await.expect("in time").expect("it ends");
+            let live = tokio::time::timeout(TEST_TIMEOUT, watcher)
+                .await
+                .expect("in time")
+                .expect("it ends");
             let different = live.iter().zip(&history).find(|(live, history)| live != history);
             assert_eq!((live.len(), different), (history.len(), None));
         }
@@ -104,12 +143,21 @@ impl Load {
 async fn write(clients: Clients, name: usize, acks: Arc<Acknowledgements>, stop: Arc<AtomicBool>) {
     let mut at = name;
     for number in 1.. {
-        while clients.0[at % clients.0.len()].put(format!("w/{name}"), number.to_string()).await.is_err() {
+        while clients.0[at % clients.0.len()]
+            .put(format!("w/{name}"), number.to_string())
+            .await
+            .is_err()
+        {
             at += 1;
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         acks.acknowledged[name].store(number, Ordering::Relaxed);
-        let pause = acks.last.lock().await.replace(Instant::now()).map_or(0, |last| last.elapsed().as_millis() as usize);
+        let pause = acks
+            .last
+            .lock()
+            .await
+            .replace(Instant::now())
+            .map_or(0, |last| last.elapsed().as_millis() as usize);
         acks.pause.fetch_max(pause, Ordering::Relaxed);
         if stop.load(Ordering::Relaxed) {
             return;
@@ -118,7 +166,12 @@ async fn write(clients: Clients, name: usize, acks: Arc<Acknowledgements>, stop:
 }
 
 fn watch_from(start_revision: i64) -> WatchRequest {
-    let create = WatchCreateRequest { key: "w/".into(), range_end: "w0".into(), start_revision, ..Default::default() };
+    let create = WatchCreateRequest {
+        key: "w/".into(),
+        range_end: "w0".into(),
+        start_revision,
+        ..Default::default()
+    };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
@@ -130,10 +183,15 @@ async fn watch(clients: Clients, first: usize, from: i64, until: Arc<AtomicUsize
         let (sender, requests) = tokio::sync::mpsc::channel(1);
         sender.send(watch_from(next)).await.expect("there is room");
         let mut client = clients.0[at % clients.0.len()].watch.clone();
-        let opened = tokio::time::timeout(Duration::from_secs(2), client.watch(tokio_stream::wrappers::ReceiverStream::new(requests)));
+        let opened = tokio::time::timeout(
+            Duration::from_secs(2),
+            client.watch(tokio_stream::wrappers::ReceiverStream::new(requests)),
+        );
         if let Ok(Ok(answers)) = opened.await {
             let mut answers = answers.into_inner();
-            while let Ok(Ok(Some(answer))) = tokio::time::timeout(Duration::from_secs(3), answers.message()).await {
+            while let Ok(Ok(Some(answer))) =
+                tokio::time::timeout(Duration::from_secs(3), answers.message()).await
+            {
                 assert!(!answer.canceled, "{answer:?}");
                 let kvs = answer.events.into_iter().filter_map(|event| event.kv);
                 events.extend(kvs.map(|kv| (kv.mod_revision, kv.key.to_vec(), kv.value.to_vec())));
@@ -154,7 +212,13 @@ async fn keep_alive(clients: Clients, id: i64, stop: Arc<AtomicBool>) {
         }
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
         let renewal = async {
-            let mut answers = clients.0[at % clients.0.len()].lease.clone().lease_keep_alive(requests).await.ok()?.into_inner();
+            let mut answers = clients.0[at % clients.0.len()]
+                .lease
+                .clone()
+                .lease_keep_alive(requests)
+                .await
+                .ok()?
+                .into_inner();
             answers.message().await.ok()?
         };
         if let Ok(Some(answer)) = tokio::time::timeout(Duration::from_secs(1), renewal).await {

@@ -1,8 +1,8 @@
 //! The `member/wal` marker: start scripts and k3s use it to detect existing data, and delete or
 //! restore if it is missing. Every rusd data dir has it, however it was created.
 
-use crate::etcd_files::round::{Kind, restored, save};
 use crate::etcd_files::dataset::etcd_cluster;
+use crate::etcd_files::round::{Kind, restored, save};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, tool};
@@ -10,7 +10,11 @@ use std::fs;
 
 fn has_wal(cluster: &Cluster) -> bool {
     let entries = fs::read_dir(cluster.members[0].data_dir.join("member/wal"));
-    entries.into_iter().flatten().flatten().any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
+    entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
 }
 
 /// Starts the member as a rusd, which must have the key and `member/wal`.
@@ -18,7 +22,10 @@ async fn must_serve(cluster: &mut Cluster) {
     cluster.members[0].binary = rusd();
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("key").await.expect("a read"), Some(b"value".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[0].client_url()).get("key").await.expect("a read"),
+        Some(b"value".to_vec())
+    );
     assert!(has_wal(cluster));
 }
 
@@ -26,7 +33,10 @@ async fn must_serve(cluster: &mut Cluster) {
 async fn a_new_an_older_and_a_restored_data_dir_have_a_wal() {
     let mut cluster = Cluster::running(1, &[]).await;
     assert!(has_wal(&cluster));
-    Client::long_timeout(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url())
+        .put("key", "value")
+        .await
+        .expect("a put");
     cluster.kill(0);
     // Older releases didn't make it.
     fs::remove_dir_all(cluster.members[0].data_dir.join("member/wal")).expect("it was there");
@@ -41,7 +51,10 @@ async fn after_a_takeover_there_is_a_wal_on_which_no_etcd_starts() {
     let mut cluster = etcd_cluster(1, &[]);
     cluster.start_all();
     cluster.wait_all().await;
-    Client::long_timeout(&cluster.members[0].client_url()).put("key", "value").await.expect("a put");
+    Client::long_timeout(&cluster.members[0].client_url())
+        .put("key", "value")
+        .await
+        .expect("a put");
     cluster.terminate(0).await;
     must_serve(&mut cluster).await;
     cluster.kill(0);

@@ -18,12 +18,12 @@
 mod backups;
 mod bumped;
 mod damaged;
+mod dataset;
 mod kept;
 mod keys;
 mod live;
 mod load;
 mod markers;
 mod round;
-mod dataset;
 mod takeover;
 mod upgrade;

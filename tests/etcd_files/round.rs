@@ -1,6 +1,6 @@
 //! Snapshot round trips: from etcd to rusd, back to etcd, and to rusd again.
 
-use crate::etcd_files::dataset::{Contents, etcd_cluster, fill, rng, read_contents};
+use crate::etcd_files::dataset::{Contents, etcd_cluster, fill, read_contents, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
@@ -30,7 +30,16 @@ pub enum Kind {
 }
 
 pub fn save(from: &Cluster, to: &Path) {
-    run_tool(tool("etcdctl"), &["--endpoints", &from.members[0].client_url(), "snapshot", "save", &to.display().to_string()]);
+    run_tool(
+        tool("etcdctl"),
+        &[
+            "--endpoints",
+            &from.members[0].client_url(),
+            "snapshot",
+            "save",
+            &to.display().to_string(),
+        ],
+    );
 }
 
 /// Restores a snapshot as the member of a new cluster, and starts it.
@@ -60,8 +69,11 @@ pub async fn restored_by(tools: Kind, kind: Kind, snapshot: &Path, more: &[&str]
         Kind::Rusd => rusd(),
     };
     let path = snapshot.display().to_string();
-    let arguments: Vec<&str> =
-        ["snapshot", "restore", &path].into_iter().chain(flags.iter().map(String::as_str)).chain(more.iter().copied()).collect();
+    let arguments: Vec<&str> = ["snapshot", "restore", &path]
+        .into_iter()
+        .chain(flags.iter().map(String::as_str))
+        .chain(more.iter().copied())
+        .collect();
     run_tool(program, &arguments);
     cluster.start_all();
     cluster.wait_all().await;
@@ -86,13 +98,23 @@ async fn round_trip(keys: usize) {
         save(&now, &path);
         let saved = begun.elapsed();
         // Both tools report the same for a file, whichever server wrote it.
-        let status = |program: PathBuf| run_tool(program, &["snapshot", "status", &path.display().to_string(), "--write-out=json"]).stdout;
+        let status = |program: PathBuf| {
+            run_tool(
+                program,
+                &["snapshot", "status", &path.display().to_string(), "--write-out=json"],
+            )
+            .stdout
+        };
         assert_eq!(status(tool("etcdutl")).trim(), status(rusd()).trim());
         drop(now);
         let begun = Instant::now();
         now = restored(kind, &path, &[]).await;
         println!("{keys} keys: saved in {saved:?}, serves as {kind:?} after {:?}", begun.elapsed());
-        assert_eq!(read_contents(&Client::long_timeout(&now.members[0].client_url())).await, expected, "after turn {turn}");
+        assert_eq!(
+            read_contents(&Client::long_timeout(&now.members[0].client_url())).await,
+            expected,
+            "after turn {turn}"
+        );
     }
 }
 
@@ -105,7 +127,10 @@ async fn data_go_there_and_back_unchanged() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes"]
 async fn a_million_keys_go_there_and_back_unchanged() {
-    round_trip(std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000)).await;
+    round_trip(
+        std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000),
+    )
+    .await;
 }
 
 /// Kubernetes needs monotonic revisions, and stale caches must be invalidated.
@@ -118,9 +143,16 @@ async fn a_restore_may_bump_the_revision() {
     let before = read_contents(&source.client(0)).await;
     save(&source, &path);
     let bump = ["--bump-revision=1000000000", "--mark-compacted"];
-    let (etcd, ours) = (restored(Kind::Etcd, &path, &bump).await, restored(Kind::Rusd, &path, &bump).await);
-    let (etcd, ours) = (read_contents(&Client::long_timeout(&etcd.members[0].client_url())).await, read_contents(&ours.client(0)).await);
-    assert_eq!((ours.revision, ours.compact_revision, ours.keys), (etcd.revision, etcd.compact_revision, before.keys));
+    let (etcd, ours) =
+        (restored(Kind::Etcd, &path, &bump).await, restored(Kind::Rusd, &path, &bump).await);
+    let (etcd, ours) = (
+        read_contents(&Client::long_timeout(&etcd.members[0].client_url())).await,
+        read_contents(&ours.client(0)).await,
+    );
+    assert_eq!(
+        (ours.revision, ours.compact_revision, ours.keys),
+        (etcd.revision, etcd.compact_revision, before.keys)
+    );
     assert_eq!(ours.revision, before.revision + 1_000_000_000);
     assert_eq!(with_revision(ours, 0).leases, with_revision(etcd, 0).leases);
 }

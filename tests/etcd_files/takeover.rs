@@ -1,6 +1,6 @@
 //! Offline takeover: rusd starts with etcd's flags on an etcd data dir.
 
-use crate::etcd_files::dataset::{etcd_cluster, fill, rng, read_contents};
+use crate::etcd_files::dataset::{etcd_cluster, fill, read_contents, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{eventually, rusd, tool};
@@ -13,8 +13,16 @@ fn switch_binary(cluster: &mut Cluster, program: std::path::PathBuf) {
 }
 
 async fn ids(client: &Client) -> (u64, Vec<(u64, String, Vec<String>, bool)>) {
-    let list = client.cluster.clone().member_list(MemberListRequest { linearizable: true }).await.expect("members").into_inner();
-    let member = |member: rusd::pb::etcdserverpb::Member| (member.id, member.name, member.peer_ur_ls, member.is_learner);
+    let list = client
+        .cluster
+        .clone()
+        .member_list(MemberListRequest { linearizable: true })
+        .await
+        .expect("members")
+        .into_inner();
+    let member = |member: rusd::pb::etcdserverpb::Member| {
+        (member.id, member.name, member.peer_ur_ls, member.is_learner)
+    };
     (list.header.expect("a header").cluster_id, list.members.into_iter().map(member).collect())
 }
 
@@ -65,7 +73,9 @@ async fn a_member_switches_to_rusd_and_back() {
 /// Writes until it is stopped, and counts what was acknowledged.
 async fn write(client: Client, name: usize, stop: Arc<AtomicBool>, acknowledged: Arc<AtomicUsize>) {
     for number in 0.. {
-        if stop.load(Ordering::Relaxed) || client.put(format!("w/{name}/{number:06}"), number.to_string()).await.is_err() {
+        if stop.load(Ordering::Relaxed)
+            || client.put(format!("w/{name}/{number:06}"), number.to_string()).await.is_err()
+        {
             return;
         }
         acknowledged.store(number + 1, Ordering::Relaxed);
@@ -88,7 +98,10 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
                 tokio::spawn(write(client, name, stop.clone(), acknowledged.clone()))
             })
             .collect();
-        eventually("writes", || async { acknowledged.iter().all(|count| count.load(Ordering::Relaxed) > 200).then_some(()) }).await;
+        eventually("writes", || async {
+            acknowledged.iter().all(|count| count.load(Ordering::Relaxed) > 200).then_some(())
+        })
+        .await;
         (0..count).for_each(|member| cluster.kill(member));
         stop.store(true, Ordering::Relaxed);
         for writer in writers {
@@ -101,14 +114,22 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
         for (name, count) in acknowledged.iter().enumerate() {
             for number in 0..count.load(Ordering::Relaxed) {
                 let found = client.get(format!("w/{name}/{number:06}")).await.expect("an answer");
-                assert_eq!(found, Some(number.to_string().into_bytes()), "writer {name}, write {number} of {count:?}");
+                assert_eq!(
+                    found,
+                    Some(number.to_string().into_bytes()),
+                    "writer {name}, write {number} of {count:?}"
+                );
             }
         }
         // Members agree although their databases had applied different entries.
         let first = read_contents(&client).await;
         for member in 1..count {
             let other = Client::long_timeout(&cluster.members[member].client_url());
-            assert_eq!(read_contents(&other).await.hashes.last(), first.hashes.last(), "member {member}");
+            assert_eq!(
+                read_contents(&other).await.hashes.last(),
+                first.hashes.last(),
+                "member {member}"
+            );
         }
     }
 }
@@ -120,7 +141,10 @@ async fn a_learner_and_a_restored_dir_are_taken_over_too() {
     cluster.wait_all().await;
     let learner = cluster.add(&["--initial-cluster-state=existing"]);
     cluster.members[learner].binary = tool("etcd");
-    let request = MemberAddRequest { peer_ur_ls: vec![cluster.members[learner].peer_url()], is_learner: true };
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![cluster.members[learner].peer_url()],
+        is_learner: true,
+    };
     let client = Client::long_timeout(&cluster.members[0].client_url());
     client.cluster.clone().member_add(request).await.expect("added");
     cluster.initial_cluster = cluster.peers();

@@ -1,9 +1,9 @@
 //! Rolling upgrades under load from the last rusd release, and migration of a cluster to the
 //! previous etcd release.
 
+use crate::etcd_files::dataset::{fill, read_contents, rng};
 use crate::etcd_files::load::Load;
 use crate::etcd_files::round::{Kind, restored, save};
-use crate::etcd_files::dataset::{fill, rng, read_contents};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
@@ -20,8 +20,14 @@ const BEFORE_DOWNGRADES: &str = "bf07ae6b62113dbf1770381966466796a2ed82f7";
 /// The rusd binary of `commit`, or else of the last release; `None` if there is no git history to
 /// build it from.
 fn release(commit: Option<&str>) -> Option<PathBuf> {
-    let mut script = std::process::Command::new(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts/last-release.sh"));
-    let output = script.envs(commit.map(|commit| ("RELEASE", commit))).stderr(std::process::Stdio::inherit()).output().expect("it runs");
+    let mut script = std::process::Command::new(
+        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts/last-release.sh"),
+    );
+    let output = script
+        .envs(commit.map(|commit| ("RELEASE", commit)))
+        .stderr(std::process::Stdio::inherit())
+        .output()
+        .expect("it runs");
     match output.status.code() {
         Some(0) => Some(String::from_utf8(output.stdout).expect("a path").trim().into()),
         Some(3) => {
@@ -34,9 +40,17 @@ fn release(commit: Option<&str>) -> Option<PathBuf> {
 
 async fn make_leader(cluster: &Cluster, member: usize) {
     eventually("the new leader", || async {
-        let (asked, to) = (cluster.leader().await?, cluster.client(member).status().await.ok()?.header?.member_id);
+        let (asked, to) = (
+            cluster.leader().await?,
+            cluster.client(member).status().await.ok()?.header?.member_id,
+        );
         if asked != member {
-            let _ = cluster.client(asked).maintenance.clone().move_leader(MoveLeaderRequest { target_id: to }).await;
+            let _ = cluster
+                .client(asked)
+                .maintenance
+                .clone()
+                .move_leader(MoveLeaderRequest { target_id: to })
+                .await;
         }
         (asked == member).then_some(())
     })
@@ -51,7 +65,13 @@ async fn downgrade(client: &Client, enable: bool) -> Result<(), tonic::Status> {
 
 /// Stops or kills a member, and restarts it with another binary once it is far enough behind to
 /// need a snapshot.
-async fn switch_binary(cluster: &mut Cluster, load: &Load, member: usize, program: &PathBuf, kill: bool) {
+async fn switch_binary(
+    cluster: &mut Cluster,
+    load: &Load,
+    member: usize,
+    program: &PathBuf,
+    kill: bool,
+) {
     load.wait_for_writes(10).await;
     match kill {
         true => cluster.kill(member),
@@ -92,7 +112,13 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
         cluster.wait_ready(0).await;
         match last {
             "writes" => fill(&Client::long_timeout(&url), 300, &mut rng()).await,
-            "a defragmentation" => drop(Client::long_timeout(&url).maintenance.defragment(DefragmentRequest {}).await.expect("defragmented")),
+            "a defragmentation" => drop(
+                Client::long_timeout(&url)
+                    .maintenance
+                    .defragment(DefragmentRequest {})
+                    .await
+                    .expect("defragmented"),
+            ),
             "a start after a kill" => {
                 Client::long_timeout(&url).put("killed", "v").await.expect("a put");
                 cluster.kill(0);
@@ -138,7 +164,8 @@ async fn older_members_are_upgraded_before_new_commands_are_used() {
 /// meanwhile only if the old release supports downgrades.
 async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     let new = rusd();
-    let mut cluster = Cluster::prepare(3, &["--snapshot-count=50", "--snapshot-catchup-entries=10"]);
+    let mut cluster =
+        Cluster::prepare(3, &["--snapshot-count=50", "--snapshot-catchup-entries=10"]);
     cluster.members.iter_mut().for_each(|member| member.binary.clone_from(old));
     cluster.start_all();
     cluster.wait_all().await;
@@ -153,7 +180,10 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
         downgrade(&cluster.client(0), false).await.expect("cancelled");
     } else {
         let refused = begun.expect_err("two couldn't read it");
-        assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "etcdserver: not capable"));
+        assert_eq!(
+            (refused.code(), refused.message()),
+            (Code::FailedPrecondition, "etcdserver: not capable")
+        );
         sees_older_ones(&cluster).await;
     }
     switch_binary(&mut cluster, &load, 1, old, true).await;
@@ -169,7 +199,11 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     for member in 1..3 {
         let client = Client::long_timeout(&cluster.members[member].client_url());
         eventually("the last write", || async { client.get("w/last").await.ok()? }).await;
-        assert_eq!(read_contents(&client).await.hashes.last(), expected.hashes.last(), "member {member}");
+        assert_eq!(
+            read_contents(&client).await.hashes.last(),
+            expected.hashes.last(),
+            "member {member}"
+        );
     }
     cluster
 }
@@ -178,10 +212,17 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
 async fn sees_older_ones(cluster: &Cluster) {
     let mut client = InspectClient::new(channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
     let seen = client.overview(OverviewRequest {}).await.expect("an answer").into_inner();
-    let reported = seen.members.iter().map(|member| (member.answers, member.version.is_empty(), member.db_size == 0));
+    let reported = seen
+        .members
+        .iter()
+        .map(|member| (member.answers, member.version.is_empty(), member.db_size == 0));
     let mut reported: Vec<_> = reported.collect();
     reported.sort_unstable();
-    assert_eq!(reported, [(true, false, false), (true, true, true), (true, true, true)], "{seen:?}");
+    assert_eq!(
+        reported,
+        [(true, false, false), (true, true, true), (true, true, true)],
+        "{seen:?}"
+    );
 }
 
 /// Follows the procedure in docs/operations.md.
@@ -194,7 +235,10 @@ async fn a_cluster_goes_to_the_etcd_before() {
     fill(&client, 2000, &mut rng()).await;
     downgrade(&client, true).await.expect("all members can be reached");
     for member in 0..3 {
-        eventually("it is ready", || async { cluster.log(member).contains("The server is ready to downgrade").then_some(()) }).await;
+        eventually("it is ready", || async {
+            cluster.log(member).contains("The server is ready to downgrade").then_some(())
+        })
+        .await;
     }
     let (expected, path) = (read_contents(&client).await, files.path().join("snapshot.db"));
     save(&cluster, &path);

@@ -26,8 +26,16 @@ pub struct Disk {
 
 fn run(command: &str, arguments: &[&Path]) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
-    let output = Command::new(words[0]).args(&words[1..]).args(arguments).output().map_err(|error| format!("{command}: {error}"))?;
-    if output.status.success() { Ok(()) } else { Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr))) }
+    let output = Command::new(words[0])
+        .args(&words[1..])
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("{command}: {error}"))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr)))
+    }
 }
 
 impl Disk {
@@ -43,9 +51,17 @@ impl Disk {
     ///
     /// # Errors
     /// As above, or the system lacks that command or that file system.
-    pub fn formatted(directory: &Path, name: &str, size_mib: u32, mkfs: &str) -> Result<Self, String> {
-        let mut disk =
-            Self { image: directory.join(format!("{name}.image")), mount: directory.join(format!("{name}.disk")), mounted: false };
+    pub fn formatted(
+        directory: &Path,
+        name: &str,
+        size_mib: u32,
+        mkfs: &str,
+    ) -> Result<Self, String> {
+        let mut disk = Self {
+            image: directory.join(format!("{name}.image")),
+            mount: directory.join(format!("{name}.disk")),
+            mounted: false,
+        };
         std::fs::create_dir(&disk.mount).map_err(|error| error.to_string())?;
         run(&format!("truncate -s {size_mib}M"), &[&disk.image])?;
         run(mkfs, &[&disk.image])?;
@@ -72,10 +88,15 @@ impl Disk {
     /// before [`Disk::repower`].
     pub fn cut(&self) {
         let device = |path: &Path| std::fs::metadata(path).expect("a directory").dev();
-        assert_ne!(device(&self.mount), device(self.image.parent().expect("a directory")), "this would be the machine's own disk");
+        assert_ne!(
+            device(&self.mount),
+            device(self.image.parent().expect("a directory")),
+            "this would be the machine's own disk"
+        );
         let file = File::open(&self.mount).expect("the mount point");
         // SAFETY: the ioctl reads a u32, on a descriptor that is open.
-        let result = unsafe { libc::ioctl(file.as_raw_fd(), EXT4_IOC_SHUTDOWN, &raw const NOLOGFLUSH) };
+        let result =
+            unsafe { libc::ioctl(file.as_raw_fd(), EXT4_IOC_SHUTDOWN, &raw const NOLOGFLUSH) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 
@@ -88,7 +109,8 @@ impl Disk {
     /// Mounts the disk read-only, or writable again.
     #[allow(dead_code)] // Only `tests/store_faults` uses it.
     pub fn allow_writes(&mut self, allowed: bool) {
-        run(if allowed { "mount -o remount,rw" } else { "mount -o remount,ro" }, &[&self.mount]).expect("it is mounted");
+        run(if allowed { "mount -o remount,rw" } else { "mount -o remount,ro" }, &[&self.mount])
+            .expect("it is mounted");
     }
 
     /// Fills the disk to the last block.
@@ -103,7 +125,8 @@ impl Disk {
     /// Fills any space freed since, including space that the file system releases only on sync.
     #[allow(dead_code)] // Only `tests/space` uses it.
     pub fn top_up(&self) {
-        let mut file = File::options().create(true).append(true).open(self.ballast()).expect("a file");
+        let mut file =
+            File::options().create(true).append(true).open(self.ballast()).expect("a file");
         for block in [1 << 20, 4096, 4096] {
             while file.write_all(&vec![1; block]).is_ok() {}
             let _ = run("sync -f", &[&self.mount]);
@@ -116,7 +139,8 @@ impl Disk {
         self.fill();
         let file = File::options().write(true).open(self.ballast()).expect("it was just written");
         let length = file.metadata().expect("it is open").len();
-        file.set_len(length.checked_sub(mib << 20).expect("there was less")).expect("it gets shorter");
+        file.set_len(length.checked_sub(mib << 20).expect("there was less"))
+            .expect("it gets shorter");
         file.sync_all().expect("it syncs");
     }
 

@@ -23,10 +23,13 @@ struct Writer {
 impl Writer {
     fn begin(world: &World, member: usize, value_bytes: usize) -> Self {
         let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, ended, client) = (acknowledged.clone(), stop.clone(), world.client(member, SHORT));
+        let (count, ended, client) =
+            (acknowledged.clone(), stop.clone(), world.client(member, SHORT));
         let task = tokio::spawn(async move {
             for number in 0u64.. {
-                if ended.load(Ordering::SeqCst) || client.put(name(number), vec![b'v'; value_bytes]).await.is_err() {
+                if ended.load(Ordering::SeqCst)
+                    || client.put(name(number), vec![b'v'; value_bytes]).await.is_err()
+                {
                     return;
                 }
                 count.store(number + 1, Ordering::SeqCst);
@@ -51,7 +54,11 @@ impl Writer {
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
         for number in 0..acknowledged {
             let seen = eventually("a read", || async { client.get(name(number)).await.ok() }).await;
-            assert!(seen.is_some(), "{} of {acknowledged} acknowledged writes is lost", name(number));
+            assert!(
+                seen.is_some(),
+                "{} of {acknowledged} acknowledged writes is lost",
+                name(number)
+            );
         }
     }
 }
@@ -120,7 +127,12 @@ fn a_leader_on_a_slow_disk_transfers_leadership() {
         }
         let trial = Trial::begin(&world, LOAD);
         let slow = Cell::new(world.wait_leader().await);
-        let logged = |member: &usize| world.cluster.log(*member).contains("this leader's disk is sick; transferring leadership");
+        let logged = |member: &usize| {
+            world
+                .cluster
+                .log(*member)
+                .contains("this leader's disk is sick; transferring leadership")
+        };
         let old_leader = eventually("a leader transfer", || async {
             // The leader detects the slow disk only after several syncs. If it loses an election
             // first, it never transfers leadership, so the next leader gets the slow disk.
@@ -131,7 +143,10 @@ fn a_leader_on_a_slow_disk_transfers_leadership() {
             (0..3).find(logged)
         })
         .await;
-        let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != old_leader) }).await;
+        let next = eventually("another leader", || async {
+            world.cluster.leader().await.filter(|next| *next != old_leader)
+        })
+        .await;
         world.wait_writes(next).await;
         world.shims.iter().for_each(Shim::heal);
         trial.verify(&mut world, Default::default()).await.assert_clean();
@@ -151,12 +166,21 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
         let leader = world.wait_leader().await;
         world.shims[leader].stall();
         let client = world.client(leader, Duration::from_secs(7));
-        let puts = (0..30).map(|number| client.put(format!("other/hanging/{number}"), vec![b'v'; 1 << 20]));
+        let puts = (0..30)
+            .map(|number| client.put(format!("other/hanging/{number}"), vec![b'v'; 1 << 20]));
         let taken = futures::future::join_all(puts).await.iter().filter(|put| put.is_ok()).count();
         println!("{taken} of 30 puts of a mebibyte were taken by a leader whose disk hangs");
-        let logged = || world.cluster.log(leader).contains("this leader's disk is sick; transferring leadership");
+        let logged = || {
+            world
+                .cluster
+                .log(leader)
+                .contains("this leader's disk is sick; transferring leadership")
+        };
         eventually("a leader transfer", || async { logged().then_some(()) }).await;
-        let next = eventually("another leader", || async { world.cluster.leader().await.filter(|next| *next != leader) }).await;
+        let next = eventually("another leader", || async {
+            world.cluster.leader().await.filter(|next| *next != leader)
+        })
+        .await;
         world.wait_writes(next).await;
         world.shims[leader].heal();
         world.wait_writes(leader).await;
@@ -196,7 +220,10 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
         let writer = Writer::begin(&world, 0, 30_000);
         writer.wait_for(20).await;
         world.disks[0].fill();
-        eventually("an alarm", || async { world.cluster.log(0).contains("no space for further writes").then_some(()) }).await;
+        eventually("an alarm", || async {
+            world.cluster.log(0).contains("no space for further writes").then_some(())
+        })
+        .await;
         let ended = world.cluster.members[0].process().exit_status();
         assert!(ended.is_none(), "{ended:?}");
         world.disks[0].make_room();

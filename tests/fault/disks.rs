@@ -32,11 +32,20 @@ pub enum Kind {
 }
 
 /// Faults injected by the shim, a library between the server and libc.
-pub const SHIM_KINDS: &[Kind] =
-    &[Kind::Slow, Kind::Slow, Kind::Stall, Kind::SyncError, Kind::NoSpace, Kind::DieAtCall, Kind::DieAtCall, Kind::Clock];
+pub const SHIM_KINDS: &[Kind] = &[
+    Kind::Slow,
+    Kind::Slow,
+    Kind::Stall,
+    Kind::SyncError,
+    Kind::NoSpace,
+    Kind::DieAtCall,
+    Kind::DieAtCall,
+    Kind::Clock,
+];
 
 /// Faults that need a disk for each member.
-pub const POWER_KINDS: &[Kind] = &[Kind::PowerCut, Kind::PowerCut, Kind::PowerCut, Kind::PowerCutAll, Kind::Full];
+pub const POWER_KINDS: &[Kind] =
+    &[Kind::PowerCut, Kind::PowerCut, Kind::PowerCut, Kind::PowerCutAll, Kind::Full];
 
 /// An active fault.
 pub struct Fault {
@@ -69,7 +78,8 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         }
         Kind::DieAtCall => {
             let calls = [DieAt::Sync, DieAt::Write, DieAt::Rename, DieAt::Unlink];
-            world.shims[one].die_at(calls[random.random_range(0..calls.len())], random.random_range(0..20));
+            world.shims[one]
+                .die_at(calls[random.random_range(0..calls.len())], random.random_range(0..20));
             "end at a call of the file system"
         }
         Kind::Clock => {

@@ -26,7 +26,17 @@ fn each(spec: Spec, possible: impl FnOnce(&World) -> bool + Send + Sync, kinds: 
 #[test]
 fn process_faults() {
     use processes::Kind::*;
-    let kinds = [Kill, Stop, KillWhileStarting, KillMajority, KillAll, StopAll, PauseFollowers, Terminate, MoveLeader];
+    let kinds = [
+        Kill,
+        Stop,
+        KillWhileStarting,
+        KillMajority,
+        KillAll,
+        StopAll,
+        PauseFollowers,
+        Terminate,
+        MoveLeader,
+    ];
     each(Spec::new(3, 11), |_| true, &kinds.map(Kind::Process));
 }
 
@@ -41,7 +51,11 @@ fn network_faults() {
 fn disk_and_clock_faults() {
     use disks::Kind::*;
     let kinds = [Slow, Stall, SyncError, NoSpace, DieAtCall, Clock];
-    each(Spec::new(3, 13).flags(&SNAPSHOTS).shim(), |world| !world.shims.is_empty(), &kinds.map(Kind::Disk));
+    each(
+        Spec::new(3, 13).flags(&SNAPSHOTS).shim(),
+        |world| !world.shims.is_empty(),
+        &kinds.map(Kind::Disk),
+    );
 }
 
 #[test]
@@ -55,12 +69,14 @@ fn disks_that_lose_power_and_fill_up() {
 fn membership_changes() {
     use membership::Kind::*;
     let kinds = [Add, Remove, AddLearner, Promote, Replace];
-    let spec = Spec::new(3, 15).spare(1).flags(&SNAPSHOTS).flags(&["--strict-reconfig-check=false"]);
+    let spec =
+        Spec::new(3, 15).spare(1).flags(&SNAPSHOTS).flags(&["--strict-reconfig-check=false"]);
     each(spec, |_| true, &kinds.map(Kind::Membership));
 }
 
 #[test]
 fn cluster_restores() {
-    let kinds: Vec<Kind> = restores::kinds().iter().cycle().take(4).copied().map(Kind::Restore).collect();
+    let kinds: Vec<Kind> =
+        restores::kinds().iter().cycle().take(4).copied().map(Kind::Restore).collect();
     each(Spec::new(3, 16), |_| true, &kinds);
 }

@@ -22,7 +22,9 @@ const SHORT: Duration = Duration::from_secs(4);
 async fn write(world: &World, member: usize, fill: u8) {
     let writer = world.client(member, SHORT);
     for number in 0..KEYS {
-        let put = || async { writer.put(format!("other/{number:04}"), vec![fill; VALUE_BYTES]).await.ok() };
+        let put = || async {
+            writer.put(format!("other/{number:04}"), vec![fill; VALUE_BYTES]).await.ok()
+        };
         eventually("a write", put).await;
     }
 }
@@ -54,9 +56,14 @@ async fn agree(world: &World, leader: usize, fill: u8) {
 /// filled by a snapshot.
 fn stores(directory: &Path) -> Vec<(String, u64)> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let named = entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
-    let size = |path: &Path| std::fs::metadata(path.join("db")).map_or(0, |file| file.blocks() * 512);
-    named.filter(|(name, _)| name.starts_with("db-")).map(|(name, path)| (name, size(&path))).collect()
+    let named =
+        entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
+    let size =
+        |path: &Path| std::fs::metadata(path.join("db")).map_or(0, |file| file.blocks() * 512);
+    named
+        .filter(|(name, _)| name.starts_with("db-"))
+        .map(|(name, path)| (name, size(&path)))
+        .collect()
 }
 
 fn spec(seed: u64) -> Spec {
@@ -85,14 +92,23 @@ fn a_snapshot_is_rejected_until_there_is_disk_space() {
         write(&world, leader, b'b').await;
         world.disks[follower].fill_but(16);
         world.cluster.resume(follower);
-        eventually("a refusal", || async { world.cluster.log(follower).contains("a snapshot was refused: the state takes").then_some(()) })
-            .await;
+        eventually("a refusal", || async {
+            world
+                .cluster
+                .log(follower)
+                .contains("a snapshot was refused: the state takes")
+                .then_some(())
+        })
+        .await;
         eventually("the old values", || holds(&client, b'a')).await;
         let ended = world.cluster.members[follower].process().exit_status();
         assert!(ended.is_none(), "{ended:?}");
         world.disks[follower].make_room();
         agree(&world, leader, b'b').await;
-        assert!(world.cluster.log(follower).contains("snapshot installed"), "it caught up in another way");
+        assert!(
+            world.cluster.log(follower).contains("snapshot installed"),
+            "it caught up in another way"
+        );
     });
 }
 
@@ -114,11 +130,18 @@ fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
         assert_eq!(before.len(), 1, "{before:?}");
         world.shims[follower].slow(Duration::from_millis(200));
         world.cluster.start(follower);
-        let begun = || stores(&directory).into_iter().any(|(name, bytes)| name != before[0].0 && bytes > PART_BYTES);
+        let begun = || {
+            stores(&directory)
+                .into_iter()
+                .any(|(name, bytes)| name != before[0].0 && bytes > PART_BYTES)
+        };
         eventually("part of a snapshot", || async { begun().then_some(()) }).await;
         world.disks[follower].fill();
         let log = || world.cluster.log(follower);
-        eventually("a complaint", || async { log().to_lowercase().contains("no space left on device").then_some(()) }).await;
+        eventually("a complaint", || async {
+            log().to_lowercase().contains("no space left on device").then_some(())
+        })
+        .await;
         assert!(!log().contains("snapshot installed"), "it was too late");
         world.shims[follower].heal();
         world.disks[follower].make_room();
@@ -126,8 +149,14 @@ fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
             world.cluster.start(follower);
         }
         agree(&world, leader, b'b').await;
-        assert!(world.cluster.log(follower).contains("snapshot installed"), "it caught up in another way");
+        assert!(
+            world.cluster.log(follower).contains("snapshot installed"),
+            "it caught up in another way"
+        );
         // The full disk may also have made the member begin a smaller copy, which ends by itself.
-        eventually("that no partial store is left behind", || async { (stores(&directory).len() == 1).then_some(()) }).await;
+        eventually("that no partial store is left behind", || async {
+            (stores(&directory).len() == 1).then_some(())
+        })
+        .await;
     });
 }

@@ -63,7 +63,10 @@ async fn move_on(world: &World, member: usize) {
         if number >= 60 && begin.elapsed() > FAILURE_DETECTION_TIME {
             break;
         }
-        crate::harness::eventually("a write", || async { writer.put(format!("other/{number}"), vec![b'x'; 3000]).await.ok() }).await;
+        crate::harness::eventually("a write", || async {
+            writer.put(format!("other/{number}"), vec![b'x'; 3000]).await.ok()
+        })
+        .await;
     }
 }
 
@@ -74,13 +77,23 @@ async fn move_on(world: &World, member: usize) {
 #[ignore = "takes a minute"]
 fn a_member_recovers_from_a_crash_at_each_step_of_a_snapshot_install() {
     let steps = [(DieAt::Rename, 3), (DieAt::Unlink, 4), (DieAt::Sync, 5), (DieAt::Write, 5)];
-    crash_while_installing(&steps.map(|(call, steps)| (0..steps).map(|step| (call, step)).collect::<Vec<_>>()).concat(), 8, 4);
+    crash_while_installing(
+        &steps
+            .map(|(call, steps)| (0..steps).map(|step| (call, step)).collect::<Vec<_>>())
+            .concat(),
+        8,
+        4,
+    );
 }
 
 /// Tries one call of each kind.
 #[test]
 fn a_member_recovers_from_a_crash_during_a_snapshot_install() {
-    crash_while_installing(&[(DieAt::Rename, 0), (DieAt::Unlink, 0), (DieAt::Sync, 2), (DieAt::Write, 3)], 3, 2);
+    crash_while_installing(
+        &[(DieAt::Rename, 0), (DieAt::Unlink, 0), (DieAt::Sync, 2), (DieAt::Write, 3)],
+        3,
+        2,
+    );
 }
 
 fn crash_while_installing(ends: &[(DieAt, i32)], died_min: usize, installed_min: usize) {
@@ -139,7 +152,8 @@ fn members_recover_from_crashes_during_purge_and_compaction() {
 
 /// Compacts physically again and again, up to the revision that all watchers have recorded.
 fn compact_all_the_time(world: &World, trial: &Trial) -> tokio::task::JoinHandle<()> {
-    let clients: Vec<_> = (0..world.len()).map(|member| world.client(member, Duration::from_secs(5))).collect();
+    let clients: Vec<_> =
+        (0..world.len()).map(|member| world.client(member, Duration::from_secs(5))).collect();
     let shared = trial.shared.clone();
     tokio::spawn(async move {
         for number in 0.. {

@@ -47,7 +47,9 @@ impl Fault {
             Kind::Network(kind) => Self::Network(partitions::begin(kind, world, random).await?),
             Kind::Disk(kind) => Self::Disk(disks::begin(kind, world, random).await?),
             Kind::Membership(kind) => Self::Done(membership::change(kind, world, random).await?),
-            Kind::Restore(kind) => Self::Done(restores::restore_cluster(kind, world, random).await?),
+            Kind::Restore(kind) => {
+                Self::Done(restores::restore_cluster(kind, world, random).await?)
+            }
         })
     }
 

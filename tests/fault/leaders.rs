@@ -12,17 +12,26 @@ const SHORT: Duration = Duration::from_secs(2);
 
 /// The term that a member knows.
 async fn term(world: &World, member: usize) -> u64 {
-    eventually("a status", || async { world.client(member, SHORT).status().await.ok()?.header.map(|header| header.raft_term) }).await
+    eventually("a status", || async {
+        world.client(member, SHORT).status().await.ok()?.header.map(|header| header.raft_term)
+    })
+    .await
 }
 
 /// Waits for a leader other than `old`.
 async fn successor(world: &World, old: usize) -> usize {
-    eventually("another leader", || async { world.leader().await.filter(|leader| *leader != old) }).await
+    eventually("another leader", || async { world.leader().await.filter(|leader| *leader != old) })
+        .await
 }
 
 /// Starts many linearizable reads of one key on one member. Each returns the value, or `None` if it
 /// fails.
-fn spawn_reads(world: &World, member: usize, count: usize, limit: Duration) -> Vec<tokio::task::JoinHandle<Option<Vec<u8>>>> {
+fn spawn_reads(
+    world: &World,
+    member: usize,
+    count: usize,
+    limit: Duration,
+) -> Vec<tokio::task::JoinHandle<Option<Vec<u8>>>> {
     (0..count)
         .map(|_| {
             let client = world.client(member, limit);
@@ -34,7 +43,10 @@ fn spawn_reads(world: &World, member: usize, count: usize, limit: Duration) -> V
 async fn assert_no_stale_read(reads: Vec<tokio::task::JoinHandle<Option<Vec<u8>>>>, round: u32) {
     for read in reads {
         let seen = read.await.expect("no panic");
-        assert!(seen.as_deref().is_none_or(|seen| seen == b"new"), "round {round}: a replaced leader read {seen:?}");
+        assert!(
+            seen.as_deref().is_none_or(|seen| seen == b"new"),
+            "round {round}: a replaced leader read {seen:?}"
+        );
     }
 }
 
@@ -44,7 +56,10 @@ fn a_leader_paused_past_its_lease_serves_no_stale_read() {
         let trial = Trial::begin(&world, LOAD);
         for round in 0..3 {
             let old = world.wait_leader().await;
-            eventually("a write", || async { world.client(old, SHORT).put("other/key", "old").await.ok() }).await;
+            eventually("a write", || async {
+                world.client(old, SHORT).put("other/key", "old").await.ok()
+            })
+            .await;
             // This connection exists before the leader is stopped. The others are accepted by the
             // kernel while it sleeps.
             let warm = world.client(old, Duration::from_secs(20));
@@ -74,17 +89,31 @@ fn an_isolated_leader_serves_no_stale_read_and_reports_no_leader() {
         }
         let trial = Trial::begin(&world, LOAD);
         let old = world.wait_leader().await;
-        eventually("a write", || async { world.client(old, SHORT).put("other/key", "old").await.ok() }).await;
+        eventually("a write", || async {
+            world.client(old, SHORT).put("other/key", "old").await.ok()
+        })
+        .await;
         isolate(world.network.as_ref().expect("it was asked for"), old, &world.members());
         let new = successor(&world, old).await;
-        eventually("a write through the new leader", || async { world.client(new, SHORT).put("other/key", "new").await.ok() }).await;
+        eventually("a write through the new leader", || async {
+            world.client(new, SHORT).put("other/key", "new").await.ok()
+        })
+        .await;
         assert_no_stale_read(spawn_reads(&world, old, 16, SHORT), 0).await;
         eventually("the old leader knows that it has no quorum", || async {
             world.client(old, SHORT).status().await.ok().filter(|status| status.leader == 0)
         })
         .await;
-        let stale = world.client(old, SHORT).read("other/key", true).await.expect("a serializable read needs no quorum");
-        assert_eq!(stale.as_deref(), Some(b"old".as_slice()), "it can't have heard of the new value");
+        let stale = world
+            .client(old, SHORT)
+            .read("other/key", true)
+            .await
+            .expect("a serializable read needs no quorum");
+        assert_eq!(
+            stale.as_deref(),
+            Some(b"old".as_slice()),
+            "it can't have heard of the new value"
+        );
         world.network.as_ref().expect("it was asked for").heal();
         world.wait_writes(old).await;
         trial.verify(&mut world, Default::default()).await.assert_clean();
@@ -101,37 +130,49 @@ fn an_isolated_leader_serves_no_stale_read_and_reports_no_leader() {
 /// ```
 #[test]
 fn a_voter_restart_causes_no_stale_read() {
-    with_world(Spec::new(3, 6).flags(&["--heartbeat-interval=100", "--election-timeout=3000"]).network(), |mut world| async move {
-        if world.network.is_none() {
-            return;
-        }
-        let trial = Trial::begin(&world, LOAD);
-        let old = world.wait_leader().await;
-        let (candidate, voter) = (world.other(old, 0), world.other(old, 1));
-        eventually("a write", || async { world.client(old, SHORT).put("other/key", "old").await.ok() }).await;
-        cut(&world, old, candidate);
-        eventually("the candidate misses its leader", || async {
-            world.client(candidate, SHORT).status().await.ok().filter(|status| status.leader == 0)
-        })
-        .await;
-        world.cluster.kill(voter);
-        cut(&world, old, voter);
-        world.cluster.start(voter);
-        let write =
-            eventually("a write through the candidate", || async { world.client(candidate, SHORT).put("other/key", "new").await.ok() });
-        write.await;
-        // Repeat the reads over an election timeout. A read that the leader doesn't serve from its
-        // lease waits until it times out.
-        let mut reads = Vec::new();
-        for _ in 0..30 {
-            reads.extend(spawn_reads(&world, old, 2, SHORT));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        assert_no_stale_read(reads, 0).await;
-        world.network.as_ref().expect("it is there").heal();
-        world.wait_writes(old).await;
-        trial.verify(&mut world, Default::default()).await.assert_clean();
-    });
+    with_world(
+        Spec::new(3, 6).flags(&["--heartbeat-interval=100", "--election-timeout=3000"]).network(),
+        |mut world| async move {
+            if world.network.is_none() {
+                return;
+            }
+            let trial = Trial::begin(&world, LOAD);
+            let old = world.wait_leader().await;
+            let (candidate, voter) = (world.other(old, 0), world.other(old, 1));
+            eventually("a write", || async {
+                world.client(old, SHORT).put("other/key", "old").await.ok()
+            })
+            .await;
+            cut(&world, old, candidate);
+            eventually("the candidate misses its leader", || async {
+                world
+                    .client(candidate, SHORT)
+                    .status()
+                    .await
+                    .ok()
+                    .filter(|status| status.leader == 0)
+            })
+            .await;
+            world.cluster.kill(voter);
+            cut(&world, old, voter);
+            world.cluster.start(voter);
+            let write = eventually("a write through the candidate", || async {
+                world.client(candidate, SHORT).put("other/key", "new").await.ok()
+            });
+            write.await;
+            // Repeat the reads over an election timeout. A read that the leader doesn't serve from
+            // its lease waits until it times out.
+            let mut reads = Vec::new();
+            for _ in 0..30 {
+                reads.extend(spawn_reads(&world, old, 2, SHORT));
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            assert_no_stale_read(reads, 0).await;
+            world.network.as_ref().expect("it is there").heal();
+            world.wait_writes(old).await;
+            trial.verify(&mut world, Default::default()).await.assert_clean();
+        },
+    );
 }
 
 fn cut(world: &World, one: usize, other: usize) {
@@ -143,18 +184,25 @@ fn cut(world: &World, one: usize, other: usize) {
 /// re-elected.
 #[test]
 fn a_leader_that_restarts_must_be_elected_again() {
-    with_world(Spec::new(3, 3).flags(&["--heartbeat-interval=100", "--election-timeout=4000"]), |mut world| async move {
-        let old = world.wait_leader().await;
-        let before = term(&world, old).await;
-        let trial = Trial::begin(&world, LOAD);
-        world.cluster.kill(old);
-        world.cluster.start(old);
-        world.cluster.wait_ready(old).await;
-        let leader = world.wait_leader().await;
-        let after = term(&world, leader).await;
-        assert!(after > before, "member {leader} leads term {after}, member {old} led term {before} before it was restarted");
-        trial.verify(&mut world, Default::default()).await.assert_clean();
-    });
+    with_world(
+        Spec::new(3, 3).flags(&["--heartbeat-interval=100", "--election-timeout=4000"]),
+        |mut world| async move {
+            let old = world.wait_leader().await;
+            let before = term(&world, old).await;
+            let trial = Trial::begin(&world, LOAD);
+            world.cluster.kill(old);
+            world.cluster.start(old);
+            world.cluster.wait_ready(old).await;
+            let leader = world.wait_leader().await;
+            let after = term(&world, leader).await;
+            assert!(
+                after > before,
+                "member {leader} leads term {after}, member {old} led term {before} before it was \
+             restarted"
+            );
+            trial.verify(&mut world, Default::default()).await.assert_clean();
+        },
+    );
 }
 
 /// openraft issue #2080. One of five members is dead. The leader reaches only one other member,
@@ -208,11 +256,18 @@ fn a_bridged_partition_keeps_the_leader() {
         // Its pre-votes are rejected, so its term doesn't show that it campaigns. At this level its
         // log does.
         let asked = "while requesting pre-vote";
-        eventually("it campaigns, more than once", || async { (world.cluster.log(deaf).matches(asked).count() > 1).then_some(()) }).await;
+        eventually("it campaigns, more than once", || async {
+            (world.cluster.log(deaf).matches(asked).count() > 1).then_some(())
+        })
+        .await;
         world.wait_writes(leader).await;
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(deaf).await;
-        assert_eq!((world.wait_leader().await, term(&world, deaf).await), (leader, before), "no election took place");
+        assert_eq!(
+            (world.wait_leader().await, term(&world, deaf).await),
+            (leader, before),
+            "no election took place"
+        );
         trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }

@@ -16,9 +16,12 @@ const TTL_SECS: i64 = 3;
 const KEY: &str = "other/leased";
 
 async fn grant(client: &Client, id: i64) {
-    let lease = || async { client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: TTL_SECS }).await.ok() };
+    let lease = || async {
+        client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: TTL_SECS }).await.ok()
+    };
     eventually("a lease", lease).await;
-    let request = || PutRequest { key: KEY.into(), value: "here".into(), lease: id, ..Default::default() };
+    let request =
+        || PutRequest { key: KEY.into(), value: "here".into(), lease: id, ..Default::default() };
     eventually("its key", || async { client.kv.clone().put(request()).await.ok() }).await;
 }
 
@@ -26,7 +29,11 @@ async fn grant(client: &Client, id: i64) {
 async fn renew(client: &Client, id: i64) -> Option<i64> {
     let mut lease = client.lease.clone();
     let asked = async {
-        let mut responses = lease.lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id })).await.ok()?.into_inner();
+        let mut responses = lease
+            .lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id }))
+            .await
+            .ok()?
+            .into_inner();
         responses.message().await.ok()?.map(|response| response.ttl)
     };
     tokio::time::timeout(SHORT, asked).await.ok()?
@@ -40,13 +47,17 @@ async fn keep(world: &World, member: usize, id: i64, time: Duration) {
         let ttl = renew(&client, id).await;
         assert_ne!(ttl, Some(0), "a lease that was renewed all the time is gone");
         let seen = client.get(KEY).await;
-        assert!(!matches!(seen, Ok(None)), "the key of a lease that was renewed all the time is gone");
+        assert!(
+            !matches!(seen, Ok(None)),
+            "the key of a lease that was renewed all the time is gone"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
 async fn successor(world: &World, old: usize) -> usize {
-    eventually("another leader", || async { world.leader().await.filter(|leader| *leader != old) }).await
+    eventually("another leader", || async { world.leader().await.filter(|leader| *leader != old) })
+        .await
 }
 
 /// When the stopped leader wakes up, the lease has long expired by its clock, but the next leader
@@ -64,7 +75,10 @@ fn a_paused_leader_does_not_expire_a_lease_that_its_successor_renewed() {
             keep(&world, new, id, Duration::from_secs(5)).await;
             world.cluster.resume(old);
             keep(&world, new, id, Duration::from_secs(2)).await;
-            eventually("its end", || async { world.client(new, SHORT).get(KEY).await.ok()?.is_none().then_some(()) }).await;
+            eventually("its end", || async {
+                world.client(new, SHORT).get(KEY).await.ok()?.is_none().then_some(())
+            })
+            .await;
         }
         trial.verify(&mut world, Default::default()).await.assert_clean();
     });
@@ -84,10 +98,17 @@ fn a_leader_that_is_cut_off_renews_nothing() {
         let new = successor(&world, old).await;
         let cut_off = world.client(old, SHORT);
         for _ in 0..3 {
-            assert_eq!(renew(&cut_off, id).await.filter(|ttl| *ttl > 0), None, "renewed by a leader that was replaced");
+            assert_eq!(
+                renew(&cut_off, id).await.filter(|ttl| *ttl > 0),
+                None,
+                "renewed by a leader that was replaced"
+            );
         }
         // No current leader was asked to renew the lease, so it expires.
-        eventually("its end", || async { world.client(new, SHORT).get(KEY).await.ok()?.is_none().then_some(()) }).await;
+        eventually("its end", || async {
+            world.client(new, SHORT).get(KEY).await.ok()?.is_none().then_some(())
+        })
+        .await;
         world.network.as_ref().expect("it is there").heal();
         world.wait_writes(old).await;
         assert_eq!(eventually("the truth", || renew(&cut_off, id)).await, 0);
@@ -133,10 +154,27 @@ fn brief_quorum_loss_neither_shortens_leases_nor_prevents_expiry() {
     with_world(Spec::new(3, 3).flags(&LONG_ELECTION_TIMEOUT), |mut world| async move {
         let (leader, abandoned) = (world.wait_leader().await, 4_000_000);
         let client = world.client(leader, Duration::from_secs(7));
-        let term = || async { client.status().await.ok().and_then(|status| status.header).map(|header| header.raft_term) };
+        let term = || async {
+            client
+                .status()
+                .await
+                .ok()
+                .and_then(|status| status.header)
+                .map(|header| header.raft_term)
+        };
         let begun = eventually("a term", term).await;
-        client.lease.clone().lease_grant(LeaseGrantRequest { id: abandoned, ttl: TTL_SECS + 3 }).await.expect("a lease");
-        client.kv.clone().put(PutRequest { key: KEY.into(), lease: abandoned, ..Default::default() }).await.expect("its key");
+        client
+            .lease
+            .clone()
+            .lease_grant(LeaseGrantRequest { id: abandoned, ttl: TTL_SECS + 3 })
+            .await
+            .expect("a lease");
+        client
+            .kv
+            .clone()
+            .put(PutRequest { key: KEY.into(), lease: abandoned, ..Default::default() })
+            .await
+            .expect("its key");
         let ids = abandoned + 1..=abandoned + LEASES;
         let granted = ids.clone().map(|id| {
             let mut lease = client.lease.clone();
@@ -144,11 +182,18 @@ fn brief_quorum_loss_neither_shortens_leases_nor_prevents_expiry() {
             let ttl = if id % 2 == 0 { TTL_SECS } else { TTL_SECS + 3 };
             async move { lease.lease_grant(LeaseGrantRequest { id, ttl }).await }
         });
-        futures::future::join_all(granted).await.into_iter().for_each(|granted| drop(granted.expect("a lease")));
+        futures::future::join_all(granted)
+            .await
+            .into_iter()
+            .for_each(|granted| drop(granted.expect("a lease")));
         // The renewals of the first half come too late. Many arrive while it is unknown whether a
         // revoke will commit.
-        let first = |id: i64| Duration::from_millis(4900) + Duration::from_millis(10) * u32::try_from(id - abandoned).expect("small");
-        let late: Vec<_> = ids.map(|id| tokio::spawn(renew_late(client.clone(), id, first(id)))).collect();
+        let first = |id: i64| {
+            Duration::from_millis(4900)
+                + Duration::from_millis(10) * u32::try_from(id - abandoned).expect("small")
+        };
+        let late: Vec<_> =
+            ids.map(|id| tokio::spawn(renew_late(client.clone(), id, first(id)))).collect();
         tokio::time::sleep(Duration::from_millis(4600)).await;
         for moment in 1.. {
             pause_followers(&mut world, leader, PAUSE_DURATION).await;
@@ -157,15 +202,25 @@ fn brief_quorum_loss_neither_shortens_leases_nor_prevents_expiry() {
                 break;
             }
             let another = eventually("a term", term).await != begun;
-            assert!(another || moment < 5, "the abandoned lease is still alive after {moment} quorum losses");
+            assert!(
+                another || moment < 5,
+                "the abandoned lease is still alive after {moment} quorum losses"
+            );
             if another {
                 println!("another leader was elected, which may give leases a whole TTL again");
                 break;
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        let renewed: usize = futures::future::join_all(late).await.into_iter().map(|count| count.expect("no early end")).sum();
+        let renewed: usize = futures::future::join_all(late)
+            .await
+            .into_iter()
+            .map(|count| count.expect("no early end"))
+            .sum();
         println!("{renewed} keep-alives were acknowledged");
-        eventually("its end", || async { world.client(leader, SHORT).get(KEY).await.ok()?.is_none().then_some(()) }).await;
+        eventually("its end", || async {
+            world.client(leader, SHORT).get(KEY).await.ok()?.is_none().then_some(())
+        })
+        .await;
     });
 }

@@ -6,7 +6,9 @@ use crate::fault::world::{World, disarm, with_timeout};
 use crate::harness::{TEST_TIMEOUT, eventually};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rusd::pb::etcdserverpb::{Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest};
+use rusd::pb::etcdserverpb::{
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -27,8 +29,16 @@ pub enum Kind {
 }
 
 /// The kinds to draw from, each as often as it should be drawn.
-pub const KINDS: &[Kind] =
-    &[Kind::Remove, Kind::Remove, Kind::Remove, Kind::Add, Kind::Add, Kind::AddLearner, Kind::Promote, Kind::Replace];
+pub const KINDS: &[Kind] = &[
+    Kind::Remove,
+    Kind::Remove,
+    Kind::Remove,
+    Kind::Add,
+    Kind::Add,
+    Kind::AddLearner,
+    Kind::Promote,
+    Kind::Replace,
+];
 
 /// Slightly longer than etcd's request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -50,8 +60,13 @@ pub async fn change(kind: Kind, world: &mut World, random: &mut StdRng) -> Optio
 /// The member list, from any member that responds.
 async fn list(world: &World) -> Option<Vec<Member>> {
     for member in world.members() {
-        let (mut client, request) = (world.client(member, REQUEST_TIMEOUT).cluster, MemberListRequest { linearizable: true });
-        if let Some(response) = with_timeout(Duration::from_secs(2), client.member_list(request)).await {
+        let (mut client, request) = (
+            world.client(member, REQUEST_TIMEOUT).cluster,
+            MemberListRequest { linearizable: true },
+        );
+        if let Some(response) =
+            with_timeout(Duration::from_secs(2), client.member_list(request)).await
+        {
             return Some(response.into_inner().members);
         }
     }
@@ -91,9 +106,14 @@ async fn remove(world: &mut World, random: &mut StdRng) -> Option<&'static str> 
 /// Requests the removal of a member, and returns whether it is gone. [`resolve`] settles an unknown
 /// outcome later.
 async fn request_removal(world: &mut World, asked: usize, victim: usize, id: u64) -> bool {
-    let answer = with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_remove(MemberRemoveRequest { id })).await;
+    let answer = with_timeout(
+        REQUEST_TIMEOUT,
+        world.client(asked, REQUEST_TIMEOUT).cluster.member_remove(MemberRemoveRequest { id }),
+    )
+    .await;
     // Without a response the member may still have been removed.
-    let gone = answer.is_some() || list(world).await.is_some_and(|members| members.iter().all(|member| member.id != id));
+    let gone = answer.is_some()
+        || list(world).await.is_some_and(|members| members.iter().all(|member| member.id != id));
     if gone {
         world.unconfirmed_removals.remove(&victim);
     } else {
@@ -147,7 +167,9 @@ async fn write(world: &World) {
             let client = world.client(member, SHORT);
             match tokio::time::timeout(SHORT, client.put("other/alive", "yes")).await {
                 Ok(Ok(_)) => return Some(()),
-                Ok(Err(error)) if error.code() == tonic::Code::ResourceExhausted => disarm(&client).await,
+                Ok(Err(error)) if error.code() == tonic::Code::ResourceExhausted => {
+                    disarm(&client).await
+                }
                 _ => {}
             }
         }
@@ -163,11 +185,20 @@ async fn add(world: &mut World, random: &mut StdRng, is_learner: bool) -> Option
     Some(if is_learner { "learner added" } else { "member added" })
 }
 
-async fn add_at(world: &mut World, random: &mut StdRng, seat: usize, is_learner: bool) -> Option<()> {
+async fn add_at(
+    world: &mut World,
+    random: &mut StdRng,
+    seat: usize,
+    is_learner: bool,
+) -> Option<()> {
     let url = world.cluster.members[seat].peer_url();
     let asked = shuffled(world, random)[0];
     let request = MemberAddRequest { peer_ur_ls: vec![url], is_learner };
-    let _ = with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_add(request)).await;
+    let _ = with_timeout(
+        REQUEST_TIMEOUT,
+        world.client(asked, REQUEST_TIMEOUT).cluster.member_add(request),
+    )
+    .await;
     // Whatever the response, the member list shows whether the member was added, either now or in
     // [`resolve`].
     world.late.insert(seat);
@@ -181,8 +212,13 @@ async fn add_at(world: &mut World, random: &mut StdRng, seat: usize, is_learner:
 fn start(world: &mut World, seat: usize, members: &[Member]) {
     let own = world.cluster.members[seat].peer_url();
     let name = world.cluster.members[seat].name.clone();
-    let named = |member: &Member, url: &String| if *url == own { format!("{name}={url}") } else { format!("{}={url}", member.name) };
-    let cluster: Vec<String> = members.iter().flat_map(|member| member.peer_ur_ls.iter().map(|url| named(member, url))).collect();
+    let named = |member: &Member, url: &String| {
+        if *url == own { format!("{name}={url}") } else { format!("{}={url}", member.name) }
+    };
+    let cluster: Vec<String> = members
+        .iter()
+        .flat_map(|member| member.peer_ur_ls.iter().map(|url| named(member, url)))
+        .collect();
     world.cluster.initial_cluster = cluster.join(",");
     world.given.insert(seat, urls(members));
     let flags = &mut world.cluster.members[seat].flags;
@@ -219,7 +255,11 @@ async fn promote(world: &mut World, random: &mut StdRng) -> Option<&'static str>
     let members = list(world).await?;
     let id = members.iter().find(|member| member.is_learner)?.id;
     let asked = shuffled(world, random)[0];
-    with_timeout(REQUEST_TIMEOUT, world.client(asked, REQUEST_TIMEOUT).cluster.member_promote(MemberPromoteRequest { id })).await?;
+    with_timeout(
+        REQUEST_TIMEOUT,
+        world.client(asked, REQUEST_TIMEOUT).cluster.member_promote(MemberPromoteRequest { id }),
+    )
+    .await?;
     Some("learner promoted")
 }
 
@@ -250,19 +290,30 @@ pub async fn settle(world: &mut World) -> Vec<String> {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let members = list(world).await;
-        let learner = members.as_ref().map(|members| members.iter().find(|member| member.is_learner).cloned());
+        let learner = members
+            .as_ref()
+            .map(|members| members.iter().find(|member| member.is_learner).cloned());
         let id = match learner {
             Some(None) => return Vec::new(),
             Some(Some(learner)) => learner.id,
             None => 0,
         };
         for asked in world.members() {
-            if id != 0 && world.client(asked, REQUEST_TIMEOUT).cluster.member_promote(MemberPromoteRequest { id }).await.is_ok() {
+            if id != 0
+                && world
+                    .client(asked, REQUEST_TIMEOUT)
+                    .cluster
+                    .member_promote(MemberPromoteRequest { id })
+                    .await
+                    .is_ok()
+            {
                 break;
             }
         }
         if Instant::now() > deadline {
-            return vec![format!("a learner can't be promoted within {TEST_TIMEOUT:?}: {members:?}")];
+            return vec![format!(
+                "a learner can't be promoted within {TEST_TIMEOUT:?}: {members:?}"
+            )];
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -28,9 +28,9 @@ pub mod restores;
 pub mod shim;
 pub mod world;
 
+mod disk_failures;
 mod each_kind;
 mod full_disks;
 mod interrupted;
 mod leaders;
 mod leases;
-mod disk_failures;

@@ -62,8 +62,13 @@ impl Namespace {
         let this = self.clone();
         let thread = std::thread::spawn(move || {
             this.enter()?;
-            let file = OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
-            let mut request = InterfaceRequest { name: [0; 16], flags: IFF_TUN | IFF_NO_PI, rest: [0; 22] };
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .custom_flags(libc::O_NONBLOCK)
+                .open("/dev/net/tun")?;
+            let mut request =
+                InterfaceRequest { name: [0; 16], flags: IFF_TUN | IFF_NO_PI, rest: [0; 22] };
             request.name[..4].copy_from_slice(b"tun0");
             // SAFETY: the request outlives the call, which writes no more than the 40 bytes of
             // `struct ifreq`.
@@ -87,5 +92,9 @@ fn check(result: libc::c_int) -> io::Result<()> {
 
 fn run(program: &str, arguments: &[&str]) -> io::Result<()> {
     let output = Command::new(program).args(arguments).output()?;
-    if output.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned())) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
+    }
 }

@@ -54,7 +54,8 @@ pub async fn run(world: &mut World, shared: &Arc<Shared>, kinds: &[Kind]) -> Fau
         // a wait for a condition.
         pause(&mut random, 200..1500).await;
         let count = if random.random_bool(0.3) { 2 } else { 1 };
-        let mut drawn: Vec<Kind> = (0..count).map(|_| kinds[random.random_range(0..kinds.len())]).collect();
+        let mut drawn: Vec<Kind> =
+            (0..count).map(|_| kinds[random.random_range(0..kinds.len())]).collect();
         if let Some(alone) = drawn.iter().copied().find(|kind| kind.alone()) {
             drawn = vec![alone];
         }
@@ -108,7 +109,9 @@ async fn round(
     revive(world, &mut tally.violations, &names).await;
     let healed = shared.now();
     let Some(time) = recovery(shared, healed).await else {
-        tally.violations.push(format!("no write was acknowledged within {RECOVERY_TIMEOUT:?} after {names:?} had been healed"));
+        tally.violations.push(format!(
+            "no write was acknowledged within {RECOVERY_TIMEOUT:?} after {names:?} had been healed"
+        ));
         return false;
     };
     let what = if names.is_empty() { format!("{kinds:?} in vain") } else { names.join(" + ") };
@@ -125,7 +128,8 @@ async fn pause(random: &mut StdRng, milliseconds: Range<u64>) {
 async fn revive(world: &mut World, violations: &mut Vec<String>, names: &[&str]) {
     let (mut ended, mut outgrown) = (Vec::new(), Vec::new());
     for member in world.members() {
-        let status = world.cluster.members[member].process.as_mut().map(|process| process.exit_status());
+        let status =
+            world.cluster.members[member].process.as_mut().map(|process| process.exit_status());
         if let Some(Some(status)) = status {
             if membership::has_stale_member_list(world, member).await {
                 outgrown.push(member);
@@ -158,7 +162,9 @@ async fn recovery(shared: &Shared, healed: u64) -> Option<Duration> {
             // The clients have stopped already. The end of the run checks that every member works.
             return Some(Duration::ZERO);
         }
-        if shared.now() > healed + u64::try_from(RECOVERY_TIMEOUT.as_micros()).expect("a short time") {
+        if shared.now()
+            > healed + u64::try_from(RECOVERY_TIMEOUT.as_micros()).expect("a short time")
+        {
             return None;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -55,15 +55,26 @@ impl Network {
     pub fn new(members: usize, seed: u64) -> io::Result<Self> {
         let places = members + 1;
         let spaces = (0..places).map(|_| Namespace::new()).collect::<io::Result<Vec<_>>>()?;
-        let devices = spaces.iter().enumerate().map(|(at, space)| space.device(last_byte(at))).collect::<io::Result<Vec<_>>>()?;
+        let devices = spaces
+            .iter()
+            .enumerate()
+            .map(|(at, space)| space.device(last_byte(at)))
+            .collect::<io::Result<Vec<_>>>()?;
         let shared = Arc::new(Shared {
             links: Mutex::new(vec![vec![Link::default(); places]; places]),
             stop: AtomicBool::new(false),
             carried: AtomicU64::new(0),
             lost: AtomicU64::new(0),
         });
-        let carrier = PacketRelay { devices, shared: shared.clone(), random: StdRng::seed_from_u64(seed), late: BinaryHeap::new(), sent: 0 };
-        let carrier = std::thread::Builder::new().name("network".into()).spawn(move || carrier.run())?;
+        let carrier = PacketRelay {
+            devices,
+            shared: shared.clone(),
+            random: StdRng::seed_from_u64(seed),
+            late: BinaryHeap::new(),
+            sent: 0,
+        };
+        let carrier =
+            std::thread::Builder::new().name("network".into()).spawn(move || carrier.run())?;
         Ok(Self { spaces, shared, carrier: Some(carrier) })
     }
 
@@ -152,10 +163,17 @@ impl PacketRelay {
     /// Waits until a packet arrives or a delayed one is due.
     #[allow(unsafe_code)]
     fn wait(&self) {
-        let due = self.late.peek().map(|Reverse((due, ..))| due.saturating_duration_since(Instant::now()));
-        let timeout = due.map_or(50, |due| i32::try_from(due.as_micros().div_ceil(1000)).unwrap_or(50).min(50));
-        let mut polled: Vec<libc::pollfd> =
-            self.devices.iter().map(|device| libc::pollfd { fd: device.as_raw_fd(), events: libc::POLLIN, revents: 0 }).collect();
+        let due = self
+            .late
+            .peek()
+            .map(|Reverse((due, ..))| due.saturating_duration_since(Instant::now()));
+        let timeout = due
+            .map_or(50, |due| i32::try_from(due.as_micros().div_ceil(1000)).unwrap_or(50).min(50));
+        let mut polled: Vec<libc::pollfd> = self
+            .devices
+            .iter()
+            .map(|device| libc::pollfd { fd: device.as_raw_fd(), events: libc::POLLIN, revents: 0 })
+            .collect();
         let count = libc::nfds_t::try_from(polled.len()).expect("few devices");
         // SAFETY: the array outlives the call and has `count` elements.
         unsafe { libc::poll(polled.as_mut_ptr(), count, timeout) };

@@ -61,7 +61,13 @@ pub struct Fault {
 }
 
 /// A link on which nothing gets through.
-pub const CUT: Link = Link { cut: true, lost_permille: 0, doubled_permille: 0, delay: Duration::ZERO, jitter: Duration::ZERO };
+pub const CUT: Link = Link {
+    cut: true,
+    lost_permille: 0,
+    doubled_permille: 0,
+    delay: Duration::ZERO,
+    jitter: Duration::ZERO,
+};
 
 /// Injects a fault.
 pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<Fault> {
@@ -83,10 +89,16 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         }
         Kind::Pair => {
             network.set_both(one, others(one, &order).next()?, CUT);
-            if is_leader { "leader and another cut from each other" } else { "two cut from each other" }
+            if is_leader {
+                "leader and another cut from each other"
+            } else {
+                "two cut from each other"
+            }
         }
         Kind::Ring => {
-            let apart = |one: usize, other: usize| one.abs_diff(other) != 1 && one.abs_diff(other) != order.len() - 1;
+            let apart = |one: usize, other: usize| {
+                one.abs_diff(other) != 1 && one.abs_diff(other) != order.len() - 1
+            };
             cut_where(network, &order, apart);
             "ring"
         }
@@ -97,7 +109,9 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         }
         Kind::Bridge => {
             let half = order.len() / 2;
-            cut_where(network, &order, |one, other| one != half && other != half && (one < half) != (other < half));
+            cut_where(network, &order, |one, other| {
+                one != half && other != half && (one < half) != (other < half)
+            });
             "halves that share one member"
         }
         Kind::Scatter => {

@@ -119,9 +119,11 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
         Kind::MoveLeader => {
             let leader = world.leader().await?;
             let to = shuffled(world, random).into_iter().find(|member| *member != leader)?;
-            let target_id = with_timeout(SHORT, world.client(to, SHORT).status()).await?.header?.member_id;
+            let target_id =
+                with_timeout(SHORT, world.client(to, SHORT).status()).await?.header?.member_id;
             let request = rusd::pb::etcdserverpb::MoveLeaderRequest { target_id };
-            with_timeout(SHORT, world.client(leader, SHORT).maintenance.move_leader(request)).await?;
+            with_timeout(SHORT, world.client(leader, SHORT).maintenance.move_leader(request))
+                .await?;
             "leader moved"
         }
     };
@@ -130,7 +132,8 @@ pub async fn begin(kind: Kind, world: &mut World, random: &mut StdRng) -> Option
 
 /// Stops all members but the leader for a moment.
 pub async fn pause_followers(world: &mut World, leader: usize, time: Duration) {
-    let others: Vec<usize> = world.members().into_iter().filter(|member| *member != leader).collect();
+    let others: Vec<usize> =
+        world.members().into_iter().filter(|member| *member != leader).collect();
     others.iter().for_each(|member| world.cluster.stop(*member));
     tokio::time::sleep(time).await;
     others.iter().for_each(|member| world.cluster.resume(*member));

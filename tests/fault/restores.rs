@@ -6,7 +6,7 @@ use crate::fault::kinds::shuffled;
 use crate::fault::world::{World, with_timeout};
 use crate::harness::client::Client;
 use crate::harness::process::run;
-use crate::harness::{TEST_TIMEOUT, POLL_INTERVAL, eventually, find_tool, rusd};
+use crate::harness::{POLL_INTERVAL, TEST_TIMEOUT, eventually, find_tool, rusd};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rusd::pb::etcdserverpb::SnapshotRequest;
@@ -38,13 +38,20 @@ pub fn kinds() -> &'static [Kind] {
 
 /// Kills and restores all members; `None` if there is no leader to back up. No other fault may be
 /// active.
-pub async fn restore_cluster(kind: Kind, world: &mut World, random: &mut StdRng) -> Option<&'static str> {
+pub async fn restore_cluster(
+    kind: Kind,
+    world: &mut World,
+    random: &mut StdRng,
+) -> Option<&'static str> {
     let calls = world.calls.clone();
     let quiet = calls.write().await;
     let backup = world.cluster.root().join("backup.db");
     back_up(world, &backup).await?;
     let seats = shuffled(world, random);
-    let peers = seats.iter().map(|seat| &world.cluster.members[*seat]).map(|member| format!("{}={}", member.name, member.peer_url()));
+    let peers = seats
+        .iter()
+        .map(|seat| &world.cluster.members[*seat])
+        .map(|member| format!("{}={}", member.name, member.peer_url()));
     world.cluster.initial_cluster = peers.collect::<Vec<_>>().join(",");
     match kind {
         Kind::Restore => {
@@ -75,7 +82,13 @@ pub async fn restore_cluster(kind: Kind, world: &mut World, random: &mut StdRng)
 /// restored cluster has another id, and the member waits for its own cluster, as etcd does.
 /// Otherwise it exits.
 async fn wait_fenced(world: &mut World, seat: usize) {
-    let found = || std::future::ready([OTHER_INCARNATION, OTHER_CLUSTER].into_iter().find(|message| world.cluster.log(seat).contains(message)));
+    let found = || {
+        std::future::ready(
+            [OTHER_INCARNATION, OTHER_CLUSTER]
+                .into_iter()
+                .find(|message| world.cluster.log(seat).contains(message)),
+        )
+    };
     if eventually("a member that knows its data to be old", found).await == OTHER_INCARNATION {
         world.cluster.members[seat].process().wait().await;
     }

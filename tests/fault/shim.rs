@@ -57,11 +57,17 @@ fn library() -> Result<&'static Path, String> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fault/shim.c");
         let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shim.so");
         let fresh = library.with_extension(std::process::id().to_string());
-        let output = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([&fresh, &source]).arg("-ldl").output();
+        let output = Command::new("cc")
+            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .args([&fresh, &source])
+            .arg("-ldl")
+            .output();
         match output {
             // The library is replaced by a rename, so that a process that uses the
             // old one keeps it.
-            Ok(output) if output.status.success() => std::fs::rename(&fresh, &library).map(|()| library).map_err(|error| error.to_string()),
+            Ok(output) if output.status.success() => std::fs::rename(&fresh, &library)
+                .map(|()| library)
+                .map_err(|error| error.to_string()),
             Ok(output) => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
             Err(error) => Err(format!("cc: {error}")),
         }
@@ -96,7 +102,9 @@ impl Shim {
 
     /// Ends all faults except the wrong clock, which stays as it is.
     pub fn heal(&self) {
-        for word in [Word::SyncDelayMicros, Word::SyncError, Word::Stalled, Word::WriteError, Word::DieAt] {
+        for word in
+            [Word::SyncDelayMicros, Word::SyncError, Word::Stalled, Word::WriteError, Word::DieAt]
+        {
             self.set(word, 0);
         }
     }
@@ -156,7 +164,14 @@ fn map(path: &Path) -> io::Result<&'static [AtomicI32; WORDS]> {
     // SAFETY: the file is open and has this length. It is never unmapped, so references
     // to it stay valid.
     unsafe {
-        let at = libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED, file.as_raw_fd(), 0);
+        let at = libc::mmap(
+            std::ptr::null_mut(),
+            length,
+            libc::PROT_READ | libc::PROT_WRITE,
+            libc::MAP_SHARED,
+            file.as_raw_fd(),
+            0,
+        );
         if at == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }

@@ -39,7 +39,11 @@ const TIMEOUT_FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout
 impl Spec {
     /// Members that share the network and the disk of the machine.
     pub fn new(members: usize, seed: u64) -> Self {
-        let flags = TIMEOUT_FLAGS.into_iter().chain(["--watch-progress-notify-interval=200ms"]).map(String::from).collect();
+        let flags = TIMEOUT_FLAGS
+            .into_iter()
+            .chain(["--watch-progress-notify-interval=200ms"])
+            .map(String::from)
+            .collect();
         Self { members, spare: 0, flags, seed, network: false, shim: false, disk_mib: None }
     }
 
@@ -153,7 +157,10 @@ pub fn with_world<F: Future<Output = ()>>(spec: Spec, scenario: impl FnOnce(Worl
 
 /// Applies a timeout to a whole RPC. A channel's timeout only covers the first byte of the
 /// response, and a process may be paused right after that.
-pub async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, tonic::Status>>) -> Option<T> {
+pub async fn with_timeout<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Option<T> {
     tokio::time::timeout(limit, call).await.ok()?.ok()
 }
 
@@ -162,13 +169,19 @@ impl World {
         let flags: Vec<&str> = spec.flags.iter().map(String::as_str).collect();
         let seats = spec.members + spec.spare;
         let mut cluster = Cluster::prepare(seats, &flags);
-        let network = spec.network.then(|| Network::new(seats, spec.seed)).and_then(|network| match network {
-            Ok(network) => Some(network),
-            Err(error) => {
-                skipped("faults of the network", &format!("they need root, /dev/net/tun and ip: {error}"));
-                None
-            }
-        });
+        let network =
+            spec.network.then(|| Network::new(seats, spec.seed)).and_then(
+                |network| match network {
+                    Ok(network) => Some(network),
+                    Err(error) => {
+                        skipped(
+                            "faults of the network",
+                            &format!("they need root, /dev/net/tun and ip: {error}"),
+                        );
+                        None
+                    }
+                },
+            );
         if let Some(network) = &network {
             for (number, member) in cluster.members.iter_mut().enumerate() {
                 let space = network.space(number).clone();
@@ -176,14 +189,29 @@ impl World {
                 member.setup = Some(std::sync::Arc::new(move |command| space.apply(command)));
             }
         }
-        let initial_members = cluster.members[..spec.members].iter().map(|member| format!("{}={}", member.name, member.peer_url()));
+        let initial_members = cluster.members[..spec.members]
+            .iter()
+            .map(|member| format!("{}={}", member.name, member.peer_url()));
         cluster.initial_cluster = initial_members.collect::<Vec<_>>().join(",");
         let disks = disks(&mut cluster, spec.disk_mib);
         let shims = if spec.shim { shims(&mut cluster) } else { Vec::new() };
         let joined = (0..spec.members).collect();
         let (leaving, late) = (BTreeSet::new(), BTreeSet::new());
-        let (unconfirmed_removals, given, calls) = (BTreeMap::new(), BTreeMap::new(), Arc::default());
-        Self { cluster, network, shims, disks, spec, joined, leaving, unconfirmed_removals, late, given, calls }
+        let (unconfirmed_removals, given, calls) =
+            (BTreeMap::new(), BTreeMap::new(), Arc::default());
+        Self {
+            cluster,
+            network,
+            shims,
+            disks,
+            spec,
+            joined,
+            leaving,
+            unconfirmed_removals,
+            late,
+            given,
+            calls,
+        }
     }
 
     /// Number of members.
@@ -204,7 +232,11 @@ impl World {
     /// The leader of the newest term, among the members that respond within a second.
     pub async fn leader(&self) -> Option<usize> {
         let asked = self.members().into_iter().map(|member| async move {
-            let status = with_timeout(Duration::from_secs(1), self.client(member, Duration::from_secs(1)).status()).await?;
+            let status = with_timeout(
+                Duration::from_secs(1),
+                self.client(member, Duration::from_secs(1)).status(),
+            )
+            .await?;
             let header = status.header?;
             (header.member_id == status.leader).then_some((header.raft_term, member))
         });
@@ -220,8 +252,19 @@ impl World {
     pub async fn wait_revision(&self, member: usize) -> i64 {
         let client = self.client(member, Duration::from_secs(3));
         crate::harness::eventually("a revision", || async {
-            let request = rusd::pb::etcdserverpb::RangeRequest { key: "other/alive".into(), ..Default::default() };
-            client.kv.clone().range(request).await.ok()?.into_inner().header.map(|header| header.revision)
+            let request = rusd::pb::etcdserverpb::RangeRequest {
+                key: "other/alive".into(),
+                ..Default::default()
+            };
+            client
+                .kv
+                .clone()
+                .range(request)
+                .await
+                .ok()?
+                .into_inner()
+                .header
+                .map(|header| header.revision)
         })
         .await
     }
@@ -254,11 +297,13 @@ impl World {
 
 /// Disarms all alarms, if this member can do it now.
 pub async fn disarm(client: &Client) {
-    let request = |action, member_id, alarm| AlarmRequest { action: action as i32, member_id, alarm };
+    let request =
+        |action, member_id, alarm| AlarmRequest { action: action as i32, member_id, alarm };
     let mut maintenance = client.maintenance.clone();
     let Ok(alarms) = maintenance.alarm(request(AlarmAction::Get, 0, 0)).await else { return };
     for alarm in alarms.into_inner().alarms {
-        let _ = maintenance.alarm(request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm)).await;
+        let _ =
+            maintenance.alarm(request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm)).await;
     }
 }
 
@@ -295,7 +340,10 @@ fn disks(cluster: &mut Cluster, mib: Option<u32>) -> Vec<Disk> {
         match Disk::new(cluster.root(), &format!("m{number}"), mib) {
             Ok(disk) => disks.push(disk),
             Err(error) => {
-                skipped("power cuts and full disks", &format!("they need root and loop devices: {error}"));
+                skipped(
+                    "power cuts and full disks",
+                    &format!("they need root and loop devices: {error}"),
+                );
                 return Vec::new();
             }
         }

@@ -18,19 +18,27 @@ struct Sandbox {
 impl Sandbox {
     fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        Self { directory, ports: ["{peer}", "{client}", "{other}"].map(|word| (word, ports::free())) }
+        Self {
+            directory,
+            ports: ["{peer}", "{client}", "{other}"].map(|word| (word, ports::free())),
+        }
     }
 
     fn fill(&self, text: &str) -> String {
-        self.ports.iter().fold(text.to_owned(), |text, (word, port)| text.replace(word, &port.to_string()))
+        self.ports
+            .iter()
+            .fold(text.to_owned(), |text, (word, port)| text.replace(word, &port.to_string()))
     }
 
     fn run(&self, binary: &Path, row: &Row) -> RunOutput {
         let mut command = Command::new(binary);
         command.current_dir(self.directory.path()).envs(row.environment.iter().copied());
         for argument in row.arguments {
-            let words: Vec<String> =
-                if *argument == MEMBER { argument.split(' ').map(Into::into).collect() } else { vec![(*argument).into()] };
+            let words: Vec<String> = if *argument == MEMBER {
+                argument.split(' ').map(Into::into).collect()
+            } else {
+                vec![(*argument).into()]
+            };
             command.args(words.iter().filter(|word| !word.is_empty()).map(|word| self.fill(word)));
         }
         if !row.file.is_empty() {
@@ -46,7 +54,11 @@ fn error_message(ended: &RunOutput) -> String {
     if let Some(bare) = ended.stderr.lines().find(|line| json(line).is_none()) {
         return bare.to_owned();
     }
-    let mut errors = ended.stderr.lines().filter_map(json).filter_map(|line| line["error"].as_str().map(str::to_owned));
+    let mut errors = ended
+        .stderr
+        .lines()
+        .filter_map(json)
+        .filter_map(|line| line["error"].as_str().map(str::to_owned));
     errors.next_back().unwrap_or_default()
 }
 
@@ -72,11 +84,18 @@ fn check(table: &[Row], message: Option<&str>) {
                     row.code
                 ));
             }
-            let lines = ended.stderr.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+            let lines = ended
+                .stderr
+                .lines()
+                .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
             if let Some(message) = message
                 && !lines.into_iter().any(|line| line["msg"] == message)
             {
-                wrong.push(format!("{} {:?} has no line {message:?}", binary.display(), row.arguments));
+                wrong.push(format!(
+                    "{} {:?} has no line {message:?}",
+                    binary.display(),
+                    row.arguments
+                ));
             }
         }
     }
@@ -90,7 +109,12 @@ fn an_invalid_flag_or_value_exits_with_2_and_a_hint() {
     for row in BAD_VALUES {
         let ended = Sandbox::new().run(&crate::harness::rusd(), row);
         let last = ended.stderr.lines().last().unwrap_or_default();
-        assert!(ended.stderr.contains("\nUsage:\n") && last.starts_with(row.message), "{:?}: {}", row.arguments, ended.stderr);
+        assert!(
+            ended.stderr.contains("\nUsage:\n") && last.starts_with(row.message),
+            "{:?}: {}",
+            row.arguments,
+            ended.stderr
+        );
     }
 }
 
@@ -106,15 +130,26 @@ fn corrections_are_suggested() {
         (row(&["--listen-client-url=x"], 2, ""), "; did you mean --listen-client-urls?\n"),
         (row(&["--auto-compaction-mode=period"], 1, ""), "\"advice\":\"write periodic\""),
         (row(&[MEMBER, "--auto-compaction-retention=1day"], 1, ""), "\"advice\":\"write 24h\""),
-        (row(&[MEMBER, "--initial-cluster=x=127.0.0.1:{peer}"], 1, ""), "\"advice\":\"write http://127.0.0.1:{peer}\""),
-        (Row { code: 1, ..variable(&[], &[("ETCD_QUOTA_BACKEND_BYTES", "8GB")], "") }, "\"advice\":\"write 8589934592\""),
+        (
+            row(&[MEMBER, "--initial-cluster=x=127.0.0.1:{peer}"], 1, ""),
+            "\"advice\":\"write http://127.0.0.1:{peer}\"",
+        ),
+        (
+            Row { code: 1, ..variable(&[], &[("ETCD_QUOTA_BACKEND_BYTES", "8GB")], "") },
+            "\"advice\":\"write 8589934592\"",
+        ),
         (file("listen-client-urls: 0.0.0.0:2379", ""), "\nrusd: write http://0.0.0.0:2379\n"),
     ];
     for (row, suggestion) in &SUGGESTIONS {
         let sandbox = Sandbox::new();
         let ended = sandbox.run(&crate::harness::rusd(), row);
         assert_eq!(ended.code, Some(row.code), "{:?}: {}", row.arguments, ended.stderr);
-        assert!(ended.stderr.contains(&sandbox.fill(suggestion)), "{:?}: no {suggestion:?} in {}", row.arguments, ended.stderr);
+        assert!(
+            ended.stderr.contains(&sandbox.fill(suggestion)),
+            "{:?}: no {suggestion:?} in {}",
+            row.arguments,
+            ended.stderr
+        );
     }
 }
 
@@ -135,13 +170,26 @@ fn a_broken_pipe_changes_no_exit_code() {
         (&["gateway", "start", "--endpoints=", "--listen-addr=nope"], 1),
         (&["ctl", "nonsense"], 1),
         (&["ctl", "get"], 128),
-        (&["ctl", "--endpoints=127.0.0.1:1", "--dial-timeout=1ms", "--command-timeout=100ms", "endpoint", "health"], 1),
+        (
+            &[
+                "ctl",
+                "--endpoints=127.0.0.1:1",
+                "--dial-timeout=1ms",
+                "--command-timeout=100ms",
+                "endpoint",
+                "health",
+            ],
+            1,
+        ),
     ] {
         let sandbox = Sandbox::new();
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = Command::new(crate::harness::rusd());
-        command.current_dir(sandbox.directory.path()).args(arguments).stdin(std::process::Stdio::null());
+        command
+            .current_dir(sandbox.directory.path())
+            .args(arguments)
+            .stdin(std::process::Stdio::null());
         command.stdout(std::process::Stdio::null()).stderr(writer);
         let status = command.status().expect("it runs");
         assert_eq!(status.code(), Some(code), "{arguments:?}");
@@ -156,7 +204,10 @@ fn help_and_version_are_subcommands_too() {
         (row(&["version"], 0, ""), row(&["--version"], 0, ""), "etcd Version: "),
     ];
     for (word, flag, part) in ROWS {
-        let (ended, expected) = (Sandbox::new().run(&crate::harness::rusd(), &word), Sandbox::new().run(&crate::harness::rusd(), &flag));
+        let (ended, expected) = (
+            Sandbox::new().run(&crate::harness::rusd(), &word),
+            Sandbox::new().run(&crate::harness::rusd(), &flag),
+        );
         assert_eq!((ended.code, &ended.stdout), (Some(0), &expected.stdout));
         assert!(ended.stdout.contains(part), "{}", ended.stdout);
     }
@@ -168,10 +219,16 @@ fn an_unknown_argument_gets_advice() {
     for (arguments, advice) in [
         (&["verison"][..], "did you mean rusd version?"),
         (&["nonsense"], "rusd --help shows all commands and flags"),
-        (&["--pre-vote", "false"], "a boolean flag takes its value after an equals sign, as in --pre-vote=false"),
+        (
+            &["--pre-vote", "false"],
+            "a boolean flag takes its value after an equals sign, as in --pre-vote=false",
+        ),
     ] {
         let ended = Sandbox::new().run(&crate::harness::rusd(), &row(arguments, 1, ""));
-        assert_eq!((ended.code, &ended.line("failed to verify flags")["advice"]), (Some(1), &advice.into()));
+        assert_eq!(
+            (ended.code, &ended.line("failed to verify flags")["advice"]),
+            (Some(1), &advice.into())
+        );
     }
 }
 
@@ -186,7 +243,12 @@ fn a_shell_gets_its_script() {
     ] {
         let ended = Sandbox::new().run(&crate::harness::rusd(), &row(arguments, code, ""));
         assert_eq!(ended.code, Some(code), "{arguments:?}");
-        assert!(ended.stdout.contains(stdout) && ended.stderr.contains(stderr), "{arguments:?}: {}{}", ended.stdout, ended.stderr);
+        assert!(
+            ended.stdout.contains(stdout) && ended.stderr.contains(stderr),
+            "{arguments:?}: {}{}",
+            ended.stdout,
+            ended.stderr
+        );
     }
 }
 
@@ -202,12 +264,19 @@ fn a_failed_start_exits_with_1_and_a_fatal_line() {
 
 #[test]
 fn a_variable_beside_its_flag_is_fatal() {
-    let message = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
-    for binary in [Some(crate::harness::rusd()), crate::harness::find_tool("etcd")].into_iter().flatten() {
+    let message = "conflicting environment variable is shadowed by corresponding command-line flag \
+         (either unset environment variable or disable flag))";
+    for binary in
+        [Some(crate::harness::rusd()), crate::harness::find_tool("etcd")].into_iter().flatten()
+    {
         for environment in [&[("ETCD_NAME", "y")], &[("ETCD_NAME", "")]] {
-            let ended = Sandbox::new().run(&binary, &Row { environment, ..row(&["--name=x"], 1, "") });
+            let ended =
+                Sandbox::new().run(&binary, &Row { environment, ..row(&["--name=x"], 1, "") });
             let line = ended.line(message);
-            assert_eq!((ended.code, &line["level"], &line["environment-variable"]), (Some(1), &"fatal".into(), &"ETCD_NAME".into()));
+            assert_eq!(
+                (ended.code, &line["level"], &line["environment-variable"]),
+                (Some(1), &"fatal".into(), &"ETCD_NAME".into())
+            );
         }
     }
 }
@@ -230,20 +299,39 @@ fn version_and_help_are_printed() {
     let ended = sandbox.run(&crate::harness::rusd(), &row(&["--version"], 0, ""));
     let lines: Vec<&str> = ended.stdout.lines().collect();
     assert_eq!((ended.code, lines[0], lines.len()), (Some(0), "etcd Version: 3.7.4", 6));
-    let starts = ["etcd Version: ", "Git SHA: ", "Go Version: ", "Go OS/Arch: linux/", "rusd Version: ", "Commit Date: "];
+    let starts = [
+        "etcd Version: ",
+        "Git SHA: ",
+        "Go Version: ",
+        "Go OS/Arch: linux/",
+        "rusd Version: ",
+        "Commit Date: ",
+    ];
     for (line, start) in lines.iter().zip(starts) {
         assert!(line.starts_with(start), "{line}");
     }
     // A clone, an archive and a package know their commit. Only a bare copy of the files doesn't.
     if Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists() {
-        assert!(lines[1]["Git SHA: ".len()..].bytes().all(|byte| byte.is_ascii_hexdigit()) && lines[5].contains("Z"), "{lines:?}");
+        assert!(
+            lines[1]["Git SHA: ".len()..].bytes().all(|byte| byte.is_ascii_hexdigit())
+                && lines[5].contains("Z"),
+            "{lines:?}"
+        );
     }
     for spelling in [&["-h"], &["--help"]] {
         let ended = sandbox.run(&crate::harness::rusd(), &row(spelling, 0, ""));
         assert_eq!(ended.code, Some(0));
-        assert!(ended.stderr.starts_with("Usage:"), "the usage goes to stderr, as with etcd: {}", ended.stderr);
+        assert!(
+            ended.stderr.starts_with("Usage:"),
+            "the usage goes to stderr, as with etcd: {}",
+            ended.stderr
+        );
         for flag in rusd::config::flags::all() {
-            assert!(ended.stdout.contains(&format!("  --{} ", flag.name)), "--help lacks {}", flag.name);
+            assert!(
+                ended.stdout.contains(&format!("  --{} ", flag.name)),
+                "--help lacks {}",
+                flag.name
+            );
         }
     }
 }

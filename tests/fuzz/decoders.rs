@@ -2,15 +2,15 @@
 //! memory, and every decoded message must round-trip.
 
 use crate::fuzz::line::Line;
-use crate::fuzz::requests;
 use crate::fuzz::peak_memory::measure_peak;
+use crate::fuzz::requests;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 use rusd::pb::{etcdserverpb as etcd, v3electionpb as election, v3lockpb as lock};
 use rusd_network::{codec, pb as peer};
-use rusd_storage::command::{EntryPayloadKind, EncodedProposal, Proposal, InvalidProposal, state};
+use rusd_storage::command::{EncodedProposal, EntryPayloadKind, InvalidProposal, Proposal, state};
 use rusd_storage::raft::log_store;
 
 /// How many bytes of memory a message may take for each encoded byte. Two bytes can stand for an
@@ -51,7 +51,9 @@ const DECODERS: &[Decoder] = &[
             let command = Some(rusd_storage::command::proposal::Command::Txn(txn));
             let proposal = Proposal { origin: 1, sequence: 1, command, ..Proposal::default() };
             match EncodedProposal::of(&proposal, EntryPayloadKind::Command) {
-                Ok(encoded) => assert!(Proposal::decode(encoded.into_bytes()).expect("it can be read") == proposal),
+                Ok(encoded) => assert!(
+                    Proposal::decode(encoded.into_bytes()).expect("it can be read") == proposal
+                ),
                 // No server accepts a request of that size.
                 Err(InvalidProposal::TooLarge(_)) => {}
                 Err(unfit) => panic!("accepted, and unfit for the log: {unfit}"),
@@ -78,7 +80,10 @@ const DECODERS: &[Decoder] = &[
         message::<Proposal>(bytes.clone());
         for carries in [EntryPayloadKind::Command, EntryPayloadKind::Members] {
             if let Ok((encoded, read)) = EncodedProposal::received(bytes.clone(), carries) {
-                assert!(encoded.bytes() == &bytes && Proposal::decode(bytes.clone()).expect("it can be read") == read);
+                assert!(
+                    encoded.bytes() == &bytes
+                        && Proposal::decode(bytes.clone()).expect("it can be read") == read
+                );
             }
         }
     }),
@@ -89,7 +94,11 @@ const DECODERS: &[Decoder] = &[
         }
     }),
     ("saved-vote", |bytes| {
-        assert!(log_store::decode_vote(bytes).is_none_or(|vote| log_store::decode_vote(log_store::encode_vote(&vote)) == Some(vote)))
+        assert!(
+            log_store::decode_vote(bytes).is_none_or(|vote| log_store::decode_vote(
+                log_store::encode_vote(&vote)
+            ) == Some(vote))
+        )
     }),
     ("image", message::<state::Image>),
     ("delta", message::<state::Delta>),
@@ -122,7 +131,8 @@ fn fields() -> BoxedStrategy<Vec<u8>> {
         prost::encoding::encode_varint(number, &mut bytes);
         bytes
     };
-    let number = prop_oneof![3 => 0u64..9, 1 => any::<u64>(), 1 => Just(u64::MAX), 1 => Just(1 << 63)];
+    let number =
+        prop_oneof![3 => 0u64..9, 1 => any::<u64>(), 1 => Just(u64::MAX), 1 => Just(1 << 63)];
     let key = |tag: u64, kind: u64| (tag << 3) | kind;
     let leaf = prop_oneof![
         4 => (1u64..14, number).prop_map(move |(tag, number)| [varint(key(tag, 0)), varint(number)].concat()),
@@ -132,10 +142,11 @@ fn fields() -> BoxedStrategy<Vec<u8>> {
         1 => vec(any::<u8>(), 0..6),
     ];
     let deep = leaf.boxed().prop_recursive(5, 60, 6, move |inner| {
-        let inside = (1u64..14, vec(inner, 0..6), 1usize..3).prop_map(move |(tag, fields, times)| {
-            let fields = fields.concat();
-            [varint(key(tag, 2)), varint(fields.len() as u64), fields].concat().repeat(times)
-        });
+        let inside =
+            (1u64..14, vec(inner, 0..6), 1usize..3).prop_map(move |(tag, fields, times)| {
+                let fields = fields.concat();
+                [varint(key(tag, 2)), varint(fields.len() as u64), fields].concat().repeat(times)
+            });
         vec(inside, 1..4).prop_map(|messages| messages.concat())
     });
     deep.boxed()
@@ -143,19 +154,32 @@ fn fields() -> BoxedStrategy<Vec<u8>> {
 
 pub fn inputs() -> BoxedStrategy<Vec<Line>> {
     let names: Vec<&str> = DECODERS.iter().map(|(name, _)| *name).collect();
-    let anything = (prop::sample::select(names), vec(fields(), 0..8)).prop_map(|(name, fields)| Line::new(name, fields.concat()));
-    let many = (prop::sample::select(vec!["txn", "proposal", "append", "image"]), vec(0u8..64, 2..5), 1usize..60_000)
+    let anything = (prop::sample::select(names), vec(fields(), 0..8))
+        .prop_map(|(name, fields)| Line::new(name, fields.concat()));
+    let many = (
+        prop::sample::select(vec!["txn", "proposal", "append", "image"]),
+        vec(0u8..64, 2..5),
+        1usize..60_000,
+    )
         .prop_map(|(name, bytes, times)| Line::new(name, bytes.repeat(times)));
-    vec(prop_oneof![20 => anything, 10 => requests::any_request(), 1 => many].boxed(), 1..40).boxed()
+    vec(prop_oneof![20 => anything, 10 => requests::any_request(), 1 => many].boxed(), 1..40)
+        .boxed()
 }
 
 pub fn play(lines: &[Line]) {
     for line in lines {
-        let (_, decode) =
-            DECODERS.iter().find(|(name, _)| *name == line.word).unwrap_or_else(|| panic!("nothing is called {:?}", line.word));
+        let (_, decode) = DECODERS
+            .iter()
+            .find(|(name, _)| *name == line.word)
+            .unwrap_or_else(|| panic!("nothing is called {:?}", line.word));
         let bytes = Bytes::from(line.bytes.clone());
         let ((), held) = measure_peak(|| decode(bytes));
         let most = line.bytes.len() * FACTOR + (64 << 10);
-        assert!(held <= most, "{} of {} bytes takes {held} bytes of memory", line.word, line.bytes.len());
+        assert!(
+            held <= most,
+            "{} of {} bytes takes {held} bytes of memory",
+            line.word,
+            line.bytes.len()
+        );
     }
 }

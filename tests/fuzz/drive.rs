@@ -29,7 +29,10 @@ thread_local! {
 }
 
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect("a number"))
+    std::env::var(name)
+        .ok()
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().expect("a number"))
 }
 
 fn corpus(target: &str) -> PathBuf {
@@ -52,14 +55,22 @@ fn fails(play: fn(&[Line]), name: &str, lines: &[Line]) -> Option<String> {
         Ok(caught) => return caught,
         Err(panic) => panic,
     };
-    let message = panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+    let message = panic
+        .downcast_ref::<String>()
+        .cloned()
+        .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
     Some(message.unwrap_or_else(|| "a panic without a message".into()))
 }
 
 /// Fuzzes a target. `play` panics if an input shows a fault.
 pub fn fuzz(target: &'static str, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[Line])) {
     quiet_while_trying();
-    let mut kept: Vec<PathBuf> = std::fs::read_dir(corpus(target)).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    let mut kept: Vec<PathBuf> = std::fs::read_dir(corpus(target))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .collect();
     kept.sort();
     for path in &kept {
         let lines = line::parse(&std::fs::read_to_string(path).expect("readable"));
@@ -82,20 +93,33 @@ pub fn fuzz(target: &'static str, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[
 }
 
 fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[Line])) {
-    let config = Config { cases: 1, failure_persistence: None, max_shrink_iters: 4000, max_shrink_time: 60_000, ..Config::default() };
+    let config = Config {
+        cases: 1,
+        failure_persistence: None,
+        max_shrink_iters: 4000,
+        max_shrink_time: 60_000,
+        ..Config::default()
+    };
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
-    let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
+    let mut runner =
+        TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
     let name = format!("{target}, FUZZ_SEED={seed}");
-    let result = runner.run(inputs, |lines| fails(play, &name, &lines).map_or(Ok(()), |message| Err(TestCaseError::fail(message))));
+    let result = runner.run(inputs, |lines| {
+        fails(play, &name, &lines).map_or(Ok(()), |message| Err(TestCaseError::fail(message)))
+    });
     match result {
         Ok(()) => {}
         Err(TestError::Abort(why)) => panic!("{target}: {why}"),
         Err(TestError::Fail(message, lines)) => {
             let path = corpus(target).join(format!("found-{seed}"));
             let text = line::text(&lines);
-            let written = std::fs::create_dir_all(corpus(target)).and_then(|()| std::fs::write(&path, &text));
-            panic!("{target}, FUZZ_SEED={seed}: {message}\n{text}kept in {} ({written:?})", path.display());
+            let written =
+                std::fs::create_dir_all(corpus(target)).and_then(|()| std::fs::write(&path, &text));
+            panic!(
+                "{target}, FUZZ_SEED={seed}: {message}\n{text}kept in {} ({written:?})",
+                path.display()
+            );
         }
     }
 }

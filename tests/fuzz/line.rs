@@ -41,13 +41,19 @@ impl fmt::Debug for Line {
 
 /// Parses what [`Line`] and [`text`] write. `#` begins a comment.
 pub fn parse(text: &str) -> Vec<Line> {
-    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).map(parse_line).collect()
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(parse_line)
+        .collect()
 }
 
 fn parse_line(line: &str) -> Line {
     let (word, mut rest) = line.split_once(' ').unwrap_or((line, ""));
     let mut bytes = Vec::new();
-    let byte = |text: &str| u8::from_str_radix(text, 16).unwrap_or_else(|_| panic!("{text:?} is no byte in {line:?}"));
+    let byte = |text: &str| {
+        u8::from_str_radix(text, 16).unwrap_or_else(|_| panic!("{text:?} is no byte in {line:?}"))
+    };
     while !rest.is_empty() {
         if let Some((run, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
             let (one, times) = run.split_once('*').expect("a byte, and how often");
@@ -69,6 +75,9 @@ pub fn text(lines: &[Line]) -> String {
 
 #[test]
 fn what_is_written_is_read() {
-    let lines = [Line::new("put", [vec![1, 2], vec![7; 9], vec![7, 0], vec![0; 100_000]].concat()), Line::new("restart", [])];
+    let lines = [
+        Line::new("put", [vec![1, 2], vec![7; 9], vec![7, 0], vec![0; 100_000]].concat()),
+        Line::new("restart", []),
+    ];
     assert_eq!(parse(&format!("# why\n\n{}", text(&lines))), lines);
 }

@@ -17,6 +17,7 @@ mod decoders;
 mod drive;
 mod line;
 mod model;
+mod peak_memory;
 mod peers;
 mod requests;
 mod snapshots;
@@ -24,7 +25,6 @@ mod snapshots;
 mod storage;
 mod store;
 mod watches;
-mod peak_memory;
 
 #[test]
 fn the_store_matches_the_model() {

@@ -26,7 +26,9 @@ use rusd::server::requests::principal::Principal;
 use rusd_network::pb::raft_internal_server::RaftInternal;
 use rusd_network::{Caller, Service, caller, pb};
 use rusd_storage::command::state::{LogPosition, Membership, Node, Voters};
-use rusd_storage::command::{ChangeMember, MemberRecord, Proposal, Put, change_member::Change, proposal::Command};
+use rusd_storage::command::{
+    ChangeMember, MemberRecord, Proposal, Put, change_member::Change, proposal::Command,
+};
 use rusd_storage::raft::{Options, open};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,11 +50,19 @@ fn number() -> BoxedStrategy<u64> {
 
 fn vote() -> BoxedStrategy<Option<pb::Vote>> {
     let vote = (number(), prop_oneof![9 => Just(PEER), 1 => 0u64..4], prop::bool::weighted(0.7));
-    option::weighted(0.97, vote.prop_map(|(term, voted_for, committed)| pb::Vote { term, voted_for, committed })).boxed()
+    option::weighted(
+        0.97,
+        vote.prop_map(|(term, voted_for, committed)| pb::Vote { term, voted_for, committed }),
+    )
+    .boxed()
 }
 
 fn position() -> BoxedStrategy<Option<LogPosition>> {
-    option::weighted(0.7, (number(), number()).prop_map(|(term, index)| LogPosition { term, index })).boxed()
+    option::weighted(
+        0.7,
+        (number(), number()).prop_map(|(term, index)| LogPosition { term, index }),
+    )
+    .boxed()
 }
 
 fn membership() -> BoxedStrategy<Membership> {
@@ -75,7 +85,12 @@ fn put() -> Command {
 }
 
 fn proposal() -> BoxedStrategy<Bytes> {
-    let record = (0u64..4).prop_map(|id| MemberRecord { id, peer_urls: vec![url(id)], is_learner: true, ..MemberRecord::default() });
+    let record = (0u64..4).prop_map(|id| MemberRecord {
+        id,
+        peer_urls: vec![url(id)],
+        is_learner: true,
+        ..MemberRecord::default()
+    });
     let change = prop_oneof![
         record.clone().prop_map(Change::Add),
         record.prop_map(Change::Update),
@@ -83,15 +98,18 @@ fn proposal() -> BoxedStrategy<Bytes> {
         (0u64..4).prop_map(Change::Promote),
         (0u64..4).prop_map(Change::KeepOnly),
     ];
-    let change = option::weighted(0.9, change).prop_map(|change| Command::ChangeMember(ChangeMember { change }));
+    let change = option::weighted(0.9, change)
+        .prop_map(|change| Command::ChangeMember(ChangeMember { change }));
     let command = prop_oneof![4 => Just(put()), 4 => change, 1 => Just(Command::AuthEnable(Default::default()))];
-    let sound = (command, number(), option::weighted(0.95, Just(()))).prop_map(|(command, term, has_command)| Proposal {
-        origin: 3,
-        sequence: 4,
-        term,
-        command: has_command.map(|()| command),
-        ..Proposal::default()
-    });
+    let sound = (command, number(), option::weighted(0.95, Just(()))).prop_map(
+        |(command, term, has_command)| Proposal {
+            origin: 3,
+            sequence: 4,
+            term,
+            command: has_command.map(|()| command),
+            ..Proposal::default()
+        },
+    );
     prop_oneof![
         10 => sound.prop_map(|proposal| Bytes::from(proposal.encode_to_vec())),
         3 => requests::any_request().prop_map(|line| line.bytes.into()),
@@ -106,29 +124,48 @@ fn in_log(index: u64) -> LogPosition {
 }
 
 fn append() -> BoxedStrategy<pb::AppendRequest> {
-    let sound = Bytes::from(Proposal { command: Some(put()), ..Proposal::default() }.encode_to_vec());
+    let sound =
+        Bytes::from(Proposal { command: Some(put()), ..Proposal::default() }.encode_to_vec());
     let entry = (option::of(Just(sound)), option::weighted(0.2, membership()));
     (vote(), option::of(number()), vec(entry, 0..4), option::of(number()), 0u64..20)
         .prop_map(|(vote, previous, entries, committed, gap)| {
-            let first = previous.map_or(0, |previous| previous.saturating_add(1)).saturating_add(u64::from(gap == 0));
-            let at = |(at, (command, membership))| pb::Entry { position: Some(in_log(first.saturating_add(at))), command, membership };
+            let first = previous
+                .map_or(0, |previous| previous.saturating_add(1))
+                .saturating_add(u64::from(gap == 0));
+            let at = |(at, (command, membership))| pb::Entry {
+                position: Some(in_log(first.saturating_add(at))),
+                command,
+                membership,
+            };
             let entries = (0..).zip(entries).map(at).collect();
-            pb::AppendRequest { vote, previous: previous.map(in_log), entries, committed: committed.map(in_log), acknowledged: None }
+            pb::AppendRequest {
+                vote,
+                previous: previous.map(in_log),
+                entries,
+                committed: committed.map(in_log),
+                acknowledged: None,
+            }
         })
         .boxed()
 }
 
 fn message() -> BoxedStrategy<Line> {
     let line = |word: &'static str, message: &dyn Fn() -> Vec<u8>| Line::new(word, message());
-    let ask = (vote(), position(), any::<bool>()).prop_map(|(vote, last, leadership_transfer)| pb::VoteRequest {
-        vote,
-        last,
-        leadership_transfer,
+    let ask = (vote(), position(), any::<bool>()).prop_map(|(vote, last, leadership_transfer)| {
+        pb::VoteRequest { vote, last, leadership_transfer }
     });
-    let transfer = (vote(), 0u64..4, position()).prop_map(|(from, to, last)| pb::TransferRequest { from, to, last });
-    let forwarded =
-        (any::<u64>(), proposal(), number()).prop_map(|(sequence, proposal, term)| pb::ForwardedProposal { sequence, proposal, term });
-    let urls = vec(prop_oneof![(0u64..4).prop_map(url), "[a-z:/0-9.]{0,12}", Just("http://a:1".repeat(3000))], 0..3).boxed();
+    let transfer = (vote(), 0u64..4, position()).prop_map(|(from, to, last)| pb::TransferRequest {
+        from,
+        to,
+        last,
+    });
+    let forwarded = (any::<u64>(), proposal(), number())
+        .prop_map(|(sequence, proposal, term)| pb::ForwardedProposal { sequence, proposal, term });
+    let urls = vec(
+        prop_oneof![(0u64..4).prop_map(url), "[a-z:/0-9.]{0,12}", Just("http://a:1".repeat(3000))],
+        0..3,
+    )
+    .boxed();
     prop_oneof![
         8 => append().prop_map(move |message| line("append", &|| message.encode_to_vec())),
         3 => ask.clone().prop_map(move |message| line("vote", &|| message.encode_to_vec())),
@@ -157,7 +194,8 @@ pub fn inputs() -> BoxedStrategy<Vec<Line>> {
             if is_leader {
                 // A leader has its own log, so append requests carry only a vote.
                 for line in lines.iter_mut().filter(|line| line.word == "append") {
-                    let vote = pb::AppendRequest::decode(&line.bytes[..]).expect("encoded above").vote;
+                    let vote =
+                        pb::AppendRequest::decode(&line.bytes[..]).expect("encoded above").vote;
                     line.bytes = pb::AppendRequest { vote, ..Default::default() }.encode_to_vec();
                 }
                 lines.insert(0, Line::new("leads", []));
@@ -168,18 +206,29 @@ pub fn inputs() -> BoxedStrategy<Vec<Line>> {
 }
 
 pub fn play(lines: &[Line]) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let directory = directory();
     runtime.block_on(async {
         let started = start(directory.path()).await;
         let is_leader = lines.first().is_some_and(|line| line.word == "leads");
         if is_leader {
             let node = |id| Node { id, peer_urls: vec![url(id)] };
-            let membership = Membership { configs: vec![Voters { ids: vec![ME] }], nodes: vec![node(ME), node(PEER)] };
+            let membership = Membership {
+                configs: vec![Voters { ids: vec![ME] }],
+                nodes: vec![node(ME), node(PEER)],
+            };
             let first = Some(LogPosition { term: 1, index: 0 });
-            let entries = vec![pb::Entry { position: first, membership: Some(membership), command: None }];
+            let entries =
+                vec![pb::Entry { position: first, membership: Some(membership), command: None }];
             let vote = Some(pb::Vote { term: 1, voted_for: PEER, committed: true });
-            let found = pb::AppendRequest { vote, previous: None, entries, committed: first, acknowledged: None };
+            let found = pb::AppendRequest {
+                vote,
+                previous: None,
+                entries,
+                committed: first,
+                acknowledged: None,
+            };
             deliver(&started, &Line::new("append", found.encode_to_vec())).await;
             started.server.propose.submit(put(), &Principal::anonymous()).await.expect("it leads");
         }
@@ -189,18 +238,30 @@ pub fn play(lines: &[Line]) {
         if is_leader {
             let written = tokio::time::timeout(RECOVERY_TIMEOUT, async {
                 while started.server.propose.submit(put(), &Principal::anonymous()).await.is_err() {
-                    assert!(started.server.consensus.failure().borrow().is_none(), "consensus has ended");
+                    assert!(
+                        started.server.consensus.failure().borrow().is_none(),
+                        "consensus has ended"
+                    );
                     tokio::time::sleep(MESSAGE_TIMEOUT).await;
                 }
             });
-            assert!(written.await.is_ok(), "nothing can be written any more: {:?}", started.server.consensus.status());
+            assert!(
+                written.await.is_ok(),
+                "nothing can be written any more: {:?}",
+                started.server.consensus.status()
+            );
         }
         started.server.consensus.shutdown().await;
     });
     // Dropping the runtime closes everything that the member had open.
     drop(runtime);
-    let engine =
-        open(directory.path(), Options { memory_bytes: 1 << 20, ..Options::default() }, Waiters::new(8)).expect("it starts again").engine;
+    let engine = open(
+        directory.path(),
+        Options { memory_bytes: 1 << 20, ..Options::default() },
+        Waiters::new(8),
+    )
+    .expect("it starts again")
+    .engine;
     engine.close().expect("the disk is well");
 }
 
@@ -211,14 +272,24 @@ struct Started {
 }
 
 async fn start(path: &std::path::Path) -> Started {
-    let flags = ["--heartbeat-interval=20", "--election-timeout=100", "--strict-reconfig-check=false"].map(str::to_owned);
+    let flags =
+        ["--heartbeat-interval=20", "--election-timeout=100", "--strict-reconfig-check=false"]
+            .map(str::to_owned);
     let config = Config::new(&Flags::read(&flags, &[]).expect("flags")).expect("they go together");
-    let tokens = Tokens::new(&config.auth_token, config.auth_token_ttl).expect("there are some by default");
+    let tokens =
+        Tokens::new(&config.auth_token, config.auth_token_ttl).expect("there are some by default");
     let results = ResultDispatcher::new(Waiters::new(7), Arc::new(tokens));
-    let opened = open(path, Options { memory_bytes: 1 << 20, ..Options::default() }, results.clone()).expect("a new store");
-    let stored = StoredIdentity { data_dir_id: 11, ..StoredIdentity::of_running_cluster(ME, CLUSTER, Vec::new()) };
+    let opened =
+        open(path, Options { memory_bytes: 1 << 20, ..Options::default() }, results.clone())
+            .expect("a new store");
+    let stored = StoredIdentity {
+        data_dir_id: 11,
+        ..StoredIdentity::of_running_cluster(ME, CLUSTER, Vec::new())
+    };
     let front = tokio::runtime::Handle::current();
-    let joined = start_consensus(Arc::new(config), &stored, opened, &results, &TlsSetup::default(), &front).await;
+    let joined =
+        start_consensus(Arc::new(config), &stored, opened, &results, &TlsSetup::default(), &front)
+            .await;
     let (api, service) = joined.expect("it starts");
     Started { server: api.server, service }
 }
@@ -243,7 +314,13 @@ async fn deliver(started: &Started, line: &Line) {
             "hash" => drop(service.hash(call(line)?).await),
             "leases" => drop(service.lease_forward(call(line)?).await),
             "change" => drop(service.change_member(call(line)?).await),
-            "forward" => drop(started.server.propose.submit_encoded(pb::ForwardRequest::decode(&line.bytes[..]).ok()?.proposals).await),
+            "forward" => drop(
+                started
+                    .server
+                    .propose
+                    .submit_encoded(pb::ForwardRequest::decode(&line.bytes[..]).ok()?.proposals)
+                    .await,
+            ),
             "member-add" => {
                 let request = etcd::MemberAddRequest::decode(&line.bytes[..]).ok()?;
                 drop(members.add(&request.peer_ur_ls, request.is_learner).await);
@@ -252,8 +329,12 @@ async fn deliver(started: &Started, line: &Line) {
                 let request = etcd::MemberUpdateRequest::decode(&line.bytes[..]).ok()?;
                 drop(members.update(request.id, &request.peer_ur_ls).await);
             }
-            "member-remove" => drop(members.remove(etcd::MemberRemoveRequest::decode(&line.bytes[..]).ok()?.id).await),
-            "member-promote" => drop(members.promote(etcd::MemberPromoteRequest::decode(&line.bytes[..]).ok()?.id).await),
+            "member-remove" => drop(
+                members.remove(etcd::MemberRemoveRequest::decode(&line.bytes[..]).ok()?.id).await,
+            ),
+            "member-promote" => drop(
+                members.promote(etcd::MemberPromoteRequest::decode(&line.bytes[..]).ok()?.id).await,
+            ),
             other => panic!("nothing is called {other:?}"),
         }
         Some(())

@@ -70,24 +70,35 @@ fn choice(known: i32) -> BoxedStrategy<i32> {
 }
 
 pub fn range() -> BoxedStrategy<pb::RangeRequest> {
-    let bounds = prop_oneof![3 => Just([0; 4]), 1 => [revision(), revision(), revision(), revision()]];
+    let bounds =
+        prop_oneof![3 => Just([0; 4]), 1 => [revision(), revision(), revision(), revision()]];
     let flags = (weighted(0.2, Just(())), weighted(0.2, Just(())));
     (key(), range_end(), limit(), revision(), (choice(3), choice(5)), flags, bounds)
-        .prop_map(|(key, range_end, limit, revision, (sort_order, sort_target), (keys_only, count_only), bounds)| pb::RangeRequest {
-            key,
-            range_end,
-            limit,
-            revision,
-            sort_order,
-            sort_target,
-            serializable: false,
-            keys_only: keys_only.is_some(),
-            count_only: count_only.is_some(),
-            min_mod_revision: bounds[0],
-            max_mod_revision: bounds[1],
-            min_create_revision: bounds[2],
-            max_create_revision: bounds[3],
-        })
+        .prop_map(
+            |(
+                key,
+                range_end,
+                limit,
+                revision,
+                (sort_order, sort_target),
+                (keys_only, count_only),
+                bounds,
+            )| pb::RangeRequest {
+                key,
+                range_end,
+                limit,
+                revision,
+                sort_order,
+                sort_target,
+                serializable: false,
+                keys_only: keys_only.is_some(),
+                count_only: count_only.is_some(),
+                min_mod_revision: bounds[0],
+                max_mod_revision: bounds[1],
+                min_create_revision: bounds[2],
+                max_create_revision: bounds[3],
+            },
+        )
         .boxed()
 }
 
@@ -105,7 +116,9 @@ pub fn put() -> BoxedStrategy<pb::PutRequest> {
 }
 
 pub fn delete() -> BoxedStrategy<pb::DeleteRangeRequest> {
-    (key(), range_end(), any::<bool>()).prop_map(|(key, range_end, prev_kv)| pb::DeleteRangeRequest { key, range_end, prev_kv }).boxed()
+    (key(), range_end(), any::<bool>())
+        .prop_map(|(key, range_end, prev_kv)| pb::DeleteRangeRequest { key, range_end, prev_kv })
+        .boxed()
 }
 
 fn compare() -> BoxedStrategy<pb::Compare> {
@@ -157,16 +170,25 @@ fn flat() -> BoxedStrategy<pb::RequestOp> {
 fn large() -> BoxedStrategy<pb::TxnRequest> {
     let many = prop_oneof![126usize..131, Just(1000)];
     prop_oneof![
-        (many.clone(), flat()).prop_map(|(count, one)| pb::TxnRequest { success: vec![one; count], ..Default::default() }),
-        (many.clone(), compare()).prop_map(|(count, one)| pb::TxnRequest { compare: vec![one; count], ..Default::default() }),
-        (prop_oneof![90usize..131, 155usize..170, Just(1000)], flat(), any::<bool>()).prop_map(|(levels, innermost, success)| {
-            let around = |inner| {
-                let inner = vec![inner];
-                let (success, failure) = if success { (inner, vec![]) } else { (vec![], inner) };
-                pb::TxnRequest { success, failure, ..Default::default() }
-            };
-            (1..levels).fold(around(innermost), |txn, _| around(nested(txn)))
+        (many.clone(), flat()).prop_map(|(count, one)| pb::TxnRequest {
+            success: vec![one; count],
+            ..Default::default()
         }),
+        (many.clone(), compare()).prop_map(|(count, one)| pb::TxnRequest {
+            compare: vec![one; count],
+            ..Default::default()
+        }),
+        (prop_oneof![90usize..131, 155usize..170, Just(1000)], flat(), any::<bool>()).prop_map(
+            |(levels, innermost, success)| {
+                let around = |inner| {
+                    let inner = vec![inner];
+                    let (success, failure) =
+                        if success { (inner, vec![]) } else { (vec![], inner) };
+                    pb::TxnRequest { success, failure, ..Default::default() }
+                };
+                (1..levels).fold(around(innermost), |txn, _| around(nested(txn)))
+            }
+        ),
     ]
     .boxed()
 }
@@ -205,7 +227,10 @@ fn damaged(line: BoxedStrategy<Line>) -> BoxedStrategy<Line> {
 }
 
 fn well_formed() -> BoxedStrategy<Line> {
-    let grant = (lease(), prop_oneof![4 => 1i64..100, 1 => extreme(), 1 => select(vec![9_000_000_000, 9_000_000_001])]);
+    let grant = (
+        lease(),
+        prop_oneof![4 => 1i64..100, 1 => extreme(), 1 => select(vec![9_000_000_000, 9_000_000_001])],
+    );
     let alarm = (choice(3), select(vec![0u64, 1, u64::MAX]), choice(3));
     prop_oneof![
         30 => put().prop_map(|put| line("put", &put)),

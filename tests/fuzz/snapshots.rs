@@ -27,13 +27,18 @@ fn valid_chunks() -> &'static [Bytes] {
         let directory = directory();
         runtime.block_on(async {
             let mut member = Member::open(directory.path());
-            member.apply(Command::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
+            member
+                .apply(Command::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 }))
+                .await
+                .expect("a lease");
             for number in 0..40 {
                 let value = "v".repeat(if number == 20 { 70_000 } else { number });
-                let put = put(&format!("key{}", number % 9), &value, if number % 5 == 0 { 7 } else { 0 });
+                let put =
+                    put(&format!("key{}", number % 9), &value, if number % 5 == 0 { 7 } else { 0 });
                 member.apply(Command::Put(put)).await.expect("a put");
             }
-            let delete = DeleteRange { key: "key1".into(), range_end: "key3".into(), prev_kv: false };
+            let delete =
+                DeleteRange { key: "key1".into(), range_end: "key3".into(), prev_kv: false };
             member.apply(Command::DeleteRange(delete)).await.expect("a delete");
             member.compact(20).await;
             let (_, mut outgoing) = moving::outgoing(&mut member).await;
@@ -54,11 +59,16 @@ fn seal(chunk: &mut [u8]) {
 }
 
 pub fn inputs() -> BoxedStrategy<Vec<Line>> {
-    let change =
-        (any::<prop::sample::Index>(), any::<prop::sample::Index>(), prop_oneof![Just(0u8), Just(255), Just(127), any::<u8>()], 0u8..12);
+    let change = (
+        any::<prop::sample::Index>(),
+        any::<prop::sample::Index>(),
+        prop_oneof![Just(0u8), Just(255), Just(127), any::<u8>()],
+        0u8..12,
+    );
     vec(change, 0..5)
         .prop_map(|changes| {
-            let mut chunks: Vec<Vec<u8>> = valid_chunks().iter().map(|chunk| chunk.to_vec()).collect();
+            let mut chunks: Vec<Vec<u8>> =
+                valid_chunks().iter().map(|chunk| chunk.to_vec()).collect();
             for (which, at, byte, how) in changes {
                 let which = which.index(chunks.len());
                 let length = chunks[which].len();
@@ -90,7 +100,9 @@ pub fn play(lines: &[Line]) {
             let mut chunk = line.bytes.clone();
             seal(&mut chunk);
             if chunk.first() == Some(&1) && chunk.len() >= HEAD {
-                let number = |at: usize| u64::from_le_bytes(chunk[at..at + 8].try_into().expect("eight bytes"));
+                let number = |at: usize| {
+                    u64::from_le_bytes(chunk[at..at + 8].try_into().expect("eight bytes"))
+                };
                 position = Some(LogPosition { term: number(1), index: number(9) });
             }
             if receiver.chunk(chunk.into()).is_err() {
@@ -107,7 +119,11 @@ pub fn play(lines: &[Line]) {
         // must not panic.
         let state = member.opened.state.clone();
         let store = state.store();
-        let everything = Range { key: Bytes::from_static(&[0]), range_end: Bytes::from_static(&[0]), ..Range::default() };
+        let everything = Range {
+            key: Bytes::from_static(&[0]),
+            range_end: Bytes::from_static(&[0]),
+            ..Range::default()
+        };
         let _ = store.range(&everything);
         let _ = store.range(&Range { revision: store.revision() / 2, ..everything });
         let _ = store.history(1, store.revision(), 1 << 20);

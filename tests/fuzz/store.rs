@@ -9,7 +9,7 @@
 //! catches up from the log or a snapshot.
 
 use crate::fuzz::line::Line;
-use crate::fuzz::model::{ModelResult, Model};
+use crate::fuzz::model::{Model, ModelResult};
 use crate::fuzz::requests::{self, resolve_revision};
 use crate::fuzz::storage::{Member, moving};
 use bytes::Bytes;
@@ -74,7 +74,9 @@ struct World {
 
 pub fn directory() -> TempDir {
     // Syncs cost nothing on a file system in memory.
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary directory")
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("a temporary directory")
 }
 
 /// Keeps unread results, because previous values may be read long after a write, whatever has
@@ -94,7 +96,11 @@ fn read_again(member: &Member) {
 
 /// Compares what etcd's client sees: an error message, or a response whose header has only a
 /// revision.
-fn same<T: PartialEq + std::fmt::Debug>(what: &dyn std::fmt::Debug, got: Result<T, Status>, expected: ModelResult<T>) {
+fn same<T: PartialEq + std::fmt::Debug>(
+    what: &dyn std::fmt::Debug,
+    got: Result<T, Status>,
+    expected: ModelResult<T>,
+) {
     let got = got.map_err(|status| status.message().to_string());
     let same = match (&got, &expected) {
         (Ok(got), Ok(expected)) => got == expected,
@@ -113,7 +119,9 @@ fn short(what: &dyn std::fmt::Debug) -> String {
 impl World {
     fn new() -> Self {
         let directories = [directory(), directory()];
-        let members = [0, 1].map(|member| Some(remembering(Member::open_with(directories[member].path(), MEMORY_BYTES[member]))));
+        let members = [0, 1].map(|member| {
+            Some(remembering(Member::open_with(directories[member].path(), MEMORY_BYTES[member])))
+        });
         Self { members, directories, model: Model::default(), missed: None }
     }
 
@@ -152,15 +160,26 @@ impl World {
 
     /// Sets or removes the size limit of a prefix.
     async fn limit(&mut self, most: u64, prefix: Bytes) {
-        let limit = command::Limit { kind: command::limit::Kind::Size as i32, name: prefix.clone(), most: most * 4 };
+        let limit = command::Limit {
+            kind: command::limit::Kind::Size as i32,
+            name: prefix.clone(),
+            most: most * 4,
+        };
         let (command, expected) = match most {
             0..200 => {
                 self.model.limits.insert(prefix, most * 4);
                 (command::ChangeLimits { set: vec![limit], removed: Vec::new() }, true)
             }
-            _ => (command::ChangeLimits { set: Vec::new(), removed: vec![limit] }, self.model.limits.remove(&prefix).is_some()),
+            _ => (
+                command::ChangeLimits { set: Vec::new(), removed: vec![limit] },
+                self.model.limits.remove(&prefix).is_some(),
+            ),
         };
-        assert_eq!(self.apply(Command::ChangeLimits(command)).await.is_ok(), expected, "only what is there can be removed");
+        assert_eq!(
+            self.apply(Command::ChangeLimits(command)).await.is_ok(),
+            expected,
+            "only what is there can be removed"
+        );
     }
 
     /// Writes `count` keys, and deletes all except every `kept`th. This leaves an index of several
@@ -169,19 +188,40 @@ impl World {
         let key = |number: usize| Bytes::from(format!("many{:06}", number * 7919 % 1_000_003));
         let keys: Vec<Bytes> = (0..count).map(key).collect();
         for keys in keys.chunks(OPERATIONS_MAX) {
-            let put = |key: &Bytes| Request::RequestPut(pb::PutRequest { key: key.clone(), value: key.clone(), ..Default::default() });
-            let success = keys.iter().map(|key| pb::RequestOp { request: Some(put(key)) }).collect();
-            self.request("txn", pb::TxnRequest { success, ..Default::default() }.encode_to_vec().into()).await;
+            let put = |key: &Bytes| {
+                Request::RequestPut(pb::PutRequest {
+                    key: key.clone(),
+                    value: key.clone(),
+                    ..Default::default()
+                })
+            };
+            let success =
+                keys.iter().map(|key| pb::RequestOp { request: Some(put(key)) }).collect();
+            self.request(
+                "txn",
+                pb::TxnRequest { success, ..Default::default() }.encode_to_vec().into(),
+            )
+            .await;
         }
-        for key in keys.into_iter().enumerate().filter(|(number, _)| kept > 0 && number % kept > 0).map(|(_, key)| key) {
-            self.request("delete", pb::DeleteRangeRequest { key, ..Default::default() }.encode_to_vec().into()).await;
+        for key in keys
+            .into_iter()
+            .enumerate()
+            .filter(|(number, _)| kept > 0 && number % kept > 0)
+            .map(|(_, key)| key)
+        {
+            self.request(
+                "delete",
+                pb::DeleteRangeRequest { key, ..Default::default() }.encode_to_vec().into(),
+            )
+            .await;
         }
     }
 
     async fn restart(&mut self, number: usize) {
         let member = self.members[number].take().expect("it is there");
         read_again(&member);
-        let member = member.restart_with(self.directories[number].path(), MEMORY_BYTES[number]).await;
+        let member =
+            member.restart_with(self.directories[number].path(), MEMORY_BYTES[number]).await;
         self.members[number] = Some(remembering(member));
     }
 
@@ -227,7 +267,9 @@ impl World {
                 let Ok(request) = pb::PutRequest::decode(bytes) else { return };
                 let got = match command::Put::try_from(request.clone()) {
                     Ok(put) => self.apply(Command::Put(put)).await.map(|response| match response {
-                        Response::Put { revision, prev_kv } => rusd::pb::put_response(header(revision), prev_kv),
+                        Response::Put { revision, prev_kv } => {
+                            rusd::pb::put_response(header(revision), prev_kv)
+                        }
                         other => panic!("{other:?}"),
                     }),
                     Err(refusal) => Err(refusal.into()),
@@ -237,13 +279,21 @@ impl World {
             "delete" => {
                 let Ok(request) = pb::DeleteRangeRequest::decode(bytes) else { return };
                 let got = match command::DeleteRange::try_from(request.clone()) {
-                    Ok(delete) => self.apply(Command::DeleteRange(delete)).await.map(|response| match response {
-                        Response::DeleteRange { revision, deleted, prev_kvs } => {
-                            let prev_kvs = prev_kvs.into_iter().map(Into::into).collect();
-                            pb::DeleteRangeResponse { header: header(revision), deleted, prev_kvs }
-                        }
-                        other => panic!("{other:?}"),
-                    }),
+                    Ok(delete) => {
+                        self.apply(Command::DeleteRange(delete)).await.map(
+                            |response| match response {
+                                Response::DeleteRange { revision, deleted, prev_kvs } => {
+                                    let prev_kvs = prev_kvs.into_iter().map(Into::into).collect();
+                                    pb::DeleteRangeResponse {
+                                        header: header(revision),
+                                        deleted,
+                                        prev_kvs,
+                                    }
+                                }
+                                other => panic!("{other:?}"),
+                            },
+                        )
+                    }
                     Err(refusal) => Err(refusal.into()),
                 };
                 same(&request, got, self.model.delete_range(&request));
@@ -255,8 +305,11 @@ impl World {
             "compact" => {
                 let Ok(mut request) = pb::CompactionRequest::decode(bytes) else { return };
                 request.revision = resolve_revision(request.revision, now);
-                let got = self.apply(Command::Compact(command::Compact { revision: request.revision })).await;
-                let got = got.map(|response| pb::CompactionResponse { header: header(response.revision()) });
+                let got = self
+                    .apply(Command::Compact(command::Compact { revision: request.revision }))
+                    .await;
+                let got = got
+                    .map(|response| pb::CompactionResponse { header: header(response.revision()) });
                 same(&request, got, self.model.compact(&request));
             }
             "grant" => {
@@ -266,19 +319,30 @@ impl World {
                 if request.id == 0 {
                     return;
                 }
-                let got = self.apply(Command::LeaseGrant(command::LeaseGrant { id: request.id, ttl_secs: request.ttl })).await;
+                let got = self
+                    .apply(Command::LeaseGrant(command::LeaseGrant {
+                        id: request.id,
+                        ttl_secs: request.ttl,
+                    }))
+                    .await;
                 let got = got.map(|response| match response {
-                    Response::LeaseGrant { revision, id, ttl_secs, .. } => {
-                        pb::LeaseGrantResponse { header: header(revision), id, ttl: ttl_secs, error: String::new() }
-                    }
+                    Response::LeaseGrant { revision, id, ttl_secs, .. } => pb::LeaseGrantResponse {
+                        header: header(revision),
+                        id,
+                        ttl: ttl_secs,
+                        error: String::new(),
+                    },
                     other => panic!("{other:?}"),
                 });
                 same(&request, got, self.model.grant(&request));
             }
             "revoke" => {
                 let Ok(request) = pb::LeaseRevokeRequest::decode(bytes) else { return };
-                let got = self.apply(Command::LeaseRevoke(command::LeaseRevoke { id: request.id })).await;
-                let got = got.map(|response| pb::LeaseRevokeResponse { header: header(response.revision()) });
+                let got =
+                    self.apply(Command::LeaseRevoke(command::LeaseRevoke { id: request.id })).await;
+                let got = got.map(|response| pb::LeaseRevokeResponse {
+                    header: header(response.revision()),
+                });
                 same(&request, got, self.model.revoke(&request));
             }
             "alarm" => {
@@ -288,10 +352,17 @@ impl World {
                     2 => command::alarm::Action::Deactivate,
                     _ => return,
                 };
-                let alarm = command::Alarm { action: action as i32, member_id: request.member_id, r#type: request.alarm };
+                let alarm = command::Alarm {
+                    action: action as i32,
+                    member_id: request.member_id,
+                    r#type: request.alarm,
+                };
                 let got = self.apply(Command::Alarm(alarm)).await.map(|response| match response {
                     Response::Alarms { revision, alarms } => {
-                        let alarms = alarms.into_iter().map(|alarm| pb::AlarmMember { member_id: alarm.member_id, alarm: alarm.r#type });
+                        let alarms = alarms.into_iter().map(|alarm| pb::AlarmMember {
+                            member_id: alarm.member_id,
+                            alarm: alarm.r#type,
+                        });
                         pb::AlarmResponse { header: header(revision), alarms: alarms.collect() }
                     }
                     other => panic!("{other:?}"),
@@ -321,12 +392,19 @@ impl World {
         same(&request, got, expected);
     }
 
-    fn range(&mut self, member: usize, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+    fn range(
+        &mut self,
+        member: usize,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Status> {
         let range = command::Range::try_from(request)?;
-        let result = self.member(member).opened.state.store().range(&range).map_err(|error| match error {
-            ReadError::Rejected(rejection) => Error::from(rejection),
-            ReadError::Storage(error) => panic!("{error}"),
-        })?;
+        let result =
+            self.member(member).opened.state.store().range(&range).map_err(
+                |error| match error {
+                    ReadError::Rejected(rejection) => Error::from(rejection),
+                    ReadError::Storage(error) => panic!("{error}"),
+                },
+            )?;
         Ok(pb::RangeResponse { header: header(result.revision), ..result.into() })
     }
 
@@ -334,13 +412,18 @@ impl World {
     fn check(&self) {
         let hash = self.model.hash();
         let all: Vec<_> = self.model.all().into_iter().collect();
-        for member in self.members.iter().flatten().take(if self.missed.is_some() { 1 } else { 2 }) {
+        for member in self.members.iter().flatten().take(if self.missed.is_some() { 1 } else { 2 })
+        {
             read_again(member);
             member.self_check().expect("nothing is wrong with it");
             let state = &member.opened.state;
             let store = state.store();
-            assert_eq!((store.revision(), store.compact_revision()), (self.model.revision, self.model.compacted));
-            let kvs: Vec<rusd::pb::mvccpb::KeyValue> = member.all().into_iter().map(Into::into).collect();
+            assert_eq!(
+                (store.revision(), store.compact_revision()),
+                (self.model.revision, self.model.compacted)
+            );
+            let kvs: Vec<rusd::pb::mvccpb::KeyValue> =
+                member.all().into_iter().map(Into::into).collect();
             assert!(kvs == all, "keys are {}\nshould be {}", short(&kvs), short(&all));
             let from = store.compact_revision().max(0) + 1;
             let (records, _) = store.history(from, store.revision(), usize::MAX).expect("history");
@@ -349,15 +432,40 @@ impl World {
                 (record.kv.key, value, record.revision.main)
             });
             let (events, expected) = (events.collect::<Vec<_>>(), self.model.events());
-            assert!(events == expected, "events are {}\nshould be {}", short(&events), short(&expected));
-            let leases: Vec<_> =
-                state.leases().iter().map(|lease| (lease.id, lease.ttl_secs, state.lease(lease.id, true).expect("listed").1)).collect();
-            let expected: Vec<_> = self.model.leases.iter().map(|(id, ttl)| (*id, *ttl, self.model.leased(*id))).collect();
-            assert!(leases == expected, "leases are {}\nshould be {}", short(&leases), short(&expected));
-            let alarms: Vec<_> = state.alarms().iter().map(|alarm| (alarm.r#type, alarm.member_id)).collect();
+            assert!(
+                events == expected,
+                "events are {}\nshould be {}",
+                short(&events),
+                short(&expected)
+            );
+            let leases: Vec<_> = state
+                .leases()
+                .iter()
+                .map(|lease| {
+                    (lease.id, lease.ttl_secs, state.lease(lease.id, true).expect("listed").1)
+                })
+                .collect();
+            let expected: Vec<_> = self
+                .model
+                .leases
+                .iter()
+                .map(|(id, ttl)| (*id, *ttl, self.model.leased(*id)))
+                .collect();
+            assert!(
+                leases == expected,
+                "leases are {}\nshould be {}",
+                short(&leases),
+                short(&expected)
+            );
+            let alarms: Vec<_> =
+                state.alarms().iter().map(|alarm| (alarm.r#type, alarm.member_id)).collect();
             assert_eq!(alarms, self.model.alarms.iter().copied().collect::<Vec<_>>());
-            let limits: BTreeMap<_, _> =
-                state.limits().view().of(command::limit::Kind::Size).map(|(prefix, most)| (prefix.clone(), most)).collect();
+            let limits: BTreeMap<_, _> = state
+                .limits()
+                .view()
+                .of(command::limit::Kind::Size)
+                .map(|(prefix, most)| (prefix.clone(), most))
+                .collect();
             assert_eq!(limits, self.model.limits);
             // This computes the hash, and never returns one remembered from a compaction.
             let hashed = store.hash_kv_in_steps(0, &mut || {}).expect("a hash");
@@ -385,7 +493,9 @@ fn settle_range(range: &mut pb::RangeRequest, now: i64) {
 fn settle_txn(txn: &mut pb::TxnRequest, now: i64) {
     use pb::compare::TargetUnion;
     for compare in &mut txn.compare {
-        if let Some(TargetUnion::CreateRevision(revision) | TargetUnion::ModRevision(revision)) = &mut compare.target_union {
+        if let Some(TargetUnion::CreateRevision(revision) | TargetUnion::ModRevision(revision)) =
+            &mut compare.target_union
+        {
             *revision = resolve_revision(*revision, now);
         }
     }

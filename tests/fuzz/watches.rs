@@ -24,23 +24,35 @@ use tokio_util::sync::CancellationToken;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn inputs() -> BoxedStrategy<Vec<Line>> {
-    let create = (requests::key(), requests::range_end(), requests::revision(), vec(0i32..3, 0..2), 0i64..4, any::<bool>());
-    let create = create.prop_map(|(key, range_end, start_revision, filters, watch_id, fragment)| pb::WatchCreateRequest {
-        key,
-        range_end,
-        start_revision,
-        filters,
-        watch_id,
-        fragment,
-        ..Default::default()
-    });
+    let create = (
+        requests::key(),
+        requests::range_end(),
+        requests::revision(),
+        vec(0i32..3, 0..2),
+        0i64..4,
+        any::<bool>(),
+    );
+    let create =
+        create.prop_map(|(key, range_end, start_revision, filters, watch_id, fragment)| {
+            pb::WatchCreateRequest {
+                key,
+                range_end,
+                start_revision,
+                filters,
+                watch_id,
+                fragment,
+                ..Default::default()
+            }
+        });
     use pb::watch_request::RequestUnion;
     let request = prop_oneof![
         8 => create.prop_map(RequestUnion::CreateRequest),
         2 => (0i64..5).prop_map(|watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })),
         1 => Just(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
     ];
-    let request = request.prop_map(|union| Line::new("watch", pb::WatchRequest { request_union: Some(union) }.encode_to_vec()));
+    let request = request.prop_map(|union| {
+        Line::new("watch", pb::WatchRequest { request_union: Some(union) }.encode_to_vec())
+    });
     let line = prop_oneof![
         20 => requests::put().prop_map(|put| Line::new("put", put.encode_to_vec())),
         6 => requests::delete().prop_map(|delete| Line::new("delete", delete.encode_to_vec())),
@@ -71,7 +83,8 @@ struct World {
 }
 
 pub fn play(lines: &[Line]) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let directory = directory();
     runtime.block_on(async {
         let member = Member::open(directory.path());
@@ -79,9 +92,16 @@ pub fn play(lines: &[Line]) {
         let stop = CancellationToken::new();
         tokio::spawn(hub.clone().dispatch(stop.clone()));
         tokio::spawn(hub.clone().catch_up(stop.clone()));
-        let options = stream::Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1000 };
+        let options =
+            stream::Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1000 };
         let stream = WatchStream::open(hub, options);
-        let mut world = World { member, model: Model::default(), stream, watches: BTreeMap::new(), asked: Default::default() };
+        let mut world = World {
+            member,
+            model: Model::default(),
+            stream,
+            watches: BTreeMap::new(),
+            asked: Default::default(),
+        };
         for line in lines {
             world.step(line).await;
         }
@@ -137,7 +157,10 @@ impl World {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let create = CreateRequest {
-                    filters: Filters { no_put: create.filters.contains(&0), no_delete: create.filters.contains(&1) },
+                    filters: Filters {
+                        no_put: create.filters.contains(&0),
+                        no_delete: create.filters.contains(&1),
+                    },
                     key: create.key,
                     range_end: create.range_end,
                     start_revision: resolve_revision(create.start_revision, now),
@@ -162,9 +185,17 @@ impl World {
                 if response.canceled {
                     continue;
                 }
-                let start = if create.start_revision == 0 { response.revision + 1 } else { create.start_revision };
+                let start = if create.start_revision == 0 {
+                    response.revision + 1
+                } else {
+                    create.start_revision
+                };
                 let watched = Watched { create, start, events: Vec::new(), compacted: None };
-                assert!(self.watches.insert(response.watch_id, watched).is_none(), "id {} is taken", response.watch_id);
+                assert!(
+                    self.watches.insert(response.watch_id, watched).is_none(),
+                    "id {} is taken",
+                    response.watch_id
+                );
                 continue;
             }
             if response.canceled && response.compact_revision == 0 {
@@ -174,9 +205,18 @@ impl World {
             }
             if response.watch_id == stream::INVALID_ID {
                 for watched in self.watches.values() {
-                    let delivered = watched.events.iter().filter(|event| event.2 <= response.revision).count();
-                    let expected = self.expected(watched).iter().filter(|event| event.2 <= response.revision).count();
-                    assert_eq!(delivered, expected, "progress {} was sent too early to {:?}", response.revision, watched.create);
+                    let delivered =
+                        watched.events.iter().filter(|event| event.2 <= response.revision).count();
+                    let expected = self
+                        .expected(watched)
+                        .iter()
+                        .filter(|event| event.2 <= response.revision)
+                        .count();
+                    assert_eq!(
+                        delivered, expected,
+                        "progress {} was sent too early to {:?}",
+                        response.revision, watched.create
+                    );
                 }
                 continue;
             }
@@ -184,7 +224,11 @@ impl World {
             assert!(watched.compacted.is_none(), "events after the end");
             let kv = |event: &Arc<rusd::watch::Event>| {
                 let record = &event.record;
-                (record.kv.key.clone(), (!record.tombstone).then(|| record.kv.value.clone()), record.revision.main)
+                (
+                    record.kv.key.clone(),
+                    (!record.tombstone).then(|| record.kv.value.clone()),
+                    record.revision.main,
+                )
             };
             watched.events.extend(response.events().iter().map(kv));
             if response.compact_revision != 0 {
@@ -199,7 +243,9 @@ impl World {
         let mut events = self.model.all_events();
         events.retain(|(at, value, revision)| {
             let filtered = if value.is_some() { filters.no_put } else { filters.no_delete };
-            *revision >= watched.start && !filtered && crate::fuzz::model::within(at, key, range_end)
+            *revision >= watched.start
+                && !filtered
+                && crate::fuzz::model::within(at, key, range_end)
         });
         events
     }
@@ -214,9 +260,18 @@ impl World {
             // cancelled if a revision that it still needs is compacted.
             Some(compacted) => {
                 let next = got.last().map_or(watched.start, |event| event.2 + 1);
-                assert!(next < compacted, "{:?} lacks nothing below {compacted}, but was cancelled", watched.create);
+                assert!(
+                    next < compacted,
+                    "{:?} lacks nothing below {compacted}, but was cancelled",
+                    watched.create
+                );
             }
-            None if whole => assert_eq!(got.len(), expected.len(), "{:?} lacks the end of {expected:?}", watched.create),
+            None if whole => assert_eq!(
+                got.len(),
+                expected.len(),
+                "{:?} lacks the end of {expected:?}",
+                watched.create
+            ),
             None => {}
         }
     }
@@ -225,7 +280,9 @@ impl World {
     /// surplus events.
     async fn read_all(&mut self) {
         let complete = |world: &Self| {
-            let has_all = |watched: &Watched| watched.compacted.is_some() || watched.events.len() >= world.expected(watched).len();
+            let has_all = |watched: &Watched| {
+                watched.compacted.is_some() || watched.events.len() >= world.expected(watched).len()
+            };
             world.asked.is_empty() && world.watches.values().all(has_all)
         };
         let waiting = async {

@@ -8,10 +8,24 @@ fn requests() -> Vec<HttpRequest> {
     let put = || post("kv/put", "{\"key\":\"YQ==\"}");
     let mut all = vec![ask("GET", "/health"), ask("GET", "/nonsense"), put()];
     for origin in ["http://a.example:80", "http://b.example:80", "null"] {
-        all.extend([ask("OPTIONS", "/v3/kv/put"), ask("OPTIONS", "/health"), put()].map(|ask| ask.with("origin", origin)));
+        all.extend(
+            [ask("OPTIONS", "/v3/kv/put"), ask("OPTIONS", "/health"), put()]
+                .map(|ask| ask.with("origin", origin)),
+        );
     }
-    for host in ["localhost", "localhost:1", "LOCALHOST", "evil.example", "evil.example:2379", "[::1]:2379", "::1", ""] {
-        all.extend([put(), ask("GET", "/health"), ask("OPTIONS", "/")].map(|ask| ask.with("host", host)));
+    for host in [
+        "localhost",
+        "localhost:1",
+        "LOCALHOST",
+        "evil.example",
+        "evil.example:2379",
+        "[::1]:2379",
+        "::1",
+        "",
+    ] {
+        all.extend(
+            [put(), ask("GET", "/health"), ask("OPTIONS", "/")].map(|ask| ask.with("host", host)),
+        );
     }
     all
 }

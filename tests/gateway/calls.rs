@@ -16,7 +16,10 @@ const KV: &[(&str, &str)] = &[
     ("kv/put", r#"{"key":"Yg==","value":null,"unknown":[{"x":1}]}"#),
     ("kv/range", r#"{"key":"Zm9v"}"#),
     ("kv/range", r#"{"key":"YQ==","range_end":"AA==","limit":"2"}"#),
-    ("kv/range", r#"{"key":"YQ==","rangeEnd":"AA==","limit":1,"count_only":false,"sort_order":"DESCEND","sortTarget":"VALUE"}"#),
+    (
+        "kv/range",
+        r#"{"key":"YQ==","rangeEnd":"AA==","limit":1,"count_only":false,"sort_order":"DESCEND","sortTarget":"VALUE"}"#,
+    ),
     ("kv/range", r#"{"key":"YQ==","range_end":"AA==","sort_order":"NONSENSE"}"#),
     ("kv/range", r#"{"key":"YQ==","range_end":"AA==","sort_order":17}"#),
     ("kv/range", r#"{"key":"Zm9v","revision":"100"}"#),
@@ -67,7 +70,10 @@ const LOCKS: &[(&str, &str)] = &[
     ("lock/lock", r#"{"name":"bG9jaw==","lease":"123"}"#),
     ("lock/unlock", r#"{"key":"bG9jay80ZA=="}"#),
     ("election/campaign", r#"{"name":"ZQ==","lease":"77","value":"YQ=="}"#),
-    ("election/proclaim", r#"{"leader":{"name":"ZQ==","key":"ZS80ZA==","rev":"1","lease":"77"},"value":"Yg=="}"#),
+    (
+        "election/proclaim",
+        r#"{"leader":{"name":"ZQ==","key":"ZS80ZA==","rev":"1","lease":"77"},"value":"Yg=="}"#,
+    ),
     ("election/proclaim", r#"{"value":"Yg=="}"#),
     ("election/leader", r#"{"name":"ZQ=="}"#),
     ("election/leader", r#"{"name":"bm9ib2R5"}"#),
@@ -108,7 +114,10 @@ const USERS: &[(&str, &str)] = &[
     ("auth/user/add", r#"{"name":"<é&\u2028>","options":{"no_password":true}}"#),
     ("auth/user/add", r#"{"name":""}"#),
     ("auth/role/add", r#"{"name":"reader"}"#),
-    ("auth/role/grant", r#"{"name":"reader","perm":{"permType":"READ","key":"YQ==","range_end":"Yg=="}}"#),
+    (
+        "auth/role/grant",
+        r#"{"name":"reader","perm":{"permType":"READ","key":"YQ==","range_end":"Yg=="}}"#,
+    ),
     ("auth/role/grant", r#"{"name":"reader","perm":{"permType":2,"key":"Yw=="}}"#),
     ("auth/role/grant", r#"{"name":"reader"}"#),
     ("auth/role/get", r#"{"role":"reader"}"#),
@@ -149,12 +158,20 @@ async fn every_path_answers_as_with_etcd() {
         assert_eq!(forms[0], forms[1], "{ask:?}");
     }
     assert_eq!(
-        [KV, LEASES, LOCKS, MAINTENANCE, MEMBER_SPECIFIC, USERS].concat().iter().map(|(path, _)| *path).collect::<BTreeSet<_>>().len(),
+        [KV, LEASES, LOCKS, MAINTENANCE, MEMBER_SPECIFIC, USERS]
+            .concat()
+            .iter()
+            .map(|(path, _)| *path)
+            .collect::<BTreeSet<_>>()
+            .len(),
         48
     );
 }
 
 /// The names of fields, in their order.
 fn names(json: &str) -> String {
-    json.split("\":").filter_map(|before| before.rsplit_once('"').map(|(_, name)| name)).collect::<Vec<_>>().join(" ")
+    json.split("\":")
+        .filter_map(|before| before.rsplit_once('"').map(|(_, name)| name))
+        .collect::<Vec<_>>()
+        .join(" ")
 }

@@ -22,8 +22,18 @@ const HEADERS: [&str; 9] = [
     "x-content-type-options",
 ];
 /// String fields that differ between any two members.
-const MASKED_FIELDS: [&str; 10] =
-    ["cluster_id", "member_id", "raft_term", "leader", "raftIndex", "raftTerm", "raftAppliedIndex", "dbSize", "dbSizeInUse", "token"];
+const MASKED_FIELDS: [&str; 10] = [
+    "cluster_id",
+    "member_id",
+    "raft_term",
+    "leader",
+    "raftIndex",
+    "raftTerm",
+    "raftAppliedIndex",
+    "dbSize",
+    "dbSizeInUse",
+    "token",
+];
 
 /// One request.
 #[derive(Clone, Debug)]
@@ -44,7 +54,12 @@ pub struct Reply {
 
 /// A POST to a path below `/v3/`.
 pub fn post(path: &str, body: impl Into<Bytes>) -> HttpRequest {
-    HttpRequest { method: "POST", path: format!("/v3/{path}"), headers: Vec::new(), body: body.into() }
+    HttpRequest {
+        method: "POST",
+        path: format!("/v3/{path}"),
+        headers: Vec::new(),
+        body: body.into(),
+    }
 }
 
 /// Any other request.
@@ -63,30 +78,43 @@ impl HttpRequest {
         if !self.headers.iter().any(|(name, _)| *name == "host") {
             request = request.header("host", format!("localhost:{port}"));
         }
-        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let request = self
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, value));
         request.body(Full::new(self.body.clone())).expect("a request")
     }
 
     /// Sends the request on a new connection, and returns once the response headers have arrived.
     pub async fn begin(&self, port: u16) -> (http::Response<Incoming>, AbortOnDropHandle<()>) {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("HTTP");
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("HTTP");
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = connection.await;
         }));
-        let answer = tokio::time::timeout(TEST_TIMEOUT, sender.send_request(self.request(port))).await;
+        let answer =
+            tokio::time::timeout(TEST_TIMEOUT, sender.send_request(self.request(port))).await;
         (answer.unwrap_or_else(|_| panic!("no answer to {self:?}")).expect("an answer"), connection)
     }
 
     pub async fn send(&self, port: u16) -> Reply {
         let (answer, _connection) = self.begin(port).await;
         let (parts, body) = answer.into_parts();
-        let body = tokio::time::timeout(TEST_TIMEOUT, body.collect()).await.expect("an end").expect("a whole body").to_bytes();
+        let body = tokio::time::timeout(TEST_TIMEOUT, body.collect())
+            .await
+            .expect("an end")
+            .expect("a whole body")
+            .to_bytes();
         let headers = HEADERS.iter().filter_map(|name| {
             let value = parts.headers.get(*name)?.to_str().expect("text");
             Some(((*name).to_owned(), value.to_owned()))
         });
-        Reply { status: parts.status.as_u16(), headers: headers.collect(), body: String::from_utf8(body.into()).expect("text") }
+        Reply {
+            status: parts.status.as_u16(),
+            headers: headers.collect(),
+            body: String::from_utf8(body.into()).expect("text"),
+        }
     }
 }
 
@@ -100,7 +128,10 @@ impl Reply {
 /// Masks ids, times, and the whitespace that differs between builds of protobuf-go.
 pub fn masked(text: &str) -> String {
     // etcd's gateway and its server time out simultaneously, and sometimes the server wins.
-    let text = text.replace('\u{a0}', " ").replace("stream terminated by RST_STREAM with error code: CANCEL", "context deadline exceeded");
+    let text = text.replace('\u{a0}', " ").replace(
+        "stream terminated by RST_STREAM with error code: CANCEL",
+        "context deadline exceeded",
+    );
     let mut rest = text.as_str();
     let mut masked = String::new();
     while let Some((before, after)) = rest.split_once("\":\"") {
@@ -145,7 +176,12 @@ impl ServerPair {
     pub async fn versions_decided(&self) {
         for port in self.ports() {
             eventually("the versions are decided", || async {
-                ask("GET", "/version").send(port).await.body.contains(r#""storage":"3.7.0""#).then_some(())
+                ask("GET", "/version")
+                    .send(port)
+                    .await
+                    .body
+                    .contains(r#""storage":"3.7.0""#)
+                    .then_some(())
             })
             .await;
         }
@@ -156,7 +192,13 @@ impl ServerPair {
         let [etcd, rusd] = self.ports();
         let (etcd, rusd) = tokio::join!(ask.send(etcd), ask.send(rusd));
         let (etcd, rusd) = (etcd.masked(), rusd.masked());
-        assert!(etcd == rusd, "{}\n  etcd: {}\n  rusd: {}", short(&ask), short(&etcd), short(&rusd));
+        assert!(
+            etcd == rusd,
+            "{}\n  etcd: {}\n  rusd: {}",
+            short(&ask),
+            short(&etcd),
+            short(&rusd)
+        );
         rusd
     }
 
@@ -164,8 +206,15 @@ impl ServerPair {
     pub async fn same_with(&self, ask: HttpRequest, [etcds, ours]: &[String; 2]) {
         let [etcd, rusd] = self.ports();
         let with = |token: &String| ask.clone().with("authorization", token.clone());
-        let (etcd, rusd) = (with(etcds).send(etcd).await.masked(), with(ours).send(rusd).await.masked());
-        assert!(etcd == rusd, "{}\n  etcd: {}\n  rusd: {}", short(&ask), short(&etcd), short(&rusd));
+        let (etcd, rusd) =
+            (with(etcds).send(etcd).await.masked(), with(ours).send(rusd).await.masked());
+        assert!(
+            etcd == rusd,
+            "{}\n  etcd: {}\n  rusd: {}",
+            short(&ask),
+            short(&etcd),
+            short(&rusd)
+        );
     }
 
     /// Sends requests in order, and reports all differences together.
@@ -176,7 +225,12 @@ impl ServerPair {
             let (etcd, rusd) = tokio::join!(ask.send(etcd), ask.send(rusd));
             let (etcd, rusd) = (etcd.masked(), rusd.masked());
             if etcd != rusd {
-                wrong.push(format!("{}\n  etcd: {}\n  rusd: {}", short(&ask), short(&etcd), short(&rusd)));
+                wrong.push(format!(
+                    "{}\n  etcd: {}\n  rusd: {}",
+                    short(&ask),
+                    short(&etcd),
+                    short(&rusd)
+                ));
             }
             replies.push(rusd);
         }
@@ -193,5 +247,8 @@ fn short(what: &impl std::fmt::Debug) -> String {
 #[test]
 fn only_member_specific_values_are_masked() {
     let text = r#"{"header":{"cluster_id":"17", "revision":"2"},"token":"a.b","name":"x, \"y"}"#;
-    assert_eq!(masked(text), r#"{"header":{"cluster_id":"*","revision":"2"},"token":"*","name":"x, \"y"}"#);
+    assert_eq!(
+        masked(text),
+        r#"{"header":{"cluster_id":"*","revision":"2"},"token":"*","name":"x, \"y"}"#
+    );
 }

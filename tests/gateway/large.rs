@@ -15,14 +15,19 @@ async fn values_are_as_large_as_over_grpc() {
     let pair = ServerPair::start(&[]).await;
     assert_eq!(pair.same(put(1_500_000)).await.status, 200);
     assert!(pair.same(post("kv/range", "{\"key\":\"YQ==\"}")).await.body.len() > 2_000_000);
-    for (bytes, status) in [(1_572_864, 400), (2_097_130, 400), (2_097_200, 429), (3_000_000, 429)] {
+    for (bytes, status) in [(1_572_864, 400), (2_097_130, 400), (2_097_200, 429), (3_000_000, 429)]
+    {
         assert_eq!(pair.same(put(bytes)).await.status, status, "{bytes}");
     }
     // A body this large isn't read completely, so the reported size is approximate.
     let [etcd, rusd] = pair.ports();
     for port in [etcd, rusd] {
         let reply = put(10_000_000).send(port).await;
-        assert!(reply.status == 429 && reply.body.contains("grpc: received message larger than max (100"), "{reply:?}");
+        assert!(
+            reply.status == 429
+                && reply.body.contains("grpc: received message larger than max (100"),
+            "{reply:?}"
+        );
     }
 }
 
@@ -34,13 +39,24 @@ async fn a_list_of_20_000_keys_is_etcds() {
     for first in (0..KEYS).step_by(100) {
         let mut txn = String::new();
         for key in first..first + 100 {
-            let (key, value) = (STANDARD.encode(format!("/registry/pods/{key:05}")), STANDARD.encode(vec![key as u8; key % 700]));
-            write!(txn, ",{{\"request_put\":{{\"key\":\"{key}\",\"value\":\"{value}\"}}}}").expect("room");
+            let (key, value) = (
+                STANDARD.encode(format!("/registry/pods/{key:05}")),
+                STANDARD.encode(vec![key as u8; key % 700]),
+            );
+            write!(txn, ",{{\"request_put\":{{\"key\":\"{key}\",\"value\":\"{value}\"}}}}")
+                .expect("room");
         }
-        assert_eq!(pair.same(post("kv/txn", format!("{{\"success\":[{}]}}", &txn[1..]))).await.status, 200);
+        assert_eq!(
+            pair.same(post("kv/txn", format!("{{\"success\":[{}]}}", &txn[1..]))).await.status,
+            200
+        );
     }
     let list = pair.same(post("kv/range", "{\"key\":\"AA==\",\"range_end\":\"AA==\"}")).await.body;
-    assert!(list.ends_with(&format!("\"count\":\"{KEYS}\"}}")) && list.len() > 10_000_000, "{}", list.len());
+    assert!(
+        list.ends_with(&format!("\"count\":\"{KEYS}\"}}")) && list.len() > 10_000_000,
+        "{}",
+        list.len()
+    );
     let sorted = "{\"key\":\"AA==\",\"range_end\":\"AA==\",\"sort_target\":\"KEY\",\"sort_order\":\"DESCEND\",\"limit\":5000}";
     assert!(pair.same(post("kv/range", sorted)).await.body.contains("\"more\":true"));
 }

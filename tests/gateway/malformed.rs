@@ -82,7 +82,10 @@ async fn bad_requests_get_etcds_errors() {
         post("kv/txn", "{\"success\":[[]]}"),
         post("kv/txn", "{\"success\":null}"),
         post("kv/txn", "{\"success\":[{\"request_put\":{},\"request_range\":{}}]}"),
-        post("kv/txn", "{\"success\":[{\"request_put\":null,\"request_range\":{\"key\":\"YQ==\"}}]}"),
+        post(
+            "kv/txn",
+            "{\"success\":[{\"request_put\":null,\"request_range\":{\"key\":\"YQ==\"}}]}",
+        ),
         post("cluster/member/add", "{\"peerURLs\":[1]}"),
         post("cluster/member/add", "{\"peerURLs\":[null]}"),
         post("maintenance/alarm", "{\"memberID\":-1}"),
@@ -92,7 +95,9 @@ async fn bad_requests_get_etcds_errors() {
         post("kv/range", format!("{{\"x\":{}{}}}", "[".repeat(9_000), "]".repeat(9_000))),
     ])
     .await;
-    let deep = |levels| format!("{}{{}}{}", "{\"success\":[{\"request_txn\":".repeat(levels), "}]}".repeat(levels));
+    let deep = |levels| {
+        format!("{}{{}}{}", "{\"success\":[{\"request_txn\":".repeat(levels), "}]}".repeat(levels))
+    };
     pair.all_same([1, 127, 128, 129, 1000, 3300].map(|levels| post("kv/txn", deep(levels)))).await;
 }
 
@@ -100,7 +105,16 @@ async fn bad_requests_get_etcds_errors() {
 async fn methods_and_paths_are_routed_as_in_etcd() {
     let pair = ServerPair::start(&[]).await;
     let methods = ["GET", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"];
-    let paths = ["/v3/kv/put", "/v3/nonsense", "/v3/", "/v3/kv/put/", "/v3/KV/put", "/v3beta/kv/put", "/health", "/nonsense"];
+    let paths = [
+        "/v3/kv/put",
+        "/v3/nonsense",
+        "/v3/",
+        "/v3/kv/put/",
+        "/v3/KV/put",
+        "/v3beta/kv/put",
+        "/health",
+        "/nonsense",
+    ];
     pair.all_same(paths.iter().flat_map(|path| methods.map(|method| ask(method, path)))).await;
     let asks: Vec<HttpRequest> = vec![
         post("nonsense", "{}"),
@@ -130,7 +144,9 @@ async fn methods_and_paths_are_routed_as_in_etcd() {
         ask("GET", "/%68ealth"),
         ask("GET", "/health%3Fa"),
         ask("GET", "/livez%2Fserializable_read"),
-        post("kv/range", "{}").with("x-http-method-override", "GET").with("content-type", "application/x-www-form-urlencoded"),
+        post("kv/range", "{}")
+            .with("x-http-method-override", "GET")
+            .with("content-type", "application/x-www-form-urlencoded"),
         post("kv/range", "{}").with("x-http-method-override", "GET"),
     ];
     pair.all_same(asks).await;
@@ -140,8 +156,11 @@ async fn methods_and_paths_are_routed_as_in_etcd() {
 async fn headers_set_timeouts_and_require_a_leader() {
     let pair = ServerPair::start(&[]).await;
     let put = || post("kv/put", "{\"key\":\"Zm9v\"}");
-    pair.all_same(["10S", "0S", "-1S", "S", "10", "10s", "x", "99999999999999999999S"].map(|limit| put().with("grpc-timeout", limit)))
-        .await;
+    pair.all_same(
+        ["10S", "0S", "-1S", "S", "10", "10s", "x", "99999999999999999999S"]
+            .map(|limit| put().with("grpc-timeout", limit)),
+    )
+    .await;
     pair.all_same([
         put().with("grpc-metadata-hasleader", "true"),
         put().with("grpc-metadata-token", "nonsense"),

@@ -16,14 +16,14 @@
 //! | `ui_api` | the web UI's endpoints that etcd lacks |
 //! | `large` | values of 1.5 MB, a LIST of 20,000 keys, oversized requests |
 
-mod calls;
 mod access;
-mod ui_api;
+mod calls;
+mod http_client;
 mod large;
 mod malformed;
 mod random_permissions;
-mod web_ui;
 mod sockets;
 mod streams;
-mod http_client;
+mod ui_api;
 mod users;
+mod web_ui;

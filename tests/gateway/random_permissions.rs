@@ -67,8 +67,12 @@ impl Generator {
             7 => ("lease/revoke", json!({"ID": self.0.random_range(1..4)})),
             8 => ("lease/keepalive", json!({"ID": self.0.random_range(1..4)})),
             _ => {
-                let compare = self.range(json!({"target": "VERSION", "result": "GREATER", "version": "0"}));
-                ("kv/txn", json!({"compare": [compare], "success": self.operations(), "failure": self.operations()}))
+                let compare =
+                    self.range(json!({"target": "VERSION", "result": "GREATER", "version": "0"}));
+                (
+                    "kv/txn",
+                    json!({"compare": [compare], "success": self.operations(), "failure": self.operations()}),
+                )
             }
         };
         post(path, body.to_string())
@@ -82,7 +86,10 @@ impl Generator {
             2..4 => ("auth/role/revoke", self.range(json!({"role": "a"}))),
             _ => {
                 let kind = self.one(&["READ", "WRITE", "READWRITE"]);
-                ("auth/role/grant", json!({"name": "a", "perm": self.range(json!({"permType": kind}))}))
+                (
+                    "auth/role/grant",
+                    json!({"name": "a", "perm": self.range(json!({"permType": kind}))}),
+                )
             }
         };
         post(path, body.to_string())
@@ -91,7 +98,9 @@ impl Generator {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_ranges_are_denied_to_whom_etcd_denies_them() {
-    let number = |name, otherwise| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise);
+    let number = |name, otherwise| {
+        std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
+    };
     let seed = number("ODD_SEED", rand::random::<u32>().into());
     eprintln!("ODD_SEED={seed}");
     let mut asking = Generator(StdRng::seed_from_u64(seed));
@@ -102,7 +111,11 @@ async fn odd_ranges_are_denied_to_whom_etcd_denies_them() {
         tokens.push([token(pair.ports()[0], user).await, token(pair.ports()[1], user).await]);
     }
     for _ in 0..number("ODD_STEPS", 600) {
-        let (ask, who) = if asking.chance(25) { (asking.change(), &tokens[0]) } else { (asking.request(), &tokens[1]) };
+        let (ask, who) = if asking.chance(25) {
+            (asking.change(), &tokens[0])
+        } else {
+            (asking.request(), &tokens[1])
+        };
         pair.same_with(ask, who).await;
     }
 }

@@ -30,10 +30,19 @@ impl Socket {
         stream.write_all(format!("{request}\r\n").as_bytes()).await.expect("it reads");
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
-            answer.push(tokio::time::timeout(TEST_TIMEOUT, stream.read_u8()).await.expect("an answer").expect("a whole head"));
+            answer.push(
+                tokio::time::timeout(TEST_TIMEOUT, stream.read_u8())
+                    .await
+                    .expect("an answer")
+                    .expect("a whole head"),
+            );
         }
         let answer = String::from_utf8(answer).expect("text").to_lowercase();
-        let mut lines: Vec<_> = answer.lines().filter(|line| !line.is_empty() && !line.starts_with("date:")).map(String::from).collect();
+        let mut lines: Vec<_> = answer
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with("date:"))
+            .map(String::from)
+            .collect();
         lines.sort();
         (Self(WebSocketStream::from_raw_socket(stream, Role::Client, None).await), lines)
     }
@@ -62,7 +71,10 @@ async fn a_watch_is_a_conversation() {
         let (mut socket, mut story) = Socket::open(port, "/v3/watch", &[]).await;
         socket.send_text("{\"create_request\":{\"key\":\"YQ==\"}}").await;
         story.extend(socket.next_text().await);
-        assert_eq!(post("kv/put", "{\"key\":\"YQ==\",\"value\":\"PD4m\"}").send(port).await.status, 200);
+        assert_eq!(
+            post("kv/put", "{\"key\":\"YQ==\",\"value\":\"PD4m\"}").send(port).await.status,
+            200
+        );
         story.extend(socket.next_text().await);
         socket.0.send(Message::Ping("are you there?".into())).await.expect("it reads");
         socket.send_text("{\"create_request\":{\"key\":\"Yg==\",\"watch_id\":\"5\"}}").await;
@@ -91,7 +103,10 @@ async fn keep_alives_tokens_and_wrong_turns() {
     }
     let mut stories = Vec::new();
     for port in pair.ports() {
-        let login = post("auth/authenticate", "{\"name\":\"root\",\"password\":\"r\"}").send(port).await.body;
+        let login = post("auth/authenticate", "{\"name\":\"root\",\"password\":\"r\"}")
+            .send(port)
+            .await
+            .body;
         let login: serde_json::Value = serde_json::from_str(&login).expect("JSON");
         let token = login["token"].as_str().expect("a token");
         let mut story = Vec::new();
@@ -119,13 +134,18 @@ async fn keep_alives_tokens_and_wrong_turns() {
     }
     assert_eq!(stories[0], stories[1]);
     let upgrade = |method| {
-        let ask = HANDSHAKE.iter().fold(ask(method, "/v3/watch"), |ask, (name, value)| ask.with(name, *value));
+        let ask = HANDSHAKE
+            .iter()
+            .fold(ask(method, "/v3/watch"), |ask, (name, value)| ask.with(name, *value));
         ask.with("x-nothing", "")
     };
     pair.all_same([
         upgrade("POST"),
         ask("GET", "/v3/watch").with("connection", "upgrade").with("upgrade", "websocket"),
-        ask("GET", "/v3/watch").with("connection", "upgrade").with("upgrade", "websocket").with("sec-websocket-version", "13"),
+        ask("GET", "/v3/watch")
+            .with("connection", "upgrade")
+            .with("upgrade", "websocket")
+            .with("sec-websocket-version", "13"),
         ask("GET", "/v3/watch").with("connection", "upgrade").with("upgrade", "chat"),
     ])
     .await;
@@ -138,7 +158,13 @@ async fn a_single_request_is_answered() {
     let cluster = crate::harness::cluster::Cluster::running(1, &[]).await;
     let port = cluster.members[0].client_port;
     let value = "YWFh".repeat(300_000);
-    assert_eq!(post("kv/put", format!("{{\"key\":\"YQ==\",\"value\":\"{value}\"}}")).send(port).await.status, 200);
+    assert_eq!(
+        post("kv/put", format!("{{\"key\":\"YQ==\",\"value\":\"{value}\"}}"))
+            .send(port)
+            .await
+            .status,
+        200
+    );
     let (mut socket, _) = Socket::open(port, "/v3/kv/range", &[]).await;
     socket.send_text("{\"key\":\"YQ==\"}").await;
     let answer = socket.next_text().await.expect("an answer");

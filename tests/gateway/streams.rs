@@ -21,14 +21,19 @@ struct Lines {
 impl Lines {
     async fn begin(ask: &HttpRequest, port: u16) -> Self {
         let (answer, connection) = ask.begin(port).await;
-        assert_eq!((answer.status().as_u16(), &answer.headers()["content-type"]), (200, &"application/json".parse().expect("a value")));
+        assert_eq!(
+            (answer.status().as_u16(), &answer.headers()["content-type"]),
+            (200, &"application/json".parse().expect("a value"))
+        );
         Self { body: answer.into_body(), text: String::new(), _connection: connection }
     }
 
     /// The next line; `None` at the end.
     async fn next(&mut self) -> Option<String> {
         while !self.text.contains('\n') {
-            let frame = tokio::time::timeout(TEST_TIMEOUT, self.body.frame()).await.unwrap_or_else(|_| panic!("no line after {:?}", self.text));
+            let frame = tokio::time::timeout(TEST_TIMEOUT, self.body.frame())
+                .await
+                .unwrap_or_else(|_| panic!("no line after {:?}", self.text));
             let data = frame?.expect("an answer").into_data().expect("no trailers");
             self.text.push_str(std::str::from_utf8(&data).expect("ASCII"));
         }
@@ -39,7 +44,8 @@ impl Lines {
     }
 }
 
-const WATCH: &str = "{\"create_request\":{\"key\":\"YQ==\",\"range_end\":\"Yg==\",\"prev_kv\":true}}";
+const WATCH: &str =
+    "{\"create_request\":{\"key\":\"YQ==\",\"range_end\":\"Yg==\",\"prev_kv\":true}}";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_delivers_each_change_at_once() {
@@ -60,7 +66,10 @@ async fn a_watch_delivers_each_change_at_once() {
         stories.push(story);
     }
     assert_eq!(stories[0], stories[1]);
-    assert!(stories[1][3].as_ref().is_some_and(|line| line.contains("\"type\":\"DELETE\"")), "{stories:?}");
+    assert!(
+        stories[1][3].as_ref().is_some_and(|line| line.contains("\"type\":\"DELETE\"")),
+        "{stories:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,9 +95,10 @@ async fn a_leader_is_observed_and_a_snapshot_is_whole() {
     let pair = ServerPair::start(&[]).await;
     let mut stories = Vec::new();
     for port in pair.ports() {
-        for (path, body) in
-            [("lease/grant", "{\"TTL\":1000,\"ID\":7}"), ("election/campaign", "{\"name\":\"ZQ==\",\"lease\":7,\"value\":\"MQ==\"}")]
-        {
+        for (path, body) in [
+            ("lease/grant", "{\"TTL\":1000,\"ID\":7}"),
+            ("election/campaign", "{\"name\":\"ZQ==\",\"lease\":7,\"value\":\"MQ==\"}"),
+        ] {
             assert_eq!(post(path, body).send(port).await.status, 200);
         }
         let mut lines = Lines::begin(&post("election/observe", "{\"name\":\"ZQ==\"}"), port).await;
@@ -98,7 +108,9 @@ async fn a_leader_is_observed_and_a_snapshot_is_whole() {
         let (mut bytes, mut last) = (0, Vec::new());
         while let Some(line) = lines.next().await {
             let line: serde_json::Value = serde_json::from_str(&line).expect("JSON");
-            last = STANDARD.decode(line["result"]["blob"].as_str().unwrap_or_default()).expect("base64");
+            last = STANDARD
+                .decode(line["result"]["blob"].as_str().unwrap_or_default())
+                .expect("base64");
             bytes += last.len();
         }
         // Whole blocks, and the hash of all of them.
@@ -121,7 +133,11 @@ async fn a_disconnect_frees_a_stream_for_the_next_client() {
         }
         let range = post("kv/range", "{\"key\":\"YQ==\"}");
         let late = range.clone().with("grpc-timeout", "500m").send(port).await;
-        assert_eq!((late.status, late.body.contains("context deadline exceeded")), (504, true), "{late:?}");
+        assert_eq!(
+            (late.status, late.body.contains("context deadline exceeded")),
+            (504, true),
+            "{late:?}"
+        );
         assert_eq!(ask("GET", "/health").send(port).await.status, 200);
         let waiting = tokio::spawn(async move { range.send(port).await.status });
         drop(watches.pop());
@@ -135,7 +151,10 @@ async fn begun(port: u16, request: &str, part: &str) -> TcpStream {
     stream.write_all(request.as_bytes()).await.expect("it reads");
     let (mut text, mut piece) = (String::new(), [0; 1024]);
     while !text.contains(part) {
-        let read = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut piece)).await.expect("an answer").expect("the connection lives");
+        let read = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut piece))
+            .await
+            .expect("an answer")
+            .expect("the connection lives");
         text.push_str(&String::from_utf8_lossy(&piece[..read]));
     }
     stream
@@ -148,10 +167,13 @@ async fn a_disconnect_is_noticed_whatever_was_sent() {
     let pair = ServerPair::start(&[]).await;
     for port in pair.ports() {
         let head = "Host: x\r\nTransfer-Encoding: chunked";
-        let watch = format!("POST /v3/watch HTTP/1.1\r\n{head}\r\n\r\n{:x}\r\n{WATCH}\r\n", WATCH.len());
+        let watch =
+            format!("POST /v3/watch HTTP/1.1\r\n{head}\r\n\r\n{:x}\r\n{WATCH}\r\n", WATCH.len());
         let watches = async |count: u32| {
             let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-            let is_told = || async { ask("GET", "/metrics").send(port).await.body.contains(&line).then_some(()) };
+            let is_told = || async {
+                ask("GET", "/metrics").send(port).await.body.contains(&line).then_some(())
+            };
             eventually(&format!("{count} watches"), is_told).await;
         };
         // etcd only responds once the request has ended, but has already started the watch.
@@ -160,16 +182,32 @@ async fn a_disconnect_is_noticed_whatever_was_sent() {
         drop(client);
         watches(0).await;
         for lease in [5, 6] {
-            assert_eq!(post("lease/grant", format!("{{\"TTL\":1000,\"ID\":{lease}}}")).send(port).await.status, 200);
+            assert_eq!(
+                post("lease/grant", format!("{{\"TTL\":1000,\"ID\":{lease}}}"))
+                    .send(port)
+                    .await
+                    .status,
+                200
+            );
         }
-        assert_eq!(post("lock/lock", "{\"name\":\"bA==\",\"lease\":5}").send(port).await.status, 200);
+        assert_eq!(
+            post("lock/lock", "{\"name\":\"bA==\",\"lease\":5}").send(port).await.status,
+            200
+        );
         let waiting = || async {
-            let keys = post("kv/range", "{\"key\":\"bC8=\",\"range_end\":\"bDA=\",\"count_only\":true}").send(port).await.body;
+            let keys =
+                post("kv/range", "{\"key\":\"bC8=\",\"range_end\":\"bDA=\",\"count_only\":true}")
+                    .send(port)
+                    .await
+                    .body;
             keys.contains("\"count\":\"2\"")
         };
         let body = "{\"name\":\"bA==\",\"lease\":6}";
         for more in ["", "\r\n", "and more"] {
-            let lock = format!("POST /v3/lock/lock HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}{more}", body.len());
+            let lock = format!(
+                "POST /v3/lock/lock HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}{more}",
+                body.len()
+            );
             let client = begun(port, &lock, "").await;
             eventually("the client waits", || async { waiting().await.then_some(()) }).await;
             drop(client);
@@ -190,7 +228,8 @@ async fn many_watches_take_little_memory() {
     for _ in 0..WATCHES {
         watches.push(Lines::begin(&post("watch", WATCH), port).await);
     }
-    let each = cluster.members[0].process().resident_bytes().saturating_sub(before) / WATCHES as u64;
+    let each =
+        cluster.members[0].process().resident_bytes().saturating_sub(before) / WATCHES as u64;
     assert!(each < 100_000, "{each} bytes for each watch");
     for lines in &mut watches {
         assert!(lines.next().await.is_some());

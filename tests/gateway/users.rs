@@ -42,7 +42,10 @@ const CALLS: &[(&str, &str)] = &[
 
 /// A token for a user, whose password is the first letter of its name.
 pub async fn token(port: u16, name: &str) -> String {
-    let login = post("auth/authenticate", format!(r#"{{"name":"{name}","password":"{}"}}"#, &name[..1])).send(port).await;
+    let login =
+        post("auth/authenticate", format!(r#"{{"name":"{name}","password":"{}"}}"#, &name[..1]))
+            .send(port)
+            .await;
     let login: serde_json::Value = serde_json::from_str(&login.body).expect("JSON");
     login["token"].as_str().expect("a token").to_owned()
 }
@@ -73,7 +76,14 @@ async fn tokens_open_what_their_users_may() {
     }
     for prefix in ["Bearer ", ""] {
         let token = format!("{prefix}{}", token(rusd, "alice").await);
-        assert_eq!(post("kv/put", r#"{"key":"YQ=="}"#).with("grpc-metadata-token", token).send(rusd).await.status, 200);
+        assert_eq!(
+            post("kv/put", r#"{"key":"YQ=="}"#)
+                .with("grpc-metadata-token", token)
+                .send(rusd)
+                .await
+                .status,
+            200
+        );
     }
 }
 
@@ -84,7 +94,8 @@ async fn with_certificates(program: Option<&str>) -> (Cluster, Authority) {
     let authority = Authority::new(cluster.root());
     ["member", "alice", ""].iter().for_each(|name| authority.sign(name));
     let it = &mut cluster.members[0];
-    let [certificate, key, ca] = ["member.crt", "member.key", "ca.crt"].map(|name| authority.path(name));
+    let [certificate, key, ca] =
+        ["member.crt", "member.key", "ca.crt"].map(|name| authority.path(name));
     let port = it.client_port;
     it.flags.extend([
         format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}"),
@@ -103,8 +114,20 @@ async fn with_certificates(program: Option<&str>) -> (Cluster, Authority) {
 /// What curl gets with a certificate: the body and the status.
 fn curl(port: u16, authority: &Authority, name: &str, path: &str, more: &[&str]) -> String {
     let mut command = Command::new("curl");
-    command.args(["--silent", "--show-error", "--write-out", " %{http_code}", "--cacert", &authority.path("ca.crt")]);
-    command.args(["--cert", &authority.path(&format!("{name}.crt")), "--key", &authority.path(&format!("{name}.key"))]);
+    command.args([
+        "--silent",
+        "--show-error",
+        "--write-out",
+        " %{http_code}",
+        "--cacert",
+        &authority.path("ca.crt"),
+    ]);
+    command.args([
+        "--cert",
+        &authority.path(&format!("{name}.crt")),
+        "--key",
+        &authority.path(&format!("{name}.key")),
+    ]);
     command.args(more).arg(format!("https://127.0.0.1:{port}{path}"));
     let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
@@ -127,8 +150,13 @@ async fn the_gateway_ignores_a_certificates_common_name() {
             for version in ["--http1.1", "--http2"] {
                 for more in [&["--header", "x: y"][..], &["--header", &token]] {
                     for path in ["/v3/kv/range", "/v3beta/kv/range", "/v3/nonsense", "/health"] {
-                        let more = [&[version][..], if path == "/health" { &[] } else { &get }, more].concat();
-                        story.push(format!("{name} {version} {path}: {}", curl(port, &authority, name, path, &more)));
+                        let more =
+                            [&[version][..], if path == "/health" { &[] } else { &get }, more]
+                                .concat();
+                        story.push(format!(
+                            "{name} {version} {path}: {}",
+                            curl(port, &authority, name, path, &more)
+                        ));
                     }
                 }
             }
@@ -136,7 +164,10 @@ async fn the_gateway_ignores_a_certificates_common_name() {
         stories.push(story);
     }
     assert_eq!(stories[0], stories[1]);
-    let refused = stories[1].iter().filter(|line| line.contains("CommonName of client sending a request")).count();
+    let refused = stories[1]
+        .iter()
+        .filter(|line| line.contains("CommonName of client sending a request"))
+        .count();
     assert_eq!(refused, 12, "{stories:?}");
 }
 
@@ -144,7 +175,9 @@ async fn the_gateway_ignores_a_certificates_common_name() {
 fn etcdctl(port: u16, authority: &Authority, name: &str, arguments: &[&str]) -> String {
     let mut command = Command::new(tool("etcdctl"));
     let [certificate, key] = ["crt", "key"].map(|kind| authority.path(&format!("{name}.{kind}")));
-    command.arg(format!("--endpoints=https://127.0.0.1:{port}")).arg(format!("--cacert={}", authority.path("ca.crt")));
+    command
+        .arg(format!("--endpoints=https://127.0.0.1:{port}"))
+        .arg(format!("--cacert={}", authority.path("ca.crt")));
     command.arg(format!("--cert={certificate}")).arg(format!("--key={key}")).args(arguments);
     let ended = run(command, TEST_TIMEOUT);
     let error = ended.stderr.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();

@@ -27,9 +27,14 @@ fn sources() -> PathBuf {
 
 fn drive(cluster: &Cluster) {
     let mut tests = Command::new(&*TESTS);
-    tests.args(["-test.v", "-test.timeout=600s", "-test.parallel=16"]).env("RUSD_ENDPOINTS", cluster.endpoints().join(","));
+    tests
+        .args(["-test.v", "-test.timeout=600s", "-test.parallel=16"])
+        .env("RUSD_ENDPOINTS", cluster.endpoints().join(","));
     let ended = run(tests, BUILD_TIMEOUT);
-    let failed = ended.stdout.lines().filter(|line| !line.starts_with("===") && !line.starts_with("--- PASS"));
+    let failed = ended
+        .stdout
+        .lines()
+        .filter(|line| !line.starts_with("===") && !line.starts_with("--- PASS"));
     assert_eq!(ended.code, Some(0), "{}\n{}", failed.collect::<Vec<_>>().join("\n"), ended.stderr);
     let passed = ended.stdout.lines().filter(|line| line.starts_with("--- PASS")).count();
     assert!(passed >= 35, "only {passed} tests ran:\n{}", ended.stdout);

@@ -1,7 +1,7 @@
 //! Test clients: one built from the crate's gRPC stubs, and the real `etcdctl`.
 
 use super::process::{RunOutput, run};
-use super::{TEST_TIMEOUT, POLL_INTERVAL, tool};
+use super::{POLL_INTERVAL, TEST_TIMEOUT, tool};
 use rusd::pb::etcdserverpb::auth_client::AuthClient;
 use rusd::pb::etcdserverpb::cluster_client::ClusterClient;
 use rusd::pb::etcdserverpb::kv_client::KvClient;
@@ -43,18 +43,26 @@ impl Client {
     /// A client over an existing channel.
     pub fn over(channel: Channel) -> Self {
         Self {
-            kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX).max_encoding_message_size(usize::MAX),
+            kv: KvClient::new(channel.clone())
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(usize::MAX),
             watch: WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
             lease: LeaseClient::new(channel.clone()),
             cluster: ClusterClient::new(channel.clone()),
-            maintenance: MaintenanceClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
+            maintenance: MaintenanceClient::new(channel.clone())
+                .max_decoding_message_size(usize::MAX),
             auth: AuthClient::new(channel),
         }
     }
 
     /// Puts a key, and returns the revision.
-    pub async fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<i64, Status> {
-        let request = PutRequest { key: key.into().into(), value: value.into().into(), ..Default::default() };
+    pub async fn put(
+        &self,
+        key: impl Into<Vec<u8>>,
+        value: impl Into<Vec<u8>>,
+    ) -> Result<i64, Status> {
+        let request =
+            PutRequest { key: key.into().into(), value: value.into().into(), ..Default::default() };
         let answer = self.kv.clone().put(request).await?.into_inner();
         Ok(answer.header.map_or(0, |header| header.revision))
     }
@@ -66,13 +74,28 @@ impl Client {
 
     /// Reads one key, linearizably or locally. A linearizable read that fails on a leader change is
     /// retried, as etcd's clients do.
-    pub async fn read(&self, key: impl Into<Vec<u8>>, serializable: bool) -> Result<Option<Vec<u8>>, Status> {
+    pub async fn read(
+        &self,
+        key: impl Into<Vec<u8>>,
+        serializable: bool,
+    ) -> Result<Option<Vec<u8>>, Status> {
         let request = RangeRequest { key: key.into().into(), serializable, ..Default::default() };
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             match self.kv.clone().range(request.clone()).await {
-                Ok(answer) => return Ok(answer.into_inner().kvs.into_iter().next().map(|kv| kv.value.to_vec())),
-                Err(status) if status.message() == LEADER_CHANGED && !serializable && Instant::now() < deadline => {
+                Ok(answer) => {
+                    return Ok(answer
+                        .into_inner()
+                        .kvs
+                        .into_iter()
+                        .next()
+                        .map(|kv| kv.value.to_vec()));
+                }
+                Err(status)
+                    if status.message() == LEADER_CHANGED
+                        && !serializable
+                        && Instant::now() < deadline =>
+                {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Err(status) => return Err(status),

@@ -1,7 +1,7 @@
 //! A test cluster of real server processes.
 
 use super::client::{Client, etcdctl};
-use super::process::{RunOutput, Process};
+use super::process::{Process, RunOutput};
 use super::{eventually, ports, rusd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -70,8 +70,13 @@ pub struct Cluster {
 impl Cluster {
     /// Prepares `count` members m0, m1, ... without starting them.
     pub fn prepare(count: usize, flags: &[&str]) -> Self {
-        let directory = tempfile::Builder::new().prefix("rusd-test-").tempdir().expect("a temporary directory");
-        let mut cluster = Self { members: Vec::new(), initial_cluster: String::new(), directory: Some(directory) };
+        let directory =
+            tempfile::Builder::new().prefix("rusd-test-").tempdir().expect("a temporary directory");
+        let mut cluster = Self {
+            members: Vec::new(),
+            initial_cluster: String::new(),
+            directory: Some(directory),
+        };
         for _ in 0..count {
             cluster.add(flags);
         }
@@ -112,14 +117,31 @@ impl Cluster {
         let (host, setup) = ("127.0.0.1".to_string(), None);
         let (environment, prefix, process) = (Vec::new(), Vec::new(), None);
         let binary = rusd();
-        let member = Member { binary, name, data_dir, host, client_port, peer_port, flags, environment, prefix, setup, process, log };
+        let member = Member {
+            binary,
+            name,
+            data_dir,
+            host,
+            client_port,
+            peer_port,
+            flags,
+            environment,
+            prefix,
+            setup,
+            process,
+            log,
+        };
         self.members.push(member);
         self.members.len() - 1
     }
 
     /// `m0=URL,m1=URL,...` with all members.
     pub fn peers(&self) -> String {
-        self.members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect::<Vec<_>>().join(",")
+        self.members
+            .iter()
+            .map(|member| format!("{}={}", member.name, member.peer_url()))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// The directory of all data dirs and logs.
@@ -150,8 +172,14 @@ impl Cluster {
         };
         command
             .args([format!("--name={}", it.name), format!("--data-dir={}", it.data_dir.display())])
-            .args([format!("--listen-client-urls={}", it.client_url()), format!("--advertise-client-urls={}", it.client_url())])
-            .args([format!("--listen-peer-urls={}", it.peer_url()), format!("--initial-advertise-peer-urls={}", it.peer_url())])
+            .args([
+                format!("--listen-client-urls={}", it.client_url()),
+                format!("--advertise-client-urls={}", it.client_url()),
+            ])
+            .args([
+                format!("--listen-peer-urls={}", it.peer_url()),
+                format!("--initial-advertise-peer-urls={}", it.peer_url()),
+            ])
             .arg(format!("--initial-cluster={}", self.initial_cluster))
             .args(&it.flags)
             .envs(it.environment.iter().cloned());
@@ -191,7 +219,11 @@ impl Cluster {
             if process.exit_status().is_some() {
                 return false;
             }
-            assert!(std::time::Instant::now() < deadline, "neither ready nor exited:\n{}", super::process::tail(&process.log()));
+            assert!(
+                std::time::Instant::now() < deadline,
+                "neither ready nor exited:\n{}",
+                super::process::tail(&process.log())
+            );
             tokio::time::sleep(super::POLL_INTERVAL).await;
         }
     }
@@ -244,7 +276,9 @@ impl Cluster {
     /// What a member has logged since its last start, or everything it ever logged if it is down.
     pub fn log(&self, member: usize) -> String {
         let it = &self.members[member];
-        it.process.as_ref().map_or_else(|| std::fs::read_to_string(&it.log).unwrap_or_default(), Process::log)
+        it.process
+            .as_ref()
+            .map_or_else(|| std::fs::read_to_string(&it.log).unwrap_or_default(), Process::log)
     }
 
     /// A client of this member only.
@@ -261,7 +295,9 @@ impl Cluster {
     pub async fn leader(&self) -> Option<usize> {
         for member in 0..self.len() {
             let status = self.client(member).status().await;
-            if status.is_ok_and(|status| status.header.is_some_and(|header| header.member_id == status.leader)) {
+            if status.is_ok_and(|status| {
+                status.header.is_some_and(|header| header.member_id == status.leader)
+            }) {
                 return Some(member);
             }
         }

@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Each test binary (`tests/*.rs`) has it as `crate::harness`.
-//! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the run.
-//! A test that panics keeps its directory, and prints its path and the end of every log. `RUSD_BIN`
-//! overrides the server binary that cargo has built.
+//! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the
+//! run. A test that panics keeps its directory, and prints its path and the end of every log.
+//! `RUSD_BIN` overrides the server binary that cargo has built.
 #![allow(dead_code)] // Every test uses another part of it.
 
 pub mod client;
@@ -39,7 +39,8 @@ pub fn rusd() -> PathBuf {
 /// The path of a real tool (`etcd`, `etcdctl`, `etcdutl`, `grpcurl`). Panics if `tools/build.sh`
 /// hasn't built it.
 pub fn tool(name: &str) -> PathBuf {
-    find_tool(name).unwrap_or_else(|| panic!("tools/bin/{name} is missing; `tools/build.sh {name}` builds it"))
+    find_tool(name)
+        .unwrap_or_else(|| panic!("tools/bin/{name} is missing; `tools/build.sh {name}` builds it"))
 }
 
 /// The path of a real tool, or `None` if it wasn't built.
@@ -49,7 +50,10 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
 }
 
 /// Calls `poll` until it returns a value. Panics with `what` after [`TEST_TIMEOUT`].
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut poll: impl FnMut() -> F) -> T {
+pub async fn eventually<T, F: Future<Output = Option<T>>>(
+    what: &str,
+    mut poll: impl FnMut() -> F,
+) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Ok(Some(answer)) = tokio::time::timeout_at(deadline.into(), poll()).await {

@@ -20,7 +20,9 @@ static RESERVED: Mutex<Option<Reserved>> = Mutex::new(None);
 /// A free TCP port, reserved until this process ends.
 pub fn free() -> u16 {
     let mut reserved = RESERVED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let start = FIRST + u16::try_from(std::process::id() * 53 % u32::from(LAST - FIRST)).expect("it is below LAST");
+    let start = FIRST
+        + u16::try_from(std::process::id() * 53 % u32::from(LAST - FIRST))
+            .expect("it is below LAST");
     let reserved = reserved.get_or_insert_with(|| Reserved { next: start, tokens: Vec::new() });
     for _ in FIRST..=LAST {
         let port = reserved.next;

@@ -1,6 +1,6 @@
 //! A child process and its log.
 
-use super::{TEST_TIMEOUT, POLL_INTERVAL};
+use super::{POLL_INTERVAL, TEST_TIMEOUT};
 use serde_json::Value;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -23,8 +23,13 @@ impl Process {
     pub fn spawn(mut command: Command, log: &Path) -> Self {
         let file = OpenOptions::new().create(true).append(true).open(log).expect("a log file");
         let log_start = file.metadata().expect("it is open").len();
-        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a second handle")).stderr(file);
-        let child = command.spawn().unwrap_or_else(|error| panic!("{:?} doesn't start: {error}", command.get_program()));
+        command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone().expect("a second handle"))
+            .stderr(file);
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{:?} doesn't start: {error}", command.get_program()));
         Self { child, log: log.into(), log_start, status: None }
     }
 
@@ -64,7 +69,12 @@ impl Process {
             if let Some(status) = self.exit_status() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "process {} didn't exit:\n{}", self.pid(), tail(&self.log()));
+            assert!(
+                Instant::now() < deadline,
+                "process {} didn't exit:\n{}",
+                self.pid(),
+                tail(&self.log())
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -82,7 +92,11 @@ impl Process {
             if let Some(line) = self.line(message) {
                 return line;
             }
-            assert!(exit_status.is_none() && Instant::now() < deadline, "no line {message:?} ({exit_status:?}):\n{}", tail(&self.log()));
+            assert!(
+                exit_status.is_none() && Instant::now() < deadline,
+                "no line {message:?} ({exit_status:?}):\n{}",
+                tail(&self.log())
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -91,7 +105,9 @@ impl Process {
     pub fn log(&self) -> String {
         let mut bytes = Vec::new();
         if let Ok(mut file) = File::open(&self.log) {
-            let _ = file.seek(SeekFrom::Start(self.log_start)).and_then(|_| file.read_to_end(&mut bytes));
+            let _ = file
+                .seek(SeekFrom::Start(self.log_start))
+                .and_then(|_| file.read_to_end(&mut bytes));
         }
         String::from_utf8_lossy(&bytes).into_owned()
     }
@@ -104,23 +120,29 @@ impl Process {
     /// The resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{}/statm", self.pid())).expect("it runs");
-        let pages: u64 = text.split(' ').nth(1).expect("the second field").parse().expect("a number");
+        let pages: u64 =
+            text.split(' ').nth(1).expect("the second field").parse().expect("a number");
         pages * 4096
     }
 
     /// The highest resident memory so far, in bytes.
     pub fn peak_bytes(&self) -> u64 {
-        let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
+        let text =
+            std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
         let peak = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the peak");
         peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
     /// Whether all threads are stopped by a signal.
     pub fn is_paused(&self) -> bool {
-        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else { return false };
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else {
+            return false;
+        };
         // The state follows the name, which is in brackets.
         let state = |stat: String| stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
-        threads.flatten().all(|thread| std::fs::read_to_string(thread.path().join("stat")).ok().and_then(state) == Some('T'))
+        threads.flatten().all(|thread| {
+            std::fs::read_to_string(thread.path().join("stat")).ok().and_then(state) == Some('T')
+        })
     }
 
     /// Number of open files.
@@ -152,23 +174,36 @@ pub struct RunOutput {
 impl RunOutput {
     /// The log line with this message. Panics if there is none, or if a line before it isn't JSON.
     pub fn line(&self, message: &str) -> Value {
-        line(&self.stderr, message).unwrap_or_else(|| panic!("no line {message:?} in {}", self.stderr))
+        line(&self.stderr, message)
+            .unwrap_or_else(|| panic!("no line {message:?} in {}", self.stderr))
     }
 }
 
 /// Runs a command to completion, without this process's `ETCD_*` variables. Kills it and panics
 /// after `timeout`.
 pub fn run(mut command: Command, timeout: Duration) -> RunOutput {
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD"))
+    {
         if command.get_envs().all(|(given, _)| given != name) {
             command.env_remove(name);
         }
     }
-    let (out, err) = (tempfile::NamedTempFile::new().expect("a file"), tempfile::NamedTempFile::new().expect("a file"));
-    command.stdin(Stdio::null()).stdout(out.reopen().expect("a second handle")).stderr(err.reopen().expect("a second handle"));
-    let mut child = command.spawn().unwrap_or_else(|error| panic!("{:?} doesn't start: {error}", command.get_program()));
+    let (out, err) = (
+        tempfile::NamedTempFile::new().expect("a file"),
+        tempfile::NamedTempFile::new().expect("a file"),
+    );
+    command
+        .stdin(Stdio::null())
+        .stdout(out.reopen().expect("a second handle"))
+        .stderr(err.reopen().expect("a second handle"));
+    let mut child = command
+        .spawn()
+        .unwrap_or_else(|error| panic!("{:?} doesn't start: {error}", command.get_program()));
     let deadline = Instant::now() + timeout;
-    let text = |file: &tempfile::NamedTempFile| String::from_utf8_lossy(&std::fs::read(file.path()).expect("it reads")).into_owned();
+    let text = |file: &tempfile::NamedTempFile| {
+        String::from_utf8_lossy(&std::fs::read(file.path()).expect("it reads")).into_owned()
+    };
     loop {
         if let Some(status) = child.try_wait().expect("it is our child") {
             return RunOutput { code: status.code(), stdout: text(&out), stderr: text(&err) };
@@ -176,7 +211,11 @@ pub fn run(mut command: Command, timeout: Duration) -> RunOutput {
         if Instant::now() > deadline {
             let _ = child.kill();
             let _ = child.wait();
-            panic!("{command:?} didn't exit within {timeout:?}:\n{}{}", tail(&text(&out)), tail(&text(&err)));
+            panic!(
+                "{command:?} didn't exit within {timeout:?}:\n{}{}",
+                tail(&text(&out)),
+                tail(&text(&err))
+            );
         }
         std::thread::sleep(POLL_INTERVAL);
     }

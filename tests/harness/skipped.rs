@@ -8,6 +8,10 @@ pub fn skipped(what: &str, why: &str) {
     let Some(path) = std::env::var_os("RUSD_SKIPPED") else { return };
     let line = format!("{what}: {}\n", why.replace('\n', " "));
     // One write per line, since other test binaries may append concurrently.
-    let written = std::fs::OpenOptions::new().create(true).append(true).open(&path).and_then(|mut file| file.write_all(line.as_bytes()));
+    let written = std::fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .and_then(|mut file| file.write_all(line.as_bytes()));
     written.unwrap_or_else(|error| panic!("{path:?}: {error}"));
 }

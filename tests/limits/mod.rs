@@ -54,7 +54,11 @@ impl Member {
 
     /// The usage and rejection count of the only limit.
     async fn usage(&self) -> (u64, u64) {
-        let answer = LimitsClient::new(self.channel.clone()).list(pb::ListRequest {}).await.expect("a list").into_inner();
+        let answer = LimitsClient::new(self.channel.clone())
+            .list(pb::ListRequest {})
+            .await
+            .expect("a list")
+            .into_inner();
         let [only] = &answer.limits[..] else { panic!("{answer:?}") };
         (only.used, only.refused)
     }
@@ -62,8 +66,13 @@ impl Member {
     /// Sends an HTTP/1.1 request. Returns the response, including its headers.
     async fn page(&self, line: &str, body: &str) -> String {
         let port = self.cluster.members[0].client_port;
-        let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut stream =
+            tokio::net::TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
+        let request = format!(
+            "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: \
+             {}\r\n\r\n{body}",
+            body.len()
+        );
         stream.write_all(request.as_bytes()).await.expect("it reads");
         let mut text = String::new();
         stream.read_to_string(&mut text).await.expect("text");
@@ -87,14 +96,27 @@ async fn a_full_prefix_rejects_writes_and_others_do_not() {
     assert!(exhausted(&refused, FULL), "{refused}");
     client.put("/b/1", "x".repeat(1000)).await.expect("it isn't meant");
     assert_eq!(member.usage().await, (100, 1));
-    assert_eq!(member.metric("rusd_limit_refusals_total{kind=\"size\",name=\"\"}").await, Some(1.0));
+    assert_eq!(
+        member.metric("rusd_limit_refusals_total{kind=\"size\",name=\"\"}").await,
+        Some(1.0)
+    );
     assert_eq!(member.metric("rusd_limit_used_ratio{kind=\"size\",name=\"\"}").await, Some(1.0));
     // A lock is a key, too. Like all lock errors, this one has etcd's message but not its code.
-    let lock = LockClient::new(member.channel.clone()).lock(LockRequest { name: "/a/lock".into(), lease: 0 }).await;
+    let lock = LockClient::new(member.channel.clone())
+        .lock(LockRequest { name: "/a/lock".into(), lease: 0 })
+        .await;
     assert_eq!(lock.expect_err("no space").message(), FULL);
-    let clients = InspectClient::new(member.channel.clone()).clients(ClientsRequest::default()).await.expect("a list").into_inner().clients;
+    let clients = InspectClient::new(member.channel.clone())
+        .clients(ClientsRequest::default())
+        .await
+        .expect("a list")
+        .into_inner()
+        .clients;
     assert_eq!(clients.iter().map(|client| client.refused).sum::<u64>(), 2, "{clients:?}");
-    eventually("a line in the log", || async { member.cluster.log(0).contains("a limit refuses calls").then_some(()) }).await;
+    eventually("a line in the log", || async {
+        member.cluster.log(0).contains("a limit refuses calls").then_some(())
+    })
+    .await;
     let delete = etcd::DeleteRangeRequest { key: "/a/1".into(), ..Default::default() };
     client.kv.clone().delete_range(delete).await.expect("it makes room");
     client.put("/a/3", "").await.expect("there is room");
@@ -116,15 +138,32 @@ async fn rate_limited_writes_are_rejected_without_effect() {
         }
         client.put("/calm", "").await.expect("it isn't meant");
     }
-    let all = RangeRequest { key: "/busy/".into(), range_end: "/busy0".into(), count_only: true, ..Default::default() };
+    let all = RangeRequest {
+        key: "/busy/".into(),
+        range_end: "/busy0".into(),
+        count_only: true,
+        ..Default::default()
+    };
     assert_eq!(client.kv.clone().range(all).await.expect("a count").into_inner().count, written);
     assert_eq!(member.usage().await.1, refused);
     member.set(keys(Kind::Writes, "/busy/", 0)).await;
     assert!(exhausted(&client.put("/busy/x", "").await.expect_err("no writes are none"), TOO_MANY));
-    let lock = LockClient::new(member.channel.clone()).lock(LockRequest { name: "/busy/lock".into(), lease: 0 }).await;
+    let lock = LockClient::new(member.channel.clone())
+        .lock(LockRequest { name: "/busy/lock".into(), lease: 0 })
+        .await;
     assert_eq!(lock.expect_err("a lock is a put, too").message(), TOO_MANY);
     let delete = etcd::DeleteRangeRequest { key: "/busy/0".into(), ..Default::default() };
-    assert_eq!(client.kv.clone().delete_range(delete).await.expect("deletions always pass").into_inner().deleted, 1);
+    assert_eq!(
+        client
+            .kv
+            .clone()
+            .delete_range(delete)
+            .await
+            .expect("deletions always pass")
+            .into_inner()
+            .deleted,
+        1
+    );
     member.remove(keys(Kind::Writes, "/busy/", 0)).await;
     client.put("/busy/x", "").await.expect("there is no limit any more");
 }
@@ -147,17 +186,37 @@ async fn an_rpc_is_in_flight_until_its_response_is_read() {
     }
     // Use a separate connection, to avoid head-of-line blocking on this one.
     let slow = Client::long_timeout(&member.cluster.members[0].client_url());
-    let mut snapshot = slow.maintenance.clone().snapshot(SnapshotRequest {}).await.expect("it begins").into_inner();
+    let mut snapshot = slow
+        .maintenance
+        .clone()
+        .snapshot(SnapshotRequest {})
+        .await
+        .expect("it begins")
+        .into_inner();
     snapshot.message().await.expect("the first part").expect("there is more");
     let refused = client.get("k1").await.expect_err("one is in flight");
     assert!(exhausted(&refused, TOO_MANY), "{refused}");
     assert_eq!(member.usage().await, (1, 1));
     // RPCs that block by design, or that release something, are exempt.
     let lease = etcd::LeaseKeepAliveRequest { id: 7 };
-    let answer = client.lease.clone().lease_keep_alive(tokio_stream::once(lease)).await.expect("it isn't refused");
-    assert_eq!(answer.into_inner().message().await.expect("an answer").expect("one").ttl, 0, "there is no such lease");
+    let answer = client
+        .lease
+        .clone()
+        .lease_keep_alive(tokio_stream::once(lease))
+        .await
+        .expect("it isn't refused");
+    assert_eq!(
+        answer.into_inner().message().await.expect("an answer").expect("one").ttl,
+        0,
+        "there is no such lease"
+    );
     let mut lock = LockClient::new(member.channel.clone());
-    let key = lock.lock(LockRequest { name: "lock".into(), lease: 0 }).await.expect("it isn't refused").into_inner().key;
+    let key = lock
+        .lock(LockRequest { name: "lock".into(), lease: 0 })
+        .await
+        .expect("it isn't refused")
+        .into_inner()
+        .key;
     lock.unlock(UnlockRequest { key }).await.expect("it isn't refused");
     drop((snapshot, slow));
     eventually("the end of the snapshot", || async { client.get("k1").await.ok() }).await;
@@ -169,7 +228,9 @@ async fn an_rpc_is_in_flight_until_its_response_is_read() {
     client.kv.clone().compact(compaction).await.expect("an operator may make room");
     let refused = member.page("POST /v3/kv/range", r#"{"key":"azE="}"#).await;
     assert!(refused.starts_with("HTTP/1.1 429") && refused.contains(TOO_MANY), "{refused}");
-    let removed = member.page("POST /v3/rusd/limits/remove", r#"{"limits":[{"kind":"CLIENT","name":"127.0.0.1"}]}"#).await;
+    let removed = member
+        .page("POST /v3/rusd/limits/remove", r#"{"limits":[{"kind":"CLIENT","name":"127.0.0.1"}]}"#)
+        .await;
     assert!(removed.starts_with("HTTP/1.1 200"), "{removed}");
     client.get("k1").await.expect("there is no limit any more");
 }
@@ -212,14 +273,23 @@ async fn users_are_limited_one_by_one() {
     };
     assert!(exhausted(&get(&ann).await.expect_err("none may be in flight"), TOO_MANY));
     get(&bob).await.expect("he isn't meant");
-    assert_eq!(get("nonsense.1").await.expect_err("no token").message(), "etcdserver: invalid auth token");
+    assert_eq!(
+        get("nonsense.1").await.expect_err("no token").message(),
+        "etcdserver: invalid auth token"
+    );
     assert!(!token("ann").await.is_empty(), "she may log in");
-    limits.remove(by(&root, pb::RemoveRequest { limits: vec![calls(Kind::User, "ann", 0)] })).await.expect("it is removed");
+    limits
+        .remove(by(&root, pb::RemoveRequest { limits: vec![calls(Kind::User, "ann", 0)] }))
+        .await
+        .expect("it is removed");
     get(&ann).await.expect("there is no limit any more");
 
     // Usage is visible only to root.
     let ratio = "rusd_limit_used_ratio{kind=\"size\",name=\"\"}";
-    limits.set(by(&root, pb::SetRequest { limits: vec![keys(Kind::Size, "/secret/", 100)] })).await.expect("it is set");
+    limits
+        .set(by(&root, pb::SetRequest { limits: vec![keys(Kind::Size, "/secret/", 100)] }))
+        .await
+        .expect("it is set");
     limits.list(by(&ann, pb::ListRequest {})).await.expect_err("she isn't root");
     assert_eq!(member.metric(ratio).await, None);
     assert_eq!(member.cluster.etcdctl(&["--user=root:pw", "auth", "disable"]).code, Some(0));

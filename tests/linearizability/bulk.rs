@@ -3,7 +3,7 @@
 //! may be lost, and no deleted key may reappear.
 
 use crate::linearizability::clients::{Shared, kv};
-use crate::linearizability::history::{Response, Call, Compare, Op};
+use crate::linearizability::history::{Call, Compare, Op, Response};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -40,7 +40,11 @@ struct BulkClient {
 
 /// Writes all keys once, and starts the clients that work on them until the run ends.
 /// Returns their tasks.
-pub async fn open(shared: &Arc<Shared>, keys: usize, seed: u64) -> Vec<tokio::task::JoinHandle<()>> {
+pub async fn open(
+    shared: &Arc<Shared>,
+    keys: usize,
+    seed: u64,
+) -> Vec<tokio::task::JoinHandle<()>> {
     let mut numbers: Vec<usize> = (0..keys).collect();
     numbers.shuffle(&mut StdRng::seed_from_u64(seed));
     let parts = numbers.chunks(keys.div_ceil(CLIENTS)).map(<[usize]>::to_vec).enumerate();
@@ -83,7 +87,11 @@ impl BulkClient {
             let answer = self.execute(call).await;
             // A dead member refuses immediately, so the client must not retry without a pause. This
             // limits the load, and waits for no condition.
-            let pause = if matches!(answer, Response::Unknown | Response::Refused) { 20 } else { self.random.random_range(0..8) };
+            let pause = if matches!(answer, Response::Unknown | Response::Refused) {
+                20
+            } else {
+                self.random.random_range(0..8)
+            };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
@@ -108,24 +116,40 @@ impl BulkClient {
         match self.random.random_range(0..1000) {
             0..300 => {
                 // The keys are sometimes neighbours, and otherwise from all over the store.
-                let (count, step) = (self.random.random_range(1..=OPS), if self.random.random_bool(0.2) { 1 } else { self.keys / OPS });
-                let numbers: Vec<usize> = (0..count).map(|number| (one + number * step.max(1)) % self.keys).collect();
+                let (count, step) = (
+                    self.random.random_range(1..=OPS),
+                    if self.random.random_bool(0.2) { 1 } else { self.keys / OPS },
+                );
+                let numbers: Vec<usize> =
+                    (0..count).map(|number| (one + number * step.max(1)) % self.keys).collect();
                 self.puts(&numbers)
             }
             300..600 => {
                 let put = self.put(one);
-                write(vec![Compare::Exists { key: key(one), exists: false }], vec![put], vec![Op::Get { key: key(one) }])
+                write(
+                    vec![Compare::Exists { key: key(one), exists: false }],
+                    vec![put],
+                    vec![Op::Get { key: key(one) }],
+                )
             }
             600..610 => self.thin_out(one),
-            610..612 => write(vec![], vec![Op::Clear { from: key(one), to: key(one + self.keys / 3) }], vec![]),
-            612..650 => write(vec![], vec![Op::Delete { from: key(one), to: Some(key(one + 20)) }], vec![]),
+            610..612 => write(
+                vec![],
+                vec![Op::Clear { from: key(one), to: key(one + self.keys / 3) }],
+                vec![],
+            ),
+            612..650 => {
+                write(vec![], vec![Op::Delete { from: key(one), to: Some(key(one + 20)) }], vec![])
+            }
             // Reading the first of many keys also returns how many there are.
             650..750 => self.range(key(0), AFTER.into(), 1),
             750..960 => self.range(key(one), key(one + 2000), 200),
             960..970 => self.range(key(one), AFTER.into(), 0),
             _ => match self.shared.compactable.load(Ordering::Relaxed) {
                 0..2 => self.range(key(one), AFTER.into(), 1),
-                newest => Call::Compact { revision: newest, physical: self.random.random_bool(0.5) },
+                newest => {
+                    Call::Compact { revision: newest, physical: self.random.random_bool(0.5) }
+                }
             },
         }
     }
@@ -134,12 +158,21 @@ impl BulkClient {
     fn thin_out(&mut self, first: usize) -> Call {
         let count = self.random.random_range(1..=OPS);
         let gaps = (0..count).map(|gap| first + gap * KEEP_EVERY);
-        write(vec![], gaps.map(|from| Op::Clear { from: key(from + 1), to: key(from + KEEP_EVERY) }).collect(), vec![])
+        write(
+            vec![],
+            gaps.map(|from| Op::Clear { from: key(from + 1), to: key(from + KEEP_EVERY) })
+                .collect(),
+            vec![],
+        )
     }
 
     fn range(&mut self, from: String, to: String, limit: i64) -> Call {
         let newest = self.shared.newest.load(Ordering::Relaxed);
-        let revision = if self.random.random_bool(0.2) { self.random.random_range((newest - 50).max(1)..=newest) } else { 0 };
+        let revision = if self.random.random_bool(0.2) {
+            self.random.random_range((newest - 50).max(1)..=newest)
+        } else {
+            0
+        };
         Call::Range { from, to, revision, serializable: self.random.random_bool(0.3), limit }
     }
 }

@@ -11,7 +11,7 @@
 //! ```
 
 use super::{order, owners};
-use crate::linearizability::history::{Response, Call, Log, Operation};
+use crate::linearizability::history::{Call, Log, Operation, Response};
 use crate::linearizability::model::{self, State};
 
 /// A response or change that no linearizable store could have produced.
@@ -39,7 +39,9 @@ pub fn check(operations: &[Operation], log: &Log) -> Vec<Violation> {
 fn check_log(log: &Log, violations: &mut Vec<Violation>) {
     let mut state = State::new();
     for (revision, changes) in (log.first..).zip(&log.revisions) {
-        let mut bad = |what: &str| violations.push(Violation(format!("log: {what} at revision {revision}: {changes:?}")));
+        let mut bad = |what: &str| {
+            violations.push(Violation(format!("log: {what} at revision {revision}: {changes:?}")))
+        };
         if changes.is_empty() {
             bad("nothing is known");
         }
@@ -51,8 +53,12 @@ fn check_log(log: &Log, violations: &mut Vec<Violation>) {
                 (Some(now), before) => {
                     let create_revision = before.map_or(revision, |before| before.create_revision);
                     let version = before.map_or(0, |before| before.version) + 1;
-                    if (now.create_revision, now.mod_revision, now.version) != (create_revision, revision, version) {
-                        bad(&format!("expected create {create_revision}, mod {revision}, version {version}"));
+                    if (now.create_revision, now.mod_revision, now.version)
+                        != (create_revision, revision, version)
+                    {
+                        bad(&format!(
+                            "expected create {create_revision}, mod {revision}, version {version}"
+                        ));
                     }
                 }
             }
@@ -64,7 +70,9 @@ fn check_log(log: &Log, violations: &mut Vec<Violation>) {
 /// The revision whose state explains a response. For a change this is the preceding revision.
 fn state_revision(operation: &Operation) -> Option<i64> {
     match (&operation.answer, &operation.call) {
-        (Response::Wrote { revision, .. }, _) => Some(revision - i64::from(operation.answer.changed())),
+        (Response::Wrote { revision, .. }, _) => {
+            Some(revision - i64::from(operation.answer.changed()))
+        }
         (Response::Read { .. }, Call::Range { revision, .. }) if *revision > 0 => Some(*revision),
         (Response::Read { header, .. }, _) => Some(*header),
         _ => None,
@@ -73,15 +81,21 @@ fn state_revision(operation: &Operation) -> Option<i64> {
 
 /// Checks that each response agrees with the log at its revision.
 fn check_responses(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>) {
-    let mut order: Vec<(i64, usize)> =
-        operations.iter().enumerate().filter_map(|(at, operation)| state_revision(operation).map(|revision| (revision, at))).collect();
+    let mut order: Vec<(i64, usize)> = operations
+        .iter()
+        .enumerate()
+        .filter_map(|(at, operation)| state_revision(operation).map(|revision| (revision, at)))
+        .collect();
     order.sort_unstable();
     let mut state = State::new();
     let mut applied = log.first - 1;
     for (upto, at) in order {
         let operation = &operations[at];
         if operation.answer.header().is_some_and(|header| header > log.last()) {
-            violations.push(Violation(format!("its revision lies beyond the log, which ends at {}: {operation:?}", log.last())));
+            violations.push(Violation(format!(
+                "its revision lies beyond the log, which ends at {}: {operation:?}",
+                log.last()
+            )));
             continue;
         }
         while applied < upto {
@@ -92,7 +106,13 @@ fn check_responses(operations: &[Operation], log: &Log, violations: &mut Vec<Vio
     }
 }
 
-fn check_response(operation: &Operation, state: &State, revision: i64, log: &Log, violations: &mut Vec<Violation>) {
+fn check_response(
+    operation: &Operation,
+    state: &State,
+    revision: i64,
+    log: &Log,
+    violations: &mut Vec<Violation>,
+) {
     let mut bad = |what: String| violations.push(Violation(format!("{what}: {operation:?}")));
     match (&operation.call, &operation.answer) {
         (Call::Range { from, to, limit, .. }, Response::Read { kvs, count, more, .. }) => {
@@ -101,10 +121,16 @@ fn check_response(operation: &Operation, state: &State, revision: i64, log: &Log
                 bad(format!("read at {revision} should be {expected:?}"));
             }
         }
-        (Call::Write { compares, success, failure, .. }, Response::Wrote { revision, succeeded, done }) => {
+        (
+            Call::Write { compares, success, failure, .. },
+            Response::Wrote { revision, succeeded, done },
+        ) => {
             let expected = model::run(state, *revision, compares, success, failure);
             if expected.succeeded != *succeeded {
-                bad(format!("its compares should{} have held on {state:?}", if expected.succeeded { "" } else { " not" }));
+                bad(format!(
+                    "its compares should{} have held on {state:?}",
+                    if expected.succeeded { "" } else { " not" }
+                ));
             } else if expected.done != *done {
                 bad(format!("should have answered {:?}", expected.done));
             } else if !expected.changes.is_empty() && expected.changes != log.at(*revision) {
@@ -120,7 +146,9 @@ fn check_response(operation: &Operation, state: &State, revision: i64, log: &Log
 fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) {
     let compactions = || {
         operations.iter().filter_map(|operation| match (&operation.call, &operation.answer) {
-            (Call::Compact { revision, .. }, Response::CompactedTo { .. } | Response::Unknown) => Some((*revision, operation)),
+            (Call::Compact { revision, .. }, Response::CompactedTo { .. } | Response::Unknown) => {
+                Some((*revision, operation))
+            }
             _ => None,
         })
     };
@@ -132,14 +160,21 @@ fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) 
         };
         // Reading at the compact revision itself is allowed, but compacting to it again isn't.
         let reaches = |revision: i64| revision > asked || (compacts && revision == asked);
-        if operation.answer == Response::Compacted && !compactions().any(|(revision, by)| reaches(revision) && by.start < operation.end) {
+        if operation.answer == Response::Compacted
+            && !compactions().any(|(revision, by)| reaches(revision) && by.start < operation.end)
+        {
             violations.push(Violation(format!("nothing was compacted so far yet: {operation:?}")));
         }
         let fresh = !matches!(operation.call, Call::Range { serializable: true, .. });
-        let answered = matches!(operation.answer, Response::Read { .. } | Response::CompactedTo { .. });
-        let earlier = |by: &Operation| matches!(by.answer, Response::CompactedTo { .. }) && by.end < operation.start;
-        if fresh && answered && compactions().any(|(revision, by)| reaches(revision) && earlier(by)) {
-            violations.push(Violation(format!("its revision had been compacted before: {operation:?}")));
+        let answered =
+            matches!(operation.answer, Response::Read { .. } | Response::CompactedTo { .. });
+        let earlier = |by: &Operation| {
+            matches!(by.answer, Response::CompactedTo { .. }) && by.end < operation.start
+        };
+        if fresh && answered && compactions().any(|(revision, by)| reaches(revision) && earlier(by))
+        {
+            violations
+                .push(Violation(format!("its revision had been compacted before: {operation:?}")));
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Tests of the checkers: each kind of anomaly must be detected, and correct histories must pass.
 
 use crate::linearizability::checker::check;
-use crate::linearizability::history::{Response, Call, Change, Compare, OpResult, Log, Op, Operation, Version};
+use crate::linearizability::history::{
+    Call, Change, Compare, Log, Op, OpResult, Operation, Response, Version,
+};
 use crate::linearizability::search::{self, Act, Condition, Event, linearizable};
 
 const K: &str = "lin/0/0";
@@ -34,10 +36,20 @@ fn delete(client: usize, start: u64, end: u64, answer: Response) -> Operation {
     operation(client, start, end, write(Op::Delete { from: K.into(), to: None }), answer)
 }
 
-fn read_at(client: usize, start: u64, end: u64, revision: i64, serializable: bool, header: i64, seen: Option<Version>) -> Operation {
-    let kvs: Vec<(String, Version)> = seen.into_iter().map(|version| (K.to_string(), version)).collect();
+fn read_at(
+    client: usize,
+    start: u64,
+    end: u64,
+    revision: i64,
+    serializable: bool,
+    header: i64,
+    seen: Option<Version>,
+) -> Operation {
+    let kvs: Vec<(String, Version)> =
+        seen.into_iter().map(|version| (K.to_string(), version)).collect();
     let count = i64::try_from(kvs.len()).expect("one at most");
-    let call = Call::Range { from: "lin/".into(), to: "lin0".into(), revision, serializable, limit: 0 };
+    let call =
+        Call::Range { from: "lin/".into(), to: "lin0".into(), revision, serializable, limit: 0 };
     operation(client, start, end, call, Response::Read { header, kvs, count, more: false })
 }
 
@@ -67,7 +79,10 @@ fn b() -> Version {
 
 fn caught(operations: &[Operation], log: &Log, what: &str) {
     let violations = check(operations, log);
-    assert!(violations.iter().any(|violation| violation.0.contains(what)), "expected \"{what}\", got {violations:?}");
+    assert!(
+        violations.iter().any(|violation| violation.0.contains(what)),
+        "expected \"{what}\", got {violations:?}"
+    );
 }
 
 #[test]
@@ -86,23 +101,42 @@ fn a_correct_history_passes() {
         put(3, 50, u64::MAX, "never", Response::Unknown),
         put(3, 51, 60, "no", Response::Refused),
     ];
-    assert_eq!(check(&operations, &log(&[set(a()), set(b()), set(version("c", 2, 4, 3)), gone()])), []);
+    assert_eq!(
+        check(&operations, &log(&[set(a()), set(b()), set(version("c", 2, 4, 3)), gone()])),
+        []
+    );
 }
 
 #[test]
 fn a_stale_read_is_caught() {
-    let operations = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a()))), read(1, 21, 30, 2, Some(a()))];
+    let operations = [
+        put(0, 0, 10, "a", wrote(2, None)),
+        put(0, 11, 20, "b", wrote(3, Some(a()))),
+        read(1, 21, 30, 2, Some(a())),
+    ];
     caught(&operations, &log(&[set(a()), set(b())]), "stale");
     let mut serializable = operations.clone();
     serializable[2] = read_at(1, 21, 30, 0, true, 2, Some(a()));
-    assert_eq!(check(&serializable, &log(&[set(a()), set(b())])), [], "a serializable read may be stale");
+    assert_eq!(
+        check(&serializable, &log(&[set(a()), set(b())])),
+        [],
+        "a serializable read may be stale"
+    );
 }
 
 #[test]
 fn a_read_of_something_else_is_caught() {
     let other = version("z", 2, 2, 1);
-    caught(&[put(0, 0, 10, "a", wrote(2, None)), read(1, 21, 30, 2, Some(other))], &log(&[set(a())]), "should be");
-    let old = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a()))), read_at(1, 21, 30, 2, true, 3, Some(b()))];
+    caught(
+        &[put(0, 0, 10, "a", wrote(2, None)), read(1, 21, 30, 2, Some(other))],
+        &log(&[set(a())]),
+        "should be",
+    );
+    let old = [
+        put(0, 0, 10, "a", wrote(2, None)),
+        put(0, 11, 20, "b", wrote(3, Some(a()))),
+        read_at(1, 21, 30, 2, true, 3, Some(b())),
+    ];
     caught(&old, &log(&[set(a()), set(b())]), "read at 2 should be");
 }
 
@@ -110,18 +144,32 @@ fn a_read_of_something_else_is_caught() {
 fn a_lost_write_is_caught() {
     let operations = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a())))];
     caught(&operations, &log(&[set(a())]), "beyond the log");
-    caught(&operations, &log(&[set(version("b", 2, 2, 1))]), "took effect at 2, but was answered otherwise");
+    caught(
+        &operations,
+        &log(&[set(version("b", 2, 2, 1))]),
+        "took effect at 2, but was answered otherwise",
+    );
     caught(&operations, &log(&[set(a()), gone()]), "acknowledged, but the log holds");
 }
 
 #[test]
 fn keys_that_a_mass_delete_left_or_took_are_caught() {
-    let clear = |answer| operation(0, 11, 20, write(Op::Clear { from: "lin/".into(), to: "lin0".into() }), answer);
-    let cleared = |revision, count| Response::Wrote { revision, succeeded: true, done: vec![OpResult::Cleared(count)] };
+    let clear = |answer| {
+        operation(0, 11, 20, write(Op::Clear { from: "lin/".into(), to: "lin0".into() }), answer)
+    };
+    let cleared = |revision, count| Response::Wrote {
+        revision,
+        succeeded: true,
+        done: vec![OpResult::Cleared(count)],
+    };
     let first = put(0, 0, 10, "a", wrote(2, None));
     let gone = log(&[set(a()), gone()]);
     assert_eq!(check(&[first.clone(), clear(cleared(3, 1)), read(1, 21, 30, 3, None)], &gone), []);
-    caught(&[first.clone(), clear(cleared(3, 1)), read(1, 21, 30, 3, Some(a()))], &gone, "should be");
+    caught(
+        &[first.clone(), clear(cleared(3, 1)), read(1, 21, 30, 3, Some(a()))],
+        &gone,
+        "should be",
+    );
     caught(&[first.clone(), clear(cleared(3, 2))], &gone, "should have answered");
     caught(&[first, clear(cleared(2, 0))], &log(&[set(a())]), "should have answered");
 }
@@ -132,8 +180,16 @@ fn a_doubled_write_is_caught() {
     caught(&operations, &log(&[set(a()), set(version("a", 2, 3, 2))]), "took effect twice");
     let twice = [put(0, 0, 10, "a", wrote(2, None)), put(1, 0, 10, "b", wrote(2, None))];
     caught(&twice, &log(&[set(a()), set(b())]), "acknowledged twice");
-    let deletes = [put(0, 0, 5, "a", wrote(2, None)), delete(1, 6, u64::MAX, Response::Unknown), put(0, 7, 9, "b", wrote(4, None))];
-    caught(&deletes, &log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]), "no operation deleted");
+    let deletes = [
+        put(0, 0, 5, "a", wrote(2, None)),
+        delete(1, 6, u64::MAX, Response::Unknown),
+        put(0, 7, 9, "b", wrote(4, None)),
+    ];
+    caught(
+        &deletes,
+        &log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]),
+        "no operation deleted",
+    );
 }
 
 #[test]
@@ -142,7 +198,13 @@ fn unknown_deletions_are_distinguished() {
         put(0, 0, 5, "a", wrote(2, None)),
         delete(1, 6, u64::MAX, Response::Unknown),
         put(0, 7, 9, "b", wrote(4, None)),
-        operation(2, 6, u64::MAX, write(Op::Delete { from: "lin/".into(), to: Some("lin0".into()) }), Response::Unknown),
+        operation(
+            2,
+            6,
+            u64::MAX,
+            write(Op::Delete { from: "lin/".into(), to: Some("lin0".into()) }),
+            Response::Unknown,
+        ),
     ];
     let log = log(&[set(a()), gone(), set(version("b", 4, 4, 1)), gone()]);
     assert_eq!(check(&operations, &log), []);
@@ -163,7 +225,10 @@ fn an_unknown_txn_that_put_did_not_also_delete() {
         success: vec![put_op("a")],
         failure: vec![Op::Delete { from: K.into(), to: None }],
     };
-    let operations = [operation(0, 0, u64::MAX, txn, Response::Unknown), delete(1, 6, u64::MAX, Response::Unknown)];
+    let operations = [
+        operation(0, 0, u64::MAX, txn, Response::Unknown),
+        delete(1, 6, u64::MAX, Response::Unknown),
+    ];
     assert_eq!(check(&operations, &log(&[set(a()), gone()])), []);
     caught(&operations[..1], &log(&[set(a()), gone()]), "no operation deleted");
 }
@@ -171,8 +236,12 @@ fn an_unknown_txn_that_put_did_not_also_delete() {
 #[test]
 fn a_revision_that_goes_back_is_caught() {
     let late = |member| Operation { member, ..read_at(1, 40, 50, 0, true, 2, Some(a())) };
-    let mut operations =
-        vec![put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a()))), read(1, 21, 30, 3, Some(b())), late(1)];
+    let mut operations = vec![
+        put(0, 0, 10, "a", wrote(2, None)),
+        put(0, 11, 20, "b", wrote(3, Some(a()))),
+        read(1, 21, 30, 3, Some(b())),
+        late(1),
+    ];
     caught(&operations, &log(&[set(a()), set(b())]), "member 1 went back from revision 3");
     operations[3] = late(2);
     assert_eq!(check(&operations, &log(&[set(a()), set(b())])), [], "another member may be behind");
@@ -182,7 +251,11 @@ fn a_revision_that_goes_back_is_caught() {
 fn writes_in_the_wrong_order_are_caught() {
     let operations = [put(0, 0, 10, "b", wrote(3, Some(a()))), put(1, 11, 20, "a", wrote(2, None))];
     caught(&operations, &log(&[set(a()), set(b())]), "stale");
-    let unknown = [read(0, 0, 10, 3, Some(b())), put(1, 0, 5, "b", wrote(3, Some(a()))), put(2, 11, u64::MAX, "a", Response::Unknown)];
+    let unknown = [
+        read(0, 0, 10, 3, Some(b())),
+        put(1, 0, 5, "b", wrote(3, Some(a()))),
+        put(2, 11, u64::MAX, "a", Response::Unknown),
+    ];
     caught(&unknown, &log(&[set(a()), set(b())]), "stale");
 }
 
@@ -201,18 +274,31 @@ fn a_refused_write_that_happened_is_caught() {
 fn a_phantom_write_is_caught() {
     let ghost = version("ghost", 2, 2, 1);
     caught(&[], &log(&[set(ghost)]), "no operation wrote \"ghost\"");
-    caught(&[put(0, 0, 10, "a", wrote(2, None))], &log(&[set(a()), gone()]), "no operation deleted");
+    caught(
+        &[put(0, 0, 10, "a", wrote(2, None))],
+        &log(&[set(a()), gone()]),
+        "no operation deleted",
+    );
 }
 
 #[test]
 fn an_impossible_log_is_caught() {
     caught(&[], &log(&[set(a()), vec![], set(b())]), "nothing is known");
-    caught(&[], &log(&[set(a()), set(version("b", 2, 3, 1))]), "expected create 2, mod 3, version 2");
+    caught(
+        &[],
+        &log(&[set(a()), set(version("b", 2, 3, 1))]),
+        "expected create 2, mod 3, version 2",
+    );
     caught(&[], &log(&[gone()]), "a deletion of nothing");
 }
 
 fn swap(compare: Compare, answer: Response) -> Operation {
-    let call = Call::Write { plain: false, compares: vec![compare], success: vec![put_op("b")], failure: vec![Op::Get { key: K.into() }] };
+    let call = Call::Write {
+        plain: false,
+        compares: vec![compare],
+        success: vec![put_op("b")],
+        failure: vec![Op::Get { key: K.into() }],
+    };
     operation(1, 11, 20, call, answer)
 }
 
@@ -220,10 +306,15 @@ fn swap(compare: Compare, answer: Response) -> Operation {
 fn a_wrong_compare_is_caught() {
     let first = put(0, 0, 10, "a", wrote(2, None));
     let compare = |revision| Compare::ModRevision { key: K.into(), revision, believed: None };
-    let failed = Response::Wrote { revision: 2, succeeded: false, done: vec![OpResult::Got(Some(a()))] };
+    let failed =
+        Response::Wrote { revision: 2, succeeded: false, done: vec![OpResult::Got(Some(a()))] };
     let both = log(&[set(a()), set(b())]);
     caught(&[first.clone(), swap(compare(7), wrote(3, Some(a())))], &both, "should not have held");
-    caught(&[first.clone(), swap(compare(2), failed.clone())], &log(&[set(a())]), "should have held");
+    caught(
+        &[first.clone(), swap(compare(2), failed.clone())],
+        &log(&[set(a())]),
+        "should have held",
+    );
     assert_eq!(check(&[first.clone(), swap(compare(2), wrote(3, Some(a())))], &both), []);
     assert_eq!(check(&[first, swap(compare(7), failed)], &log(&[set(a())])), []);
 }
@@ -241,17 +332,30 @@ fn half_a_txn_is_caught() {
 
 #[test]
 fn compaction_responses_are_checked() {
-    let compact = |start, end, answer| operation(3, start, end, Call::Compact { revision: 3, physical: false }, answer);
+    let compact = |start, end, answer| {
+        operation(3, start, end, Call::Compact { revision: 3, physical: false }, answer)
+    };
     let write = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a())))];
-    let old = |start, answer| Operation { answer, ..read_at(1, start, start + 5, 2, false, 3, Some(a())) };
+    let old = |start, answer| Operation {
+        answer,
+        ..read_at(1, start, start + 5, 2, false, 3, Some(a()))
+    };
     let done = Response::CompactedTo { header: 3 };
     let with = |more: &[Operation]| [&write, more].concat();
     let log = log(&[set(a()), set(b())]);
-    assert_eq!(check(&with(&[compact(21, 30, done.clone()), old(31, Response::Compacted)]), &log), []);
-    let answered = old(31, Response::Read { header: 3, kvs: vec![(K.into(), a())], count: 1, more: false });
+    assert_eq!(
+        check(&with(&[compact(21, 30, done.clone()), old(31, Response::Compacted)]), &log),
+        []
+    );
+    let answered =
+        old(31, Response::Read { header: 3, kvs: vec![(K.into(), a())], count: 1, more: false });
     caught(&with(&[compact(21, 30, done), answered]), &log, "had been compacted before");
     caught(&with(&[old(31, Response::Compacted)]), &log, "nothing was compacted");
-    caught(&with(&[old(15, Response::Compacted), compact(40, u64::MAX, Response::Unknown)]), &log, "nothing was compacted");
+    caught(
+        &with(&[old(15, Response::Compacted), compact(40, u64::MAX, Response::Unknown)]),
+        &log,
+        "nothing was compacted",
+    );
 }
 
 fn event(start: u64, end: u64, act: Act, seen: Option<u32>) -> Event {
@@ -264,11 +368,31 @@ fn the_search_detects_non_linearizable_groups() {
     let set = |start, end, value, seen| event(start, end, Act::Set(0, value), seen);
     let get = |start, end, seen| event(start, end, Act::Get(0), seen);
     let judge = |events: &[Event]| linearizable(events, 10_000);
-    assert_eq!(judge(&[set(0, 10, 1, Some(2)), set(5, 15, 2, None), get(16, 20, Some(1))]), Some(true), "the first may take effect last");
-    assert_eq!(judge(&[set(0, 10, 1, None), set(11, 15, 2, Some(1)), get(16, 20, Some(1))]), Some(false), "stale");
-    assert_eq!(judge(&[set(0, u64::MAX, 1, None), get(5, 8, Some(1)), get(9, 12, None)]), Some(false), "seen, then unseen");
-    assert_eq!(judge(&[set(0, u64::MAX, 1, None), get(5, 8, None), get(9, 12, None)]), Some(true), "an unknown write may never happen");
-    assert_eq!(judge(&[set(0, u64::MAX, 1, None), get(5, 8, None), get(90, 120, Some(1))]), Some(true), "or late");
+    assert_eq!(
+        judge(&[set(0, 10, 1, Some(2)), set(5, 15, 2, None), get(16, 20, Some(1))]),
+        Some(true),
+        "the first may take effect last"
+    );
+    assert_eq!(
+        judge(&[set(0, 10, 1, None), set(11, 15, 2, Some(1)), get(16, 20, Some(1))]),
+        Some(false),
+        "stale"
+    );
+    assert_eq!(
+        judge(&[set(0, u64::MAX, 1, None), get(5, 8, Some(1)), get(9, 12, None)]),
+        Some(false),
+        "seen, then unseen"
+    );
+    assert_eq!(
+        judge(&[set(0, u64::MAX, 1, None), get(5, 8, None), get(9, 12, None)]),
+        Some(true),
+        "an unknown write may never happen"
+    );
+    assert_eq!(
+        judge(&[set(0, u64::MAX, 1, None), get(5, 8, None), get(90, 120, Some(1))]),
+        Some(true),
+        "or late"
+    );
 }
 
 #[test]
@@ -287,22 +411,44 @@ fn the_search_runs_txns_of_a_group_as_one() {
         answer: Some((true, seen.to_vec())),
         ..both.clone()
     };
-    for (seen, legal) in [([None; 3], true), ([Some(1), Some(2), None], true), ([Some(1), None, None], false)] {
+    for (seen, legal) in
+        [([None; 3], true), ([Some(1), Some(2), None], true), ([Some(1), None, None], false)]
+    {
         assert_eq!(linearizable(&[both.clone(), look(seen)], 1000), Some(legal), "{seen:?}");
     }
     let again = Event { start: 11, end: 20, ..both.clone() };
-    assert_eq!(linearizable(&[both.clone(), again], 1000), Some(false), "its condition no longer holds");
-    let clear = Event { start: 11, end: 20, conditions: vec![], success: vec![Act::Delete(0, 3)], ..both.clone() };
+    assert_eq!(
+        linearizable(&[both.clone(), again], 1000),
+        Some(false),
+        "its condition no longer holds"
+    );
+    let clear = Event {
+        start: 11,
+        end: 20,
+        conditions: vec![],
+        success: vec![Act::Delete(0, 3)],
+        ..both.clone()
+    };
     let cleared = Event { answer: Some((true, vec![Some(1), Some(2), None])), ..clear };
     assert_eq!(linearizable(&[both, cleared], 1000), Some(true));
 }
 
 #[test]
 fn the_search_reads_histories_without_revisions() {
-    let judge = |operations: &[Operation], log: &Log, owners: &[Option<usize>]| search::check_groups(operations, log, owners, 1).illegal;
+    let judge = |operations: &[Operation], log: &Log, owners: &[Option<usize>]| {
+        search::check_groups(operations, log, owners, 1).illegal
+    };
     let both = log(&[set(a()), set(b())]);
-    let honest = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, u64::MAX, "b", Response::Unknown), read(1, 21, 30, 3, Some(b()))];
+    let honest = [
+        put(0, 0, 10, "a", wrote(2, None)),
+        put(0, 11, u64::MAX, "b", Response::Unknown),
+        read(1, 21, 30, 3, Some(b())),
+    ];
     assert_eq!(judge(&honest, &both, &[Some(0), Some(1)]), Vec::<usize>::new());
-    let stale = [put(0, 0, 10, "a", wrote(2, None)), put(0, 11, 20, "b", wrote(3, Some(a()))), read(1, 21, 30, 9, Some(a()))];
+    let stale = [
+        put(0, 0, 10, "a", wrote(2, None)),
+        put(0, 11, 20, "b", wrote(3, Some(a()))),
+        read(1, 21, 30, 9, Some(a())),
+    ];
     assert_eq!(judge(&stale, &both, &[Some(0), Some(1)]), [0], "whatever the header says");
 }

@@ -1,7 +1,7 @@
 //! Workload clients. Each runs one operation at a time on a random member, and records it in the
 //! history.
 
-use crate::linearizability::history::{Response, Call, Operation};
+use crate::linearizability::history::{Call, Operation, Response};
 use crate::linearizability::perform::perform;
 use crate::linearizability::workload::Chooser;
 use rand::SeedableRng;
@@ -63,7 +63,13 @@ impl Shared {
     }
 
     /// Sends an operation to a member, and records it with its response.
-    pub async fn execute(&self, client: usize, member: usize, kv: &mut KvClient<Channel>, call: Call) -> Response {
+    pub async fn execute(
+        &self,
+        client: usize,
+        member: usize,
+        kv: &mut KvClient<Channel>,
+        call: Call,
+    ) -> Response {
         let _call = self.call().await;
         let start = self.now();
         let answer = perform(kv, &call).await;
@@ -83,13 +89,21 @@ impl Shared {
     /// newest operations.
     pub fn acknowledged_since(&self, moment: u64) -> bool {
         let history = self.history.lock().expect("no panic while held");
-        history.iter().rev().take(5000).any(|operation| operation.start > moment && operation.answer.changed())
+        history
+            .iter()
+            .rev()
+            .take(5000)
+            .any(|operation| operation.start > moment && operation.answer.changed())
     }
 
     /// The end of the first acknowledged write that began after `moment`.
     pub fn first_write_since(&self, moment: u64) -> Option<u64> {
         let history = self.history.lock().expect("no panic while held");
-        history.iter().filter(|operation| operation.start >= moment && operation.answer.changed()).map(|operation| operation.end).min()
+        history
+            .iter()
+            .filter(|operation| operation.start >= moment && operation.answer.changed())
+            .map(|operation| operation.end)
+            .min()
     }
 }
 
@@ -111,10 +125,14 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
     // Clients with a short timeout send many requests; those with a long one see the server's own
     // errors.
     let limit = Duration::from_millis(if number.is_multiple_of(3) { 8000 } else { 1500 });
-    let mut members: Vec<KvClient<Channel>> = shared.endpoints.iter().map(|url| kv(url, limit)).collect();
+    let mut members: Vec<KvClient<Channel>> =
+        shared.endpoints.iter().map(|url| kv(url, limit)).collect();
     while !shared.stopped() {
         let member = chooser.below(members.len());
-        let call = chooser.choose(shared.newest.load(Ordering::Relaxed), shared.compactable.load(Ordering::Relaxed));
+        let call = chooser.choose(
+            shared.newest.load(Ordering::Relaxed),
+            shared.compactable.load(Ordering::Relaxed),
+        );
         let answer = shared.execute(number, member, &mut members[member], call.clone()).await;
         chooser.learn(&call, &answer);
         let failed = matches!(answer, Response::Unknown | Response::Refused);

@@ -88,7 +88,9 @@ impl Response {
     /// The revision of the header, which is the member's at that time.
     pub fn header(&self) -> Option<i64> {
         match self {
-            Self::Wrote { revision: header, .. } | Self::Read { header, .. } | Self::CompactedTo { header } => Some(*header),
+            Self::Wrote { revision: header, .. }
+            | Self::Read { header, .. }
+            | Self::CompactedTo { header } => Some(*header),
             Self::Compacted | Self::Refused | Self::Unknown => None,
         }
     }
@@ -143,7 +145,8 @@ pub struct Log {
 impl Log {
     /// The changes of a revision; empty outside the log.
     pub fn at(&self, revision: i64) -> &[Change] {
-        let place = usize::try_from(revision - self.first).ok().and_then(|at| self.revisions.get(at));
+        let place =
+            usize::try_from(revision - self.first).ok().and_then(|at| self.revisions.get(at));
         place.map_or(&[], Vec::as_slice)
     }
 
@@ -157,7 +160,8 @@ impl Log {
 pub fn render(operations: &[Operation], log: &Log) -> String {
     let mut text = String::new();
     for operation in operations {
-        let end = if operation.end == u64::MAX { "never".into() } else { operation.end.to_string() };
+        let end =
+            if operation.end == u64::MAX { "never".into() } else { operation.end.to_string() };
         let _ = writeln!(
             text,
             "{:>10}..{end:<10} client {} member {} {:?} -> {:?}",

@@ -13,7 +13,7 @@ use crate::fault::world::World;
 use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::checker::Violation;
 use crate::linearizability::clients::kv;
-use crate::linearizability::lease_clients::{PREFIX, LeaseRecord};
+use crate::linearizability::lease_clients::{LeaseRecord, PREFIX};
 use crate::linearizability::watchers::WatchRecord;
 use rusd::pb::etcdserverpb::{LeaseLeasesRequest, RangeRequest};
 use std::collections::HashMap;
@@ -49,7 +49,10 @@ fn deletions(watchers: &[Vec<(u64, WatchRecord)>]) -> HashMap<&str, u64> {
     let mut deleted: HashMap<&str, u64> = HashMap::new();
     for (time, moment) in watchers.iter().flatten() {
         let WatchRecord::Events { events, .. } = moment else { continue };
-        for event in events.iter().filter(|event| event.change.now.is_none() && event.change.key.starts_with(PREFIX)) {
+        for event in events
+            .iter()
+            .filter(|event| event.change.now.is_none() && event.change.key.starts_with(PREFIX))
+        {
             let first = deleted.entry(event.change.key.as_str()).or_insert(*time);
             *first = (*first).min(*time);
         }
@@ -69,7 +72,10 @@ pub async fn wait_all_expired(world: &World, violations: &mut Vec<String>) {
                 break;
             }
             if Instant::now() > deadline {
-                violations.push(format!("member {member} still has (leases, keys of leases) after {TEST_TIMEOUT:?} in peace: {left:?}"));
+                violations.push(format!(
+                    "member {member} still has (leases, keys of leases) after {TEST_TIMEOUT:?} \
+                     in peace: {left:?}"
+                ));
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -78,8 +84,23 @@ pub async fn wait_all_expired(world: &World, violations: &mut Vec<String>) {
 }
 
 async fn left(world: &World, member: usize, url: &str) -> Result<(usize, i64), String> {
-    let request = RangeRequest { key: PREFIX.into(), range_end: "lease0".into(), count_only: true, ..Default::default() };
-    let keys = kv(url, REQUEST_TIMEOUT).range(request).await.map_err(|status| status.to_string())?.into_inner().count;
-    let leases = world.client(member, REQUEST_TIMEOUT).lease.lease_leases(LeaseLeasesRequest {}).await.map_err(|status| status.to_string())?;
+    let request = RangeRequest {
+        key: PREFIX.into(),
+        range_end: "lease0".into(),
+        count_only: true,
+        ..Default::default()
+    };
+    let keys = kv(url, REQUEST_TIMEOUT)
+        .range(request)
+        .await
+        .map_err(|status| status.to_string())?
+        .into_inner()
+        .count;
+    let leases = world
+        .client(member, REQUEST_TIMEOUT)
+        .lease
+        .lease_leases(LeaseLeasesRequest {})
+        .await
+        .map_err(|status| status.to_string())?;
     Ok((leases.into_inner().leases.len(), keys))
 }

@@ -10,7 +10,9 @@ use crate::linearizability::clients::{Shared, channel, kv};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd::pb::etcdserverpb::lease_client::LeaseClient;
-use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
+use rusd::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::Status;
@@ -132,7 +134,9 @@ impl Tenant {
 
     fn note(&self, tenancy: &mut LeaseRecord, asked: u64, observed: LeaseStatus) {
         match observed {
-            LeaseStatus::Alive(ttl) => tenancy.promises.push((asked, asked + u64::try_from(ttl).expect("a TTL is positive") * 1_000_000)),
+            LeaseStatus::Alive(ttl) => tenancy
+                .promises
+                .push((asked, asked + u64::try_from(ttl).expect("a TTL is positive") * 1_000_000)),
             LeaseStatus::Gone => tenancy.gone = tenancy.gone.or(Some(self.shared.now())),
             LeaseStatus::Unknown => {}
         }
@@ -140,11 +144,20 @@ impl Tenant {
 
     async fn attach(&mut self, tenancy: &mut LeaseRecord) {
         let _call = self.shared.call().await;
-        let request = PutRequest { key: tenancy.key.clone().into(), value: "here".into(), lease: tenancy.id, ..Default::default() };
+        let request = PutRequest {
+            key: tenancy.key.clone().into(),
+            value: "here".into(),
+            lease: tenancy.id,
+            ..Default::default()
+        };
         let member = self.random_member();
         match kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).put(request).await {
-            Ok(response) => tenancy.attached = response.into_inner().header.map(|header| header.revision),
-            Err(status) if status.message() == NOT_FOUND => self.note(tenancy, 0, LeaseStatus::Gone),
+            Ok(response) => {
+                tenancy.attached = response.into_inner().header.map(|header| header.revision)
+            }
+            Err(status) if status.message() == NOT_FOUND => {
+                self.note(tenancy, 0, LeaseStatus::Gone)
+            }
             Err(_) => {}
         }
     }
@@ -158,7 +171,9 @@ impl Tenant {
             responses.message().await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-            Ok(Ok::<_, Status>(Some(response))) if response.ttl > 0 => LeaseStatus::Alive(response.ttl),
+            Ok(Ok::<_, Status>(Some(response))) if response.ttl > 0 => {
+                LeaseStatus::Alive(response.ttl)
+            }
             Ok(Ok(Some(_))) => LeaseStatus::Gone,
             _ => LeaseStatus::Unknown,
         }
@@ -169,10 +184,14 @@ impl Tenant {
         let _call = self.shared.call().await;
         let member = self.random_member();
         let request = RangeRequest { key: tenancy.key.clone().into(), ..Default::default() };
-        let Ok(response) = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).range(request).await else { return };
+        let Ok(response) = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).range(request).await
+        else {
+            return;
+        };
         let response = response.into_inner();
         if response.kvs.iter().any(|kv| kv.lease == tenancy.id) {
-            tenancy.orphaned_key = Some((self.shared.now(), response.header.map_or(0, |header| header.revision)));
+            tenancy.orphaned_key =
+                Some((self.shared.now(), response.header.map_or(0, |header| header.revision)));
         }
     }
 }

@@ -19,7 +19,10 @@ const SNAPSHOTS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries
 const UNCHECKED: [&str; 1] = ["--strict-reconfig-check=false"];
 
 fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
-    std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+    std::env::var(name)
+        .ok()
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
 fn seed() -> u64 {
@@ -27,12 +30,23 @@ fn seed() -> u64 {
 }
 
 /// Runs one cluster for this long, and reports what happened.
-fn run(spec: Spec, load: Load, time: Duration, choose: impl Fn(&World) -> Vec<Kind> + Send + Sync) -> Report {
+fn run(
+    spec: Spec,
+    load: Load,
+    time: Duration,
+    choose: impl Fn(&World) -> Vec<Kind> + Send + Sync,
+) -> Report {
     run_large(spec, load, 0, time, choose)
 }
 
 /// Does the same with a large number of keys from the beginning.
-fn run_large(spec: Spec, load: Load, keys: usize, time: Duration, choose: impl Fn(&World) -> Vec<Kind> + Send + Sync) -> Report {
+fn run_large(
+    spec: Spec,
+    load: Load,
+    keys: usize,
+    time: Duration,
+    choose: impl Fn(&World) -> Vec<Kind> + Send + Sync,
+) -> Report {
     let report = Mutex::new(Report::default());
     let seed = spec.seed;
     with_world(spec, |mut world| {
@@ -57,19 +71,27 @@ const LOAD: Load = Load { clients: 9, value_bytes_max: 0, tenants: 3 };
 
 #[test]
 fn a_cluster_under_everything_is_linearizable() {
-    run(Spec::new(3, seed()).network().shim(), LOAD, Duration::from_secs(20), possible).assert_clean();
+    run(Spec::new(3, seed()).network().shim(), LOAD, Duration::from_secs(20), possible)
+        .assert_clean();
 }
 
 #[test]
 fn a_cluster_that_lives_on_snapshots_is_linearizable() {
     let load = Load { value_bytes_max: 20_000, ..LOAD };
-    run(Spec::new(3, seed()).flags(&SNAPSHOTS).network().shim(), load, Duration::from_secs(15), possible).assert_clean();
+    run(
+        Spec::new(3, seed()).flags(&SNAPSHOTS).network().shim(),
+        load,
+        Duration::from_secs(15),
+        possible,
+    )
+    .assert_clean();
 }
 
 #[test]
 fn a_cluster_with_tens_of_thousands_of_keys_is_linearizable() {
     let load = Load { clients: 4, value_bytes_max: 0, tenants: 1 };
-    run_large(Spec::new(3, seed()).network(), load, 20_000, Duration::from_secs(15), possible).assert_clean();
+    run_large(Spec::new(3, seed()).network(), load, 20_000, Duration::from_secs(15), possible)
+        .assert_clean();
 }
 
 /// All possible kinds of faults, with changes of the membership more often than the others.
@@ -87,7 +109,8 @@ fn a_cluster_whose_members_come_and_go_is_linearizable() {
 
 #[test]
 fn five_members_on_disks_that_lose_power_are_linearizable() {
-    run(Spec::new(5, seed()).network().disks(400), LOAD, Duration::from_secs(15), possible).assert_clean();
+    run(Spec::new(5, seed()).network().disks(400), LOAD, Duration::from_secs(15), possible)
+        .assert_clean();
 }
 
 /// `make fault`: tests one cluster after the other. Each has a seed that repeats it alone.
@@ -132,7 +155,11 @@ fn run_drawn(seed: u64, time: Duration) -> Report {
         }
     }
     let value_bytes_max = if random.random_bool(0.3) { 30_000 } else { 0 };
-    let load = Load { clients: random.random_range(4..16), value_bytes_max, tenants: random.random_range(0..6) };
+    let load = Load {
+        clients: random.random_range(4..16),
+        value_bytes_max,
+        tenants: random.random_range(0..6),
+    };
     let keys = if random.random_bool(0.4) { random.random_range(10_000..100_000) } else { 0 };
     run_large(spec, load, keys, time, if changes { changing } else { possible })
 }

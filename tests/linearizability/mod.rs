@@ -17,12 +17,14 @@
 //!
 //! `FAULT_SEED` repeats the choices of a run, as far as real processes allow (`make fault SEED=`).
 
-mod checker_tests;
+pub mod bulk;
 pub mod checker;
+mod checker_tests;
 pub mod clients;
 pub mod history;
-mod lease_checker_tests;
 pub mod lease_checker;
+mod lease_checker_tests;
+pub mod lease_clients;
 mod mixture;
 pub mod model;
 pub mod order;
@@ -30,11 +32,9 @@ pub mod owners;
 pub mod perform;
 pub mod search;
 pub mod settle;
-pub mod bulk;
-pub mod lease_clients;
 pub mod trial;
-mod watch_checker_tests;
 pub mod watch_checker;
+mod watch_checker_tests;
 pub mod watchers;
 pub mod wire;
 pub mod workload;

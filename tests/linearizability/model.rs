@@ -1,7 +1,7 @@
 //! The sequential model of a correct store: the whole specification that histories are checked
 //! against.
 
-use crate::linearizability::history::{Change, Compare, OpResult, Op, Version};
+use crate::linearizability::history::{Change, Compare, Op, OpResult, Version};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -22,14 +22,22 @@ pub struct Outcome {
 /// Whether a condition is true.
 pub fn holds(state: &State, compare: &Compare) -> bool {
     match compare {
-        Compare::ModRevision { key, revision, .. } => state.get(key).map_or(0, |version| version.mod_revision) == *revision,
-        Compare::Value { key, value } => state.get(key).is_some_and(|version| version.value == *value),
+        Compare::ModRevision { key, revision, .. } => {
+            state.get(key).map_or(0, |version| version.mod_revision) == *revision
+        }
+        Compare::Value { key, value } => {
+            state.get(key).is_some_and(|version| version.value == *value)
+        }
         Compare::Exists { key, exists } => state.contains_key(key) == *exists,
     }
 }
 
 /// The keys in `from..to`, or `from` alone.
-pub fn within<'a>(state: &'a State, from: &str, to: Option<&str>) -> impl Iterator<Item = (&'a String, &'a Version)> {
+pub fn within<'a>(
+    state: &'a State,
+    from: &str,
+    to: Option<&str>,
+) -> impl Iterator<Item = (&'a String, &'a Version)> {
     let to = to.map_or_else(|| format!("{from}\0"), String::from).max(from.into());
     state.range::<str, _>((Bound::Included(from), Bound::Excluded(to.as_str())))
 }
@@ -52,17 +60,28 @@ impl Changed<'_> {
     }
 
     fn within(&self, from: &str, to: Option<&str>) -> Vec<(String, Version)> {
-        let untouched = within(self.before, from, to).filter(|(key, _)| !self.now.contains_key(*key));
-        let touched = self.now.iter().filter(|(key, _)| to.map_or(*key == from, |to| (from..to).contains(&key.as_str())));
+        let untouched =
+            within(self.before, from, to).filter(|(key, _)| !self.now.contains_key(*key));
+        let touched = self
+            .now
+            .iter()
+            .filter(|(key, _)| to.map_or(*key == from, |to| (from..to).contains(&key.as_str())));
         let touched = touched.filter_map(|(key, version)| Some((key, version.as_ref()?)));
-        let mut all: Vec<_> = untouched.chain(touched).map(|(key, version)| (key.clone(), version.clone())).collect();
+        let mut all: Vec<_> =
+            untouched.chain(touched).map(|(key, version)| (key.clone(), version.clone())).collect();
         all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         all
     }
 }
 
 /// Runs a transaction. If it changes anything, the new revision is `revision`.
-pub fn run(state: &State, revision: i64, compares: &[Compare], success: &[Op], failure: &[Op]) -> Outcome {
+pub fn run(
+    state: &State,
+    revision: i64,
+    compares: &[Compare],
+    success: &[Op],
+    failure: &[Op],
+) -> Outcome {
     let succeeded = compares.iter().all(|compare| holds(state, compare));
     let mut state = Changed { before: state, now: BTreeMap::new() };
     let (mut done, mut changes) = (Vec::new(), Vec::new());
@@ -100,10 +119,18 @@ fn put(before: Option<&Version>, value: &str, revision: i64) -> Version {
 
 /// The result of a range: the keys up to the limit (0 = all), the number of keys in the range, and
 /// whether any were left out.
-pub fn range(state: &State, from: &str, to: &str, limit: i64) -> (Vec<(String, Version)>, i64, bool) {
+pub fn range(
+    state: &State,
+    from: &str,
+    to: &str,
+    limit: i64,
+) -> (Vec<(String, Version)>, i64, bool) {
     let count = within(state, from, Some(to)).count();
     let limit = if limit > 0 { usize::try_from(limit).unwrap_or(usize::MAX) } else { usize::MAX };
-    let kvs: Vec<_> = within(state, from, Some(to)).take(limit).map(|(key, version)| (key.clone(), version.clone())).collect();
+    let kvs: Vec<_> = within(state, from, Some(to))
+        .take(limit)
+        .map(|(key, version)| (key.clone(), version.clone()))
+        .collect();
     let more = kvs.len() < count;
     (kvs, i64::try_from(count).expect("few keys"), more)
 }

@@ -1,12 +1,17 @@
 //! Checks the order of revisions against real time.
 
 use crate::linearizability::checker::Violation;
-use crate::linearizability::history::{Response, Call, Log, Operation};
+use crate::linearizability::history::{Call, Log, Operation, Response};
 use std::collections::BTreeMap;
 
 /// Checks three rules: an operation that ended before another began is ordered first; no response
 /// reflects a change that was requested later; and no member goes back to an older revision.
-pub fn check(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+pub fn check(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     check_freshness(operations, log, owners, violations);
     check_no_future(operations, log, owners, violations);
     check_members(operations, violations);
@@ -25,17 +30,31 @@ fn limit(operation: &Operation) -> Option<i64> {
     }
 }
 
-fn check_freshness(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+fn check_freshness(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     let numbered = || operations.iter().enumerate();
-    let ends: Timeline = numbered().filter_map(|(at, operation)| Some((operation.end, operation.answer.header()?, at))).collect();
-    let mut starts: Timeline = numbered().filter_map(|(at, operation)| Some((operation.start, limit(operation)?, at))).collect();
-    for (revision, at) in (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at))) {
+    let ends: Timeline = numbered()
+        .filter_map(|(at, operation)| Some((operation.end, operation.answer.header()?, at)))
+        .collect();
+    let mut starts: Timeline = numbered()
+        .filter_map(|(at, operation)| Some((operation.start, limit(operation)?, at)))
+        .collect();
+    for (revision, at) in
+        (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
+    {
         if operations[at].answer == Response::Unknown {
             starts.push((operations[at].start, revision - 1, at));
         }
     }
     for (at, newest, before) in overtaken(ends, starts) {
-        violations.push(Violation(format!("stale: {:?} began after {:?} had seen {newest}", operations[at], operations[before])));
+        violations.push(Violation(format!(
+            "stale: {:?} began after {:?} had seen {newest}",
+            operations[at], operations[before]
+        )));
     }
 }
 
@@ -58,7 +77,12 @@ fn overtaken(mut ends: Timeline, mut starts: Timeline) -> Vec<(usize, i64, usize
     found
 }
 
-fn check_no_future(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+fn check_no_future(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     // latest_start[i] is the latest start of all operations that made the first i revisions.
     let mut latest_start = vec![0u64];
     for owner in owners {
@@ -69,7 +93,8 @@ fn check_no_future(operations: &[Operation], log: &Log, owners: &[Option<usize>]
         let Some(revision) = operation.answer.header() else { continue };
         let upto = usize::try_from(revision - log.first + 1).unwrap_or(0).min(owners.len());
         if operation.end < latest_start[upto] {
-            violations.push(Violation(format!("saw a write that began after it ended: {operation:?}")));
+            violations
+                .push(Violation(format!("saw a write that began after it ended: {operation:?}")));
         }
     }
 }
@@ -88,7 +113,9 @@ fn check_members(operations: &[Operation], violations: &mut Vec<Violation>) {
     for (member, (ends, starts)) in timelines {
         for (at, newest, before) in overtaken(ends, starts) {
             let (this, that) = (&operations[at], &operations[before]);
-            violations.push(Violation(format!("member {member} went back from revision {newest}: {this:?} after {that:?}")));
+            violations.push(Violation(format!(
+                "member {member} went back from revision {newest}: {this:?} after {that:?}"
+            )));
         }
     }
 }

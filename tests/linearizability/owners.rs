@@ -2,27 +2,34 @@
 //! its operation. A deletion is found by its acknowledged revision. The remaining changes can only
 //! be deletions of unknown outcome, each of which happens at most once.
 
-use crate::linearizability::checker::{PREFIX, Violation};
-use crate::linearizability::history::{Response, Call, Change, Log, Op, Operation};
-use crate::linearizability::model::{self, State};
 use crate::linearizability::bulk;
+use crate::linearizability::checker::{PREFIX, Violation};
+use crate::linearizability::history::{Call, Change, Log, Op, Operation, Response};
+use crate::linearizability::model::{self, State};
 use std::collections::{HashMap, HashSet};
 
 /// For each revision of the log, the operation that made it; `None` if it wasn't one of the
 /// clients' operations.
-pub fn find(operations: &[Operation], log: &Log, violations: &mut Vec<Violation>) -> Vec<Option<usize>> {
+pub fn find(
+    operations: &[Operation],
+    log: &Log,
+    violations: &mut Vec<Violation>,
+) -> Vec<Option<usize>> {
     let writers = writers(operations);
     let acknowledged = acknowledged(operations, violations);
     let mut owners: Vec<Option<usize>> = vec![None; log.revisions.len()];
     let mut orphans = Vec::new();
     for (place, (revision, changes)) in (log.first..).zip(&log.revisions).enumerate() {
-        if !changes.iter().any(|change| [PREFIX, bulk::PREFIX].iter().any(|prefix| change.key.starts_with(prefix))) {
+        if !changes.iter().any(|change| {
+            [PREFIX, bulk::PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
+        }) {
             continue;
         }
         match owner_of(changes, revision, &writers, &acknowledged) {
             Owner::One(at) => owners[place] = Some(at),
             Owner::Deletion => orphans.push(place),
-            Owner::Phantom(what) => violations.push(Violation(format!("no operation wrote {what} at {revision}: {changes:?}"))),
+            Owner::Phantom(what) => violations
+                .push(Violation(format!("no operation wrote {what} at {revision}: {changes:?}"))),
         }
     }
     match_deletions(operations, log, &orphans, &mut owners, violations);
@@ -56,16 +63,26 @@ fn writers(operations: &[Operation]) -> HashMap<&str, usize> {
 /// The operation of each acknowledged revision.
 fn acknowledged(operations: &[Operation], violations: &mut Vec<Violation>) -> HashMap<i64, usize> {
     let mut acknowledged: HashMap<i64, usize> = HashMap::new();
-    for (at, operation) in operations.iter().enumerate().filter(|(_, operation)| operation.answer.changed()) {
+    for (at, operation) in
+        operations.iter().enumerate().filter(|(_, operation)| operation.answer.changed())
+    {
         let Some(revision) = operation.answer.header() else { continue };
         if let Some(other) = acknowledged.insert(revision, at) {
-            violations.push(Violation(format!("revision {revision} acknowledged twice: {:?} and {operation:?}", operations[other])));
+            violations.push(Violation(format!(
+                "revision {revision} acknowledged twice: {:?} and {operation:?}",
+                operations[other]
+            )));
         }
     }
     acknowledged
 }
 
-fn owner_of(changes: &[Change], revision: i64, writers: &HashMap<&str, usize>, acknowledged: &HashMap<i64, usize>) -> Owner {
+fn owner_of(
+    changes: &[Change],
+    revision: i64,
+    writers: &HashMap<&str, usize>,
+    acknowledged: &HashMap<i64, usize>,
+) -> Owner {
     let put = changes.iter().find_map(|change| change.now.as_ref());
     match put {
         Some(version) => match writers.get(version.value.as_str()) {
@@ -79,15 +96,23 @@ fn owner_of(changes: &[Change], revision: i64, writers: &HashMap<&str, usize>, a
 /// Matches each unacknowledged deletion in the log to a distinct operation of unknown outcome, by
 /// augmenting paths, since there are few of both. An operation that began after the revision was
 /// observed can't have made it.
-fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owners: &mut [Option<usize>], violations: &mut Vec<Violation>) {
+fn match_deletions(
+    operations: &[Operation],
+    log: &Log,
+    orphans: &[usize],
+    owners: &mut [Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     let matched: HashSet<usize> = owners.iter().flatten().copied().collect();
-    let unknown = (0..operations.len()).filter(|at| operations[*at].answer == Response::Unknown && !matched.contains(at));
+    let unknown = (0..operations.len())
+        .filter(|at| operations[*at].answer == Response::Unknown && !matched.contains(at));
     let unknown: Vec<usize> = unknown.collect();
     let seen_before = seen_before(operations, &unknown);
     let candidates: Vec<Vec<usize>> = with_states(log, orphans, |place, revision, state| {
         let fits = |at: &usize| {
             seen_before[at] < revision
-                && changes_of(&operations[*at], state, revision).is_some_and(|changes| changes == log.revisions[place])
+                && changes_of(&operations[*at], state, revision)
+                    .is_some_and(|changes| changes == log.revisions[place])
         };
         unknown.iter().copied().filter(fits).collect()
     });
@@ -95,7 +120,10 @@ fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owner
     for (number, orphan) in orphans.iter().enumerate() {
         if !place(number, &candidates, &mut taken, &mut Vec::new()) {
             let revision = log.first + i64::try_from(*orphan).expect("a run is short");
-            violations.push(Violation(format!("no operation deleted {:?} at {revision}", log.revisions[*orphan])));
+            violations.push(Violation(format!(
+                "no operation deleted {:?} at {revision}",
+                log.revisions[*orphan]
+            )));
         }
     }
     for (at, number) in taken {
@@ -105,18 +133,28 @@ fn match_deletions(operations: &[Operation], log: &Log, orphans: &[usize], owner
 
 /// For each of these operations, the newest revision that any client had seen when it began.
 fn seen_before(operations: &[Operation], of: &[usize]) -> HashMap<usize, i64> {
-    let mut ends: Vec<(u64, i64)> = operations.iter().filter_map(|operation| Some((operation.end, operation.answer.header()?))).collect();
+    let mut ends: Vec<(u64, i64)> = operations
+        .iter()
+        .filter_map(|operation| Some((operation.end, operation.answer.header()?)))
+        .collect();
     ends.sort_unstable();
     let mut newest = 0;
     for end in &mut ends {
         newest = newest.max(end.1);
         end.1 = newest;
     }
-    let before = |start: u64| ends.partition_point(|end| end.0 < start).checked_sub(1).map_or(0, |last| ends[last].1);
+    let before = |start: u64| {
+        ends.partition_point(|end| end.0 < start).checked_sub(1).map_or(0, |last| ends[last].1)
+    };
     of.iter().map(|at| (*at, before(operations[*at].start))).collect()
 }
 
-fn place(number: usize, candidates: &[Vec<usize>], taken: &mut HashMap<usize, usize>, tried: &mut Vec<usize>) -> bool {
+fn place(
+    number: usize,
+    candidates: &[Vec<usize>],
+    taken: &mut HashMap<usize, usize>,
+    tried: &mut Vec<usize>,
+) -> bool {
     for at in &candidates[number] {
         if tried.contains(at) {
             continue;
@@ -136,13 +174,19 @@ fn place(number: usize, candidates: &[Vec<usize>], taken: &mut HashMap<usize, us
 
 /// Passes the revision at each of these log indexes to `see`, with the state before it. The indexes
 /// must ascend.
-fn with_states<T>(log: &Log, places: &[usize], mut see: impl FnMut(usize, i64, &State) -> T) -> Vec<T> {
+fn with_states<T>(
+    log: &Log,
+    places: &[usize],
+    mut see: impl FnMut(usize, i64, &State) -> T,
+) -> Vec<T> {
     let mut state = State::new();
     let mut applied = 0;
     places
         .iter()
         .map(|place| {
-            log.revisions[applied..*place].iter().for_each(|changes| model::advance(&mut state, changes));
+            log.revisions[applied..*place]
+                .iter()
+                .for_each(|changes| model::advance(&mut state, changes));
             applied = *place;
             see(*place, log.first + i64::try_from(*place).expect("a run is short"), &state)
         })
@@ -156,31 +200,51 @@ fn changes_of(operation: &Operation, state: &State, revision: i64) -> Option<Vec
 
 /// Checks that an operation changed the store at most once, at the revision in its response, and
 /// not at all if its response reports no change.
-fn check_once(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+fn check_once(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     let mut seen: HashMap<usize, i64> = HashMap::new();
-    for (revision, at) in (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at))) {
+    for (revision, at) in
+        (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
+    {
         let operation = &operations[at];
         if let Some(earlier) = seen.insert(at, revision) {
-            violations.push(Violation(format!("took effect twice, at {earlier} and {revision}: {operation:?}")));
+            violations.push(Violation(format!(
+                "took effect twice, at {earlier} and {revision}: {operation:?}"
+            )));
         }
         let consistent = match &operation.answer {
             Response::Unknown => true,
             answer => answer.changed() && answer.header() == Some(revision),
         };
         if !consistent {
-            violations.push(Violation(format!("took effect at {revision}, but was answered otherwise: {operation:?}")));
+            violations.push(Violation(format!(
+                "took effect at {revision}, but was answered otherwise: {operation:?}"
+            )));
         }
     }
 }
 
 /// Checks that every operation that took effect did so atomically.
-fn check_atomic(operations: &[Operation], log: &Log, owners: &[Option<usize>], violations: &mut Vec<Violation>) {
+fn check_atomic(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    violations: &mut Vec<Violation>,
+) {
     let places: Vec<usize> = (0..owners.len()).filter(|place| owners[*place].is_some()).collect();
     let bad = with_states(log, &places, |place, revision, state| {
         let operation = &operations[owners[place]?];
         let expected = changes_of(operation, state, revision).unwrap_or_default();
-        (expected != log.revisions[place])
-            .then(|| Violation(format!("changed {:?} at {revision}, not {expected:?}: {operation:?}", log.revisions[place])))
+        (expected != log.revisions[place]).then(|| {
+            Violation(format!(
+                "changed {:?} at {revision}, not {expected:?}: {operation:?}",
+                log.revisions[place]
+            ))
+        })
     });
     violations.extend(bad.into_iter().flatten());
 }

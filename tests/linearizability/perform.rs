@@ -1,9 +1,10 @@
 //! Sends an operation to a member, and converts the result for the history.
 
-use crate::linearizability::history::{Response, Call, Compare, OpResult, Op, Version};
+use crate::linearizability::history::{Call, Compare, Op, OpResult, Response, Version};
 use rusd::pb::etcdserverpb::kv_client::KvClient;
 use rusd::pb::etcdserverpb::{
-    self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
+    self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, compare, request_op, response_op,
 };
 use rusd::pb::mvccpb::KeyValue;
 use tonic::transport::Channel;
@@ -14,8 +15,12 @@ use tonic::{Code, Status};
 pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Response {
     let result = match call {
         Call::Write { plain: true, success, .. } => plain(member, &success[0]).await,
-        Call::Write { compares, success, failure, .. } => txn(member, compares, success, failure).await,
-        Call::Range { from, to, revision, serializable, limit } => range(member, from, to, *revision, *serializable, *limit).await,
+        Call::Write { compares, success, failure, .. } => {
+            txn(member, compares, success, failure).await
+        }
+        Call::Range { from, to, revision, serializable, limit } => {
+            range(member, from, to, *revision, *serializable, *limit).await
+        }
         Call::Compact { revision, physical } => compact(member, *revision, *physical).await,
     };
     result.unwrap_or_else(|status| failed(call, &status))
@@ -32,10 +37,16 @@ fn failed(call: &Call, status: &Status) -> Response {
 /// Whether an error guarantees that nothing happened. All other errors leave the fate
 /// of a write open.
 fn never_tried(status: &Status) -> bool {
-    let refused = [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::ResourceExhausted];
+    let refused = [
+        Code::InvalidArgument,
+        Code::OutOfRange,
+        Code::FailedPrecondition,
+        Code::ResourceExhausted,
+    ];
     // The server returns exactly this deadline message if it found no leader to take the request.
     // The client's own timeout has another message.
-    let messages = ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
+    let messages =
+        ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
     refused.contains(&status.code()) || messages.contains(&status.message())
 }
 
@@ -46,7 +57,8 @@ async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Stat
             (header(response.header), OpResult::Put(response.prev_kv.map(version)))
         }
         Op::Delete { from, to } => {
-            let response = member.delete_range(delete_request(from, to.as_deref())).await?.into_inner();
+            let response =
+                member.delete_range(delete_request(from, to.as_deref())).await?.into_inner();
             (header(response.header), deleted(op, response))
         }
         Op::Clear { from, to } => {
@@ -58,7 +70,12 @@ async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Stat
     Ok(Response::Wrote { revision, succeeded: true, done: vec![done] })
 }
 
-async fn txn(member: &mut KvClient<Channel>, compares: &[Compare], success: &[Op], failure: &[Op]) -> Result<Response, Status> {
+async fn txn(
+    member: &mut KvClient<Channel>,
+    compares: &[Compare],
+    success: &[Op],
+    failure: &[Op],
+) -> Result<Response, Status> {
     let request = TxnRequest {
         compare: compares.iter().map(condition).collect(),
         success: success.iter().map(operation).collect(),
@@ -67,7 +84,11 @@ async fn txn(member: &mut KvClient<Channel>, compares: &[Compare], success: &[Op
     let response = member.txn(request).await?.into_inner();
     let branch = if response.succeeded { success } else { failure };
     assert_eq!(branch.len(), response.responses.len(), "every operation is answered");
-    let done = branch.iter().zip(response.responses).map(|(op, answer)| outcome(op, answer.response)).collect();
+    let done = branch
+        .iter()
+        .zip(response.responses)
+        .map(|(op, answer)| outcome(op, answer.response))
+        .collect();
     Ok(Response::Wrote { revision: header(response.header), succeeded: response.succeeded, done })
 }
 
@@ -80,19 +101,40 @@ async fn range(
     limit: i64,
 ) -> Result<Response, Status> {
     let range_end = to.to_string().into();
-    let request = RangeRequest { key: from.to_string().into(), range_end, revision, serializable, limit, ..Default::default() };
+    let request = RangeRequest {
+        key: from.to_string().into(),
+        range_end,
+        revision,
+        serializable,
+        limit,
+        ..Default::default()
+    };
     let response = member.range(request).await?.into_inner();
     let header = header(response.header);
-    Ok(Response::Read { header, kvs: response.kvs.into_iter().map(pair).collect(), count: response.count, more: response.more })
+    Ok(Response::Read {
+        header,
+        kvs: response.kvs.into_iter().map(pair).collect(),
+        count: response.count,
+        more: response.more,
+    })
 }
 
-async fn compact(member: &mut KvClient<Channel>, revision: i64, physical: bool) -> Result<Response, Status> {
+async fn compact(
+    member: &mut KvClient<Channel>,
+    revision: i64,
+    physical: bool,
+) -> Result<Response, Status> {
     let response = member.compact(CompactionRequest { revision, physical }).await?.into_inner();
     Ok(Response::CompactedTo { header: header(response.header) })
 }
 
 fn put_request(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_string().into(), value: value.to_string().into(), prev_kv: true, ..Default::default() }
+    PutRequest {
+        key: key.to_string().into(),
+        value: value.to_string().into(),
+        prev_kv: true,
+        ..Default::default()
+    }
 }
 
 fn delete_request(from: &str, to: Option<&str>) -> DeleteRangeRequest {
@@ -108,9 +150,16 @@ fn operation(op: &Op) -> RequestOp {
     RequestOp {
         request: Some(match op {
             Op::Put { key, value } => request_op::Request::RequestPut(put_request(key, value)),
-            Op::Delete { from, to } => request_op::Request::RequestDeleteRange(delete_request(from, to.as_deref())),
-            Op::Clear { from, to } => request_op::Request::RequestDeleteRange(clear_request(from, to)),
-            Op::Get { key } => request_op::Request::RequestRange(RangeRequest { key: key.clone().into(), ..Default::default() }),
+            Op::Delete { from, to } => {
+                request_op::Request::RequestDeleteRange(delete_request(from, to.as_deref()))
+            }
+            Op::Clear { from, to } => {
+                request_op::Request::RequestDeleteRange(clear_request(from, to))
+            }
+            Op::Get { key } => request_op::Request::RequestRange(RangeRequest {
+                key: key.clone().into(),
+                ..Default::default()
+            }),
         }),
     }
 }
@@ -118,22 +167,37 @@ fn operation(op: &Op) -> RequestOp {
 fn condition(wanted: &Compare) -> pb::Compare {
     use compare::{CompareResult, CompareTarget, TargetUnion};
     let (key, result, target, target_union) = match wanted {
-        Compare::ModRevision { key, revision, .. } => (key, CompareResult::Equal, CompareTarget::Mod, TargetUnion::ModRevision(*revision)),
-        Compare::Value { key, value } => (key, CompareResult::Equal, CompareTarget::Value, TargetUnion::Value(value.clone().into())),
+        Compare::ModRevision { key, revision, .. } => {
+            (key, CompareResult::Equal, CompareTarget::Mod, TargetUnion::ModRevision(*revision))
+        }
+        Compare::Value { key, value } => (
+            key,
+            CompareResult::Equal,
+            CompareTarget::Value,
+            TargetUnion::Value(value.clone().into()),
+        ),
         Compare::Exists { key, exists } => {
             let result = if *exists { CompareResult::NotEqual } else { CompareResult::Equal };
             (key, result, CompareTarget::Version, TargetUnion::Version(0))
         }
     };
     let key = key.clone().into();
-    pb::Compare { result: result as i32, target: target as i32, key, target_union: Some(target_union), ..Default::default() }
+    pb::Compare {
+        result: result as i32,
+        target: target as i32,
+        key,
+        target_union: Some(target_union),
+        ..Default::default()
+    }
 }
 
 fn outcome(op: &Op, response: Option<response_op::Response>) -> OpResult {
     match response {
         Some(response_op::Response::ResponsePut(put)) => OpResult::Put(put.prev_kv.map(version)),
         Some(response_op::Response::ResponseDeleteRange(delete)) => deleted(op, delete),
-        Some(response_op::Response::ResponseRange(range)) => OpResult::Got(range.kvs.into_iter().next().map(version)),
+        Some(response_op::Response::ResponseRange(range)) => {
+            OpResult::Got(range.kvs.into_iter().next().map(version))
+        }
         other => panic!("no answer to an operation of a txn, but {other:?}"),
     }
 }

@@ -6,7 +6,7 @@
 //! groups is treated as one read of each; the revision-based checker covers what this misses.
 
 use crate::linearizability::checker::PREFIX;
-use crate::linearizability::history::{Response, Call, Compare, OpResult, Log, Op, Operation};
+use crate::linearizability::history::{Call, Compare, Log, Op, OpResult, Operation, Response};
 use std::collections::{HashMap, HashSet};
 
 /// Number of keys in a group.
@@ -76,7 +76,10 @@ impl Event {
     /// The state after the operation, if the operation can have happened in this state.
     fn step(&self, state: &State) -> Option<State> {
         let (after, succeeded, seen) = self.run(state);
-        self.answer.as_ref().is_none_or(|answer| answer.0 == succeeded && answer.1 == seen).then_some(after)
+        self.answer
+            .as_ref()
+            .is_none_or(|answer| answer.0 == succeeded && answer.1 == seen)
+            .then_some(after)
     }
 }
 
@@ -150,7 +153,12 @@ pub struct SearchResult {
 /// Checks each group of a history. From `owners`, the operations that made each revision, it takes
 /// only which writes of unknown outcome never happened, and by when the others must have. Otherwise
 /// the search space would be too large.
-pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>], groups: usize) -> SearchResult {
+pub fn check_groups(
+    operations: &[Operation],
+    log: &Log,
+    owners: &[Option<usize>],
+    groups: usize,
+) -> SearchResult {
     let ends = ends(operations, log, owners);
     let mut result = SearchResult::default();
     for group in 0..groups {
@@ -158,7 +166,9 @@ pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>
         let events: Vec<Event> = operations
             .iter()
             .zip(&ends)
-            .filter_map(|(operation, end)| Some(Event { end: (*end)?, ..event(operation, group, &mut values)? }))
+            .filter_map(|(operation, end)| {
+                Some(Event { end: (*end)?, ..event(operation, group, &mut values)? })
+            })
             .collect();
         match linearizable(&events, MAX_STEPS) {
             Some(true) => {}
@@ -172,9 +182,14 @@ pub fn check_groups(operations: &[Operation], log: &Log, owners: &[Option<usize>
 /// When each operation ended. For an unknown outcome this is when its revision was first observed,
 /// or `None` if it never happened.
 fn ends(operations: &[Operation], log: &Log, owners: &[Option<usize>]) -> Vec<Option<u64>> {
-    let mut ends: Vec<Option<u64>> =
-        operations.iter().map(|operation| (operation.answer != Response::Unknown).then_some(operation.end)).collect();
-    let mut seen: Vec<(i64, u64)> = operations.iter().filter_map(|operation| Some((operation.answer.header()?, operation.end))).collect();
+    let mut ends: Vec<Option<u64>> = operations
+        .iter()
+        .map(|operation| (operation.answer != Response::Unknown).then_some(operation.end))
+        .collect();
+    let mut seen: Vec<(i64, u64)> = operations
+        .iter()
+        .filter_map(|operation| Some((operation.answer.header()?, operation.end)))
+        .collect();
     seen.sort_unstable();
     let mut earliest = u64::MAX;
     for (revision, owner) in (log.first..).zip(owners).collect::<Vec<_>>().into_iter().rev() {
@@ -222,9 +237,19 @@ pub fn key(group: usize, slot: usize) -> String {
 
 /// What an operation does to a group; `None` if nothing. The caller sets its end.
 fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Event> {
-    let event = Event { start: operation.start, end: 0, conditions: vec![], success: vec![], failure: vec![], answer: None };
+    let event = Event {
+        start: operation.start,
+        end: 0,
+        conditions: vec![],
+        success: vec![],
+        failure: vec![],
+        answer: None,
+    };
     match (&operation.call, &operation.answer) {
-        (Call::Range { from, to, revision: 0, serializable: false, .. }, Response::Read { kvs, more, .. }) => {
+        (
+            Call::Range { from, to, revision: 0, serializable: false, .. },
+            Response::Read { kvs, more, .. },
+        ) => {
             let (first, mut end) = slots(from, Some(to), group);
             if *more {
                 // Nothing is known of the keys that the limit has cut off.
@@ -233,20 +258,40 @@ fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Eve
             }
             let seen = (first..end).map(|slot| {
                 let key = key(group, slot);
-                kvs.iter().find(|(of, _)| *of == key).map(|(_, version)| values.number(&version.value))
+                kvs.iter()
+                    .find(|(of, _)| *of == key)
+                    .map(|(_, version)| values.number(&version.value))
             });
             let answer = Some((true, seen.collect()));
-            (first < end).then(|| Event { success: (first..end).map(Act::Get).collect(), answer, ..event })
+            (first < end).then(|| Event {
+                success: (first..end).map(Act::Get).collect(),
+                answer,
+                ..event
+            })
         }
-        (Call::Write { compares, success, failure, .. }, Response::Wrote { .. } | Response::Unknown) => {
+        (
+            Call::Write { compares, success, failure, .. },
+            Response::Wrote { .. } | Response::Unknown,
+        ) => {
             slot(first_key(compares, success, failure)?, group)?;
-            let conditions = compares.iter().map(|compare| condition(compare, group, values)).collect::<Option<Vec<_>>>()?;
-            let acts = |ops: &[Op], values: &mut Values| ops.iter().map(|op| act(op, group, values)).collect::<Option<Vec<_>>>();
+            let conditions = compares
+                .iter()
+                .map(|compare| condition(compare, group, values))
+                .collect::<Option<Vec<_>>>()?;
+            let acts = |ops: &[Op], values: &mut Values| {
+                ops.iter().map(|op| act(op, group, values)).collect::<Option<Vec<_>>>()
+            };
             let (success, failure) = (acts(success, values)?, acts(failure, values)?);
             let answer = match &operation.answer {
                 Response::Wrote { succeeded, done, .. } => {
                     let branch = if *succeeded { &success } else { &failure };
-                    Some((*succeeded, done.iter().zip(branch).flat_map(|(done, act)| seen(done, act, group, values)).collect()))
+                    Some((
+                        *succeeded,
+                        done.iter()
+                            .zip(branch)
+                            .flat_map(|(done, act)| seen(done, act, group, values))
+                            .collect(),
+                    ))
                 }
                 _ => None,
             };
@@ -258,12 +303,17 @@ fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Eve
 
 fn first_key<'a>(compares: &'a [Compare], success: &'a [Op], failure: &'a [Op]) -> Option<&'a str> {
     let compared = compares.first().map(|compare| match compare {
-        Compare::ModRevision { key, .. } | Compare::Value { key, .. } | Compare::Exists { key, .. } => key.as_str(),
+        Compare::ModRevision { key, .. }
+        | Compare::Value { key, .. }
+        | Compare::Exists { key, .. } => key.as_str(),
     });
     let changed = || success.iter().chain(failure).next();
     compared.or_else(|| {
         changed().map(|op| match op {
-            Op::Put { key, .. } | Op::Get { key } | Op::Delete { from: key, .. } | Op::Clear { from: key, .. } => key.as_str(),
+            Op::Put { key, .. }
+            | Op::Get { key }
+            | Op::Delete { from: key, .. }
+            | Op::Clear { from: key, .. } => key.as_str(),
         })
     })
 }
@@ -272,8 +322,12 @@ fn condition(compare: &Compare, group: usize, values: &mut Values) -> Option<Con
     Some(match compare {
         // Each value is put only once, so comparing the revision is the same as
         // comparing the value.
-        Compare::ModRevision { key, believed, .. } => Condition::Is(slot(key, group)?, believed.as_ref().map(|value| values.number(value))),
-        Compare::Value { key, value } => Condition::Is(slot(key, group)?, Some(values.number(value))),
+        Compare::ModRevision { key, believed, .. } => {
+            Condition::Is(slot(key, group)?, believed.as_ref().map(|value| values.number(value)))
+        }
+        Compare::Value { key, value } => {
+            Condition::Is(slot(key, group)?, Some(values.number(value)))
+        }
         Compare::Exists { key, exists } => Condition::Exists(slot(key, group)?, *exists),
     })
 }
@@ -293,11 +347,15 @@ fn act(op: &Op, group: usize, values: &mut Values) -> Option<Act> {
 
 fn seen(done: &OpResult, act: &Act, group: usize, values: &mut Values) -> Vec<Option<u32>> {
     match (done, act) {
-        (OpResult::Put(before) | OpResult::Got(before), _) => vec![before.as_ref().map(|version| values.number(&version.value))],
+        (OpResult::Put(before) | OpResult::Got(before), _) => {
+            vec![before.as_ref().map(|version| values.number(&version.value))]
+        }
         (OpResult::Deleted(keys), Act::Delete(from, to)) => (*from..*to)
             .map(|slot| {
                 let key = key(group, slot);
-                keys.iter().find(|(of, _)| *of == key).map(|(_, version)| values.number(&version.value))
+                keys.iter()
+                    .find(|(of, _)| *of == key)
+                    .map(|(_, version)| values.number(&version.value))
             })
             .collect(),
         (OpResult::Deleted(_) | OpResult::Cleared(_), _) => vec![],

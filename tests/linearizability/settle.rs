@@ -28,16 +28,24 @@ pub async fn newest(world: &mut World, violations: &mut Vec<String>) -> i64 {
     let mut rounds: Vec<Vec<i64>> = Vec::new();
     loop {
         let mut round = Vec::new();
-        for url in world.members().into_iter().map(|member| world.cluster.members[member].client_url()) {
+        for url in
+            world.members().into_iter().map(|member| world.cluster.members[member].client_url())
+        {
             let request = RangeRequest { key: "any".into(), ..Default::default() };
             let answer = kv(&url, REQUEST_TIMEOUT).range(request).await;
-            round.push(answer.map(|response| response.into_inner().header.map_or(0, |header| header.revision)));
+            round.push(
+                answer.map(|response| {
+                    response.into_inner().header.map_or(0, |header| header.revision)
+                }),
+            );
         }
         if let Ok(revisions) = round.iter().cloned().collect::<Result<Vec<i64>, _>>() {
             rounds.push(revisions);
             let last: &[Vec<i64>] = &rounds[rounds.len().saturating_sub(QUIET_ROUNDS)..];
             let first = last[0][0];
-            if last.len() == QUIET_ROUNDS && last.iter().flatten().all(|revision| *revision == first) {
+            if last.len() == QUIET_ROUNDS
+                && last.iter().flatten().all(|revision| *revision == first)
+            {
                 return first;
             }
         } else {
@@ -62,7 +70,8 @@ pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Ve
                 break;
             }
             if Instant::now() > deadline {
-                violations.push(format!("watcher {number} knows only what is below {next}, of {newest}"));
+                violations
+                    .push(format!("watcher {number} knows only what is below {next}, of {newest}"));
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -78,18 +87,26 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
         let url = &world.cluster.members[member].client_url();
         match contents(url, newest).await {
             Ok((revision, contents)) if revision < newest || contents != state => {
-                let keys = contents.keys().chain(state.keys()).filter(|key| contents.get(*key) != state.get(*key));
-                let odd: Vec<_> = keys.take(5).map(|key| (key, contents.get(key), state.get(key))).collect();
+                let keys = contents
+                    .keys()
+                    .chain(state.keys())
+                    .filter(|key| contents.get(*key) != state.get(*key));
+                let odd: Vec<_> =
+                    keys.take(5).map(|key| (key, contents.get(key), state.get(key))).collect();
                 let counts = (contents.len(), state.len());
-                violations
-                    .push(format!("member {member} at revision {revision}, the log at {newest}: {counts:?} keys, different are {odd:?}"));
+                violations.push(format!(
+                    "member {member} at revision {revision}, the log at {newest}: \
+                         {counts:?} keys, different are {odd:?}"
+                ));
             }
             Ok(_) => {}
             Err(error) => violations.push(format!("member {member} can't be read: {error}")),
         }
         match history(url, newest).await {
             Ok(reported) => violations.extend(differences(member, &reported, log)),
-            Err(error) => violations.push(format!("member {member} doesn't return its history: {error}")),
+            Err(error) => {
+                violations.push(format!("member {member} doesn't return its history: {error}"))
+            }
         }
     }
     let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -109,10 +126,25 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
 
 /// All keys of a member.
 async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
-    let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), serializable: true, revision, ..Default::default() };
-    let response = kv(url, TEST_TIMEOUT).range(request).await.map_err(|status| status.to_string())?.into_inner();
-    let pair = |kv: rusd::pb::mvccpb::KeyValue| -> (String, Version) { (String::from_utf8_lossy(&kv.key).into_owned(), version(kv)) };
-    Ok((response.header.map_or(0, |header| header.revision), response.kvs.into_iter().map(pair).collect()))
+    let request = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        serializable: true,
+        revision,
+        ..Default::default()
+    };
+    let response = kv(url, TEST_TIMEOUT)
+        .range(request)
+        .await
+        .map_err(|status| status.to_string())?
+        .into_inner();
+    let pair = |kv: rusd::pb::mvccpb::KeyValue| -> (String, Version) {
+        (String::from_utf8_lossy(&kv.key).into_owned(), version(kv))
+    };
+    Ok((
+        response.header.map_or(0, |header| header.revision),
+        response.kvs.into_iter().map(pair).collect(),
+    ))
 }
 
 /// The history of a member, as far as it isn't compacted.
@@ -120,9 +152,11 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
     let mut start = 2;
     'attempt: loop {
         let channel = crate::linearizability::clients::channel(url, TEST_TIMEOUT);
-        let mut client = rusd::pb::etcdserverpb::watch_client::WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut client = rusd::pb::etcdserverpb::watch_client::WatchClient::new(channel)
+            .max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&Range::everything(), start, false);
-        let mut responses = client.watch(incoming).await.map_err(|status| status.to_string())?.into_inner();
+        let mut responses =
+            client.watch(incoming).await.map_err(|status| status.to_string())?.into_inner();
         let mut moments = vec![(0, WatchRecord::Requested { member: 0, start })];
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -131,7 +165,9 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
             let response = match next {
                 Err(_) if Instant::now() < deadline => continue,
                 Err(_) => return Err("it falls silent".into()),
-                Ok(message) => message.map_err(|status| status.to_string())?.ok_or("the watch ended")?,
+                Ok(message) => {
+                    message.map_err(|status| status.to_string())?.ok_or("the watch ended")?
+                }
             };
             if response.canceled && response.compact_revision > start {
                 start = response.compact_revision;
@@ -153,7 +189,11 @@ fn differences(member: usize, reported: &Log, log: &Log) -> Option<String> {
     let from = if reported.first > log.first { reported.first + 1 } else { log.first };
     let mut revisions = from..=log.last();
     let odd = revisions.find(|revision| reported.at(*revision) != log.at(*revision))?;
-    Some(format!("member {member} reports {:?} at revision {odd}, the log {:?}", reported.at(odd), log.at(odd)))
+    Some(format!(
+        "member {member} reports {:?} at revision {odd}, the log {:?}",
+        reported.at(odd),
+        log.at(odd)
+    ))
 }
 
 /// The HashKV of each member, with the compact revision that it refers to.
@@ -161,8 +201,13 @@ async fn hashes(world: &World, revision: i64) -> Vec<Result<(u32, i64), String>>
     let mut hashes = Vec::new();
     for member in world.members() {
         let mut client = world.client(member, REQUEST_TIMEOUT).maintenance;
-        let answer = client.hash_kv(HashKvRequest { revision }).await.map(tonic::Response::into_inner);
-        hashes.push(answer.map(|response| (response.hash, response.compact_revision)).map_err(|status| status.to_string()));
+        let answer =
+            client.hash_kv(HashKvRequest { revision }).await.map(tonic::Response::into_inner);
+        hashes.push(
+            answer
+                .map(|response| (response.hash, response.compact_revision))
+                .map_err(|status| status.to_string()),
+        );
     }
     hashes
 }

@@ -1,14 +1,14 @@
 //! One test run: clients and watchers use a cluster under faults, then the faults are healed and
 //! the history is checked.
 
-use super::{lease_checker, owners, settle, bulk, workload};
+use super::{bulk, lease_checker, owners, settle, workload};
 use crate::fault::nemesis::FaultStats;
 use crate::fault::world::World;
 use crate::linearizability::checker::{self, Violation};
 use crate::linearizability::clients::{self, Shared};
-use crate::linearizability::history::{Response, Log, Operation, render};
-use crate::linearizability::search::{self, SLOTS, key};
+use crate::linearizability::history::{Log, Operation, Response, render};
 use crate::linearizability::lease_clients::{self, LeaseRecords};
+use crate::linearizability::search::{self, SLOTS, key};
 use crate::linearizability::watch_checker::{self, RunFacts, until};
 use crate::linearizability::watchers::{WatchRecord, Watcher};
 use crate::linearizability::wire::Range;
@@ -69,8 +69,14 @@ impl Report {
 impl Report {
     /// Panics with the first violations, if there are any.
     pub fn assert_clean(&self) {
-        let first: Vec<String> = self.violations.iter().take(5).map(|violation| short(violation)).collect();
-        assert!(first.is_empty(), "{} violations, the first: {}", self.violations.len(), first.join("\n"));
+        let first: Vec<String> =
+            self.violations.iter().take(5).map(|violation| short(violation)).collect();
+        assert!(
+            first.is_empty(),
+            "{} violations, the first: {}",
+            self.violations.len(),
+            first.join("\n")
+        );
     }
 }
 
@@ -83,8 +89,9 @@ impl std::fmt::Display for Report {
         let faults = self.tally.count();
         write!(
             f,
-            "{} operations, {} acknowledged writes, {} of unknown outcome, {} events, {} leases promised {} times, {faults} faults, {} packets of which {} lost, \
-             {} violations, slowest recovery {:?} after {:?}, {} groups undecided by search",
+            "{} operations, {} acknowledged writes, {} of unknown outcome, {} events, {} leases \
+             promised {} times, {faults} faults, {} packets of which {} lost, {} violations, \
+             slowest recovery {:?} after {:?}, {} groups undecided by search",
             self.operations,
             self.acknowledged,
             self.unknown,
@@ -119,15 +126,30 @@ impl Trial {
     pub fn begin(world: &World, load: Load) -> Self {
         let shared = Shared::new(world.cluster.endpoints(), world.calls.clone());
         let seed = world.spec.seed;
-        let clients = (0..load.clients).map(|number| tokio::spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max)));
+        let clients = (0..load.clients).map(|number| {
+            tokio::spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max))
+        });
         let mut clients: Vec<_> = clients.collect();
         let register = Arc::new(LeaseRecords::default());
-        clients.extend((0..load.tenants).map(|number| tokio::spawn(lease_clients::tenant(shared.clone(), register.clone(), number, seed))));
+        clients.extend((0..load.tenants).map(|number| {
+            tokio::spawn(lease_clients::tenant(shared.clone(), register.clone(), number, seed))
+        }));
         let mut watchers: Vec<_> = (0..FULL_WATCHERS).map(|_| Watcher::of_everything()).collect();
         watchers.push(Watcher::new(Range { from: key(0, 0), to: key(0, SLOTS) }, false, 0));
-        watchers.push(Watcher::new(Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) }, true, 0));
-        watchers.push(Watcher::new(Range { from: key(1, 0), to: workload::after_prefix() }, true, 2));
-        let watching = watchers.iter().zip(seed + 1000..).map(|(watcher, seed)| tokio::spawn(watcher.clone().run(shared.clone(), seed)));
+        watchers.push(Watcher::new(
+            Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) },
+            true,
+            0,
+        ));
+        watchers.push(Watcher::new(
+            Range { from: key(1, 0), to: workload::after_prefix() },
+            true,
+            2,
+        ));
+        let watching = watchers
+            .iter()
+            .zip(seed + 1000..)
+            .map(|(watcher, seed)| tokio::spawn(watcher.clone().run(shared.clone(), seed)));
         let mut watching: Vec<_> = watching.collect();
         watching.push(tokio::spawn(release(shared.clone(), watchers[..FULL_WATCHERS].to_vec())));
         Self { shared, clients, register, watchers, watching }
@@ -154,12 +176,14 @@ impl Trial {
             client.await.expect("a client doesn't panic");
         }
         let packets = world.network.as_ref().map_or((0, 0), |network| network.counts());
-        let mut report = Report { violations: tally.violations.clone(), tally, packets, ..Report::default() };
+        let mut report =
+            Report { violations: tally.violations.clone(), tally, packets, ..Report::default() };
         lease_checker::wait_all_expired(world, &mut report.violations).await;
         let newest = settle::newest(world, &mut report.violations).await;
         settle::watched(&self.watchers, newest, &mut report.violations).await;
         self.watching.iter().for_each(tokio::task::JoinHandle::abort);
-        let moments: Vec<Vec<(u64, WatchRecord)>> = self.watchers.iter().map(|watcher| until(newest, watcher.moments())).collect();
+        let moments: Vec<Vec<(u64, WatchRecord)>> =
+            self.watchers.iter().map(|watcher| until(newest, watcher.moments())).collect();
         let mut violations = Vec::new();
         let log = watch_checker::merge(&moments[..FULL_WATCHERS], &mut violations);
         let operations = self.shared.history();
@@ -168,17 +192,33 @@ impl Trial {
         let owners = owners::find(&operations, &log, &mut Vec::new());
         let facts = RunFacts::new(&operations, &log, &owners);
         for (number, (watcher, moments)) in self.watchers.iter().zip(&moments).enumerate() {
-            violations.extend(watch_checker::check(number, &watcher.range, watcher.prev_kv, moments, &facts));
+            violations.extend(watch_checker::check(
+                number,
+                &watcher.range,
+                watcher.prev_kv,
+                moments,
+                &facts,
+            ));
         }
         let tenancies = self.register.all();
-        report.leases = (tenancies.len(), tenancies.iter().map(|tenancy| tenancy.promises.len()).sum());
+        report.leases =
+            (tenancies.len(), tenancies.iter().map(|tenancy| tenancy.promises.len()).sum());
         violations.extend(lease_checker::check(&tenancies, &moments));
         let searched = search::check_groups(&operations, &log, &owners, GROUPS);
         report.violations.extend(violations.into_iter().map(|violation: Violation| violation.0));
-        report.violations.extend(searched.illegal.iter().map(|group| format!("no order of the operations on group {group} explains them")));
+        report.violations.extend(
+            searched
+                .illegal
+                .iter()
+                .map(|group| format!("no order of the operations on group {group} explains them")),
+        );
         report.undecided = searched.undecided;
         count(&mut report, &operations, &moments);
-        report.violations.iter().take(20).for_each(|violation| println!("  VIOLATION {}", short(violation)));
+        report
+            .violations
+            .iter()
+            .take(20)
+            .for_each(|violation| println!("  VIOLATION {}", short(violation)));
         if !report.violations.is_empty() {
             keep(world, &operations, &log, &moments, &report);
         }
@@ -190,7 +230,11 @@ impl Trial {
 /// recorded the history.
 async fn release(shared: Arc<Shared>, full_watchers: Vec<Arc<Watcher>>) {
     loop {
-        let known = full_watchers.iter().map(|watcher| watcher.next.load(Ordering::Relaxed) - 1).min().unwrap_or(0);
+        let known = full_watchers
+            .iter()
+            .map(|watcher| watcher.next.load(Ordering::Relaxed) - 1)
+            .min()
+            .unwrap_or(0);
         shared.compactable.fetch_max(known, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -199,7 +243,8 @@ async fn release(shared: Arc<Shared>, full_watchers: Vec<Arc<Watcher>>) {
 fn count(report: &mut Report, operations: &[Operation], moments: &[Vec<(u64, WatchRecord)>]) {
     report.operations = operations.len();
     report.acknowledged = operations.iter().filter(|operation| operation.answer.changed()).count();
-    report.unknown = operations.iter().filter(|operation| operation.answer == Response::Unknown).count();
+    report.unknown =
+        operations.iter().filter(|operation| operation.answer == Response::Unknown).count();
     let events = |moment: &(u64, WatchRecord)| match &moment.1 {
         WatchRecord::Events { events, .. } => events.len(),
         _ => 0,
@@ -210,13 +255,24 @@ fn count(report: &mut Report, operations: &[Operation], moments: &[Vec<(u64, Wat
     }
 }
 
-fn keep(world: &mut World, operations: &[Operation], log: &Log, moments: &[Vec<(u64, WatchRecord)>], report: &Report) {
+fn keep(
+    world: &mut World,
+    operations: &[Operation],
+    log: &Log,
+    moments: &[Vec<(u64, WatchRecord)>],
+    report: &Report,
+) {
     let kept = world.cluster.keep();
     let mut text = format!("{:?}\n{report}\n", world.spec);
-    report.violations.iter().for_each(|violation| text.push_str(&format!("VIOLATION {violation}\n")));
+    report
+        .violations
+        .iter()
+        .for_each(|violation| text.push_str(&format!("VIOLATION {violation}\n")));
     text.push_str(&render(operations, log));
     for (number, moments) in moments.iter().enumerate() {
-        moments.iter().for_each(|(time, moment)| text.push_str(&format!("{time:>10} watcher {number} {moment:?}\n")));
+        moments.iter().for_each(|(time, moment)| {
+            text.push_str(&format!("{time:>10} watcher {number} {moment:?}\n"))
+        });
     }
     std::fs::write(kept.join("history.txt"), text).expect("the history can be kept");
     println!("history and logs are kept in {}", kept.display());

@@ -9,8 +9,8 @@
 //! | resumable | a watch that goes on after the last event, at another member, gives the next |
 //! | bookmarkable | after a progress notification at R, all events up to R have come |
 //!
-//! All of these follow from one rule: a watcher receives exactly the changes of the log in its range,
-//! one after the other.
+//! All of these follow from one rule: a watcher receives exactly the changes of the log in its
+//! range, one after the other.
 
 use crate::linearizability::checker::Violation;
 use crate::linearizability::history::{Call, Change, Log, Operation};
@@ -38,15 +38,21 @@ pub fn merge(watchers: &[Vec<(u64, WatchRecord)>], violations: &mut Vec<Violatio
             }
         }
         for (revision, changes) in heard {
-            let (first, known) = revisions.entry(revision).or_insert_with(|| (who, changes.clone()));
+            let (first, known) =
+                revisions.entry(revision).or_insert_with(|| (who, changes.clone()));
             if *known != changes {
-                violations.push(Violation(format!("watcher {who} heard {changes:?} at revision {revision}, watcher {first} {known:?}")));
+                violations.push(Violation(format!(
+                    "watcher {who} heard {changes:?} at revision {revision}, watcher {first} \
+                     {known:?}"
+                )));
             }
         }
     }
     let first = revisions.keys().next().copied().unwrap_or(2);
     let last = revisions.keys().next_back().copied().unwrap_or(1);
-    let revisions = (first..=last).map(|revision| revisions.remove(&revision).map_or_else(Vec::new, |(_, changes)| changes)).collect();
+    let revisions = (first..=last)
+        .map(|revision| revisions.remove(&revision).map_or_else(Vec::new, |(_, changes)| changes))
+        .collect();
     Log { first, revisions }
 }
 
@@ -75,7 +81,9 @@ pub struct RunFacts<'a> {
 impl<'a> RunFacts<'a> {
     /// Takes these facts from a history.
     pub fn new(operations: &[Operation], log: &'a Log, owners: &[Option<usize>]) -> Self {
-        let starts = (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, operations[at].start)));
+        let starts = (log.first..)
+            .zip(owners)
+            .filter_map(|(revision, owner)| owner.map(|at| (revision, operations[at].start)));
         let compacted = operations.iter().filter_map(|operation| match operation.call {
             Call::Compact { revision, .. } => Some(revision),
             _ => None,
@@ -89,7 +97,11 @@ impl<'a> RunFacts<'a> {
         let mut expected = Vec::new();
         for (revision, changes) in (self.log.first..).zip(&self.log.revisions) {
             let matching = changes.iter().filter(|change| range.contains(&change.key));
-            expected.extend(matching.map(|change| WatchEvent { revision, change: change.clone(), previous: state.get(&change.key).cloned() }));
+            expected.extend(matching.map(|change| WatchEvent {
+                revision,
+                change: change.clone(),
+                previous: state.get(&change.key).cloned(),
+            }));
             model::advance(&mut state, changes);
         }
         expected
@@ -97,21 +109,37 @@ impl<'a> RunFacts<'a> {
 }
 
 /// Checks one watcher after a run, when it must have received every event.
-pub fn check(who: usize, range: &Range, prev_kv: bool, moments: &[(u64, WatchRecord)], facts: &RunFacts<'_>) -> Vec<Violation> {
+pub fn check(
+    who: usize,
+    range: &Range,
+    prev_kv: bool,
+    moments: &[(u64, WatchRecord)],
+    facts: &RunFacts<'_>,
+) -> Vec<Violation> {
     let expected = facts.expected(range);
-    let mut cursor = Cursor { expected: &expected, next: 0, begun: false, prev_kv, compacted: facts.compacted };
+    let mut cursor =
+        Cursor { expected: &expected, next: 0, begun: false, prev_kv, compacted: facts.compacted };
     for (time, moment) in moments {
         if let Err(what) = cursor.take(moment) {
-            return vec![Violation(format!("watcher {who} of {range:?}: {what}, at {time}: {moment:?}"))];
+            return vec![Violation(format!(
+                "watcher {who} of {range:?}: {what}, at {time}: {moment:?}"
+            ))];
         }
         if let WatchRecord::Events { events, .. } = moment
-            && let Some(event) = events.iter().find(|event| facts.starts.get(&event.revision).is_some_and(|start| start > time))
+            && let Some(event) = events
+                .iter()
+                .find(|event| facts.starts.get(&event.revision).is_some_and(|start| start > time))
         {
-            return vec![Violation(format!("watcher {who} heard of {event:?} at {time}, before it was asked for"))];
+            return vec![Violation(format!(
+                "watcher {who} heard of {event:?} at {time}, before it was asked for"
+            ))];
         }
     }
     let missed = expected.get(cursor.next).filter(|_| cursor.begun);
-    missed.map(|missed| Violation(format!("watcher {who} of {range:?} never heard of {missed:?}"))).into_iter().collect()
+    missed
+        .map(|missed| Violation(format!("watcher {who} of {range:?} never heard of {missed:?}")))
+        .into_iter()
+        .collect()
 }
 
 /// The position of a watcher. It has received everything before `next`.
@@ -139,14 +167,22 @@ impl Cursor<'_> {
                 }
                 (self.next, self.begun) = (resumed, true);
             }
-            WatchRecord::Created { header } if !self.begun => (self.next, self.begun) = (self.first_from(header + 1), true),
-            WatchRecord::Events { header, events, fragment } => self.events(*header, events, *fragment)?,
+            WatchRecord::Created { header } if !self.begun => {
+                (self.next, self.begun) = (self.first_from(header + 1), true)
+            }
+            WatchRecord::Events { header, events, fragment } => {
+                self.events(*header, events, *fragment)?
+            }
             WatchRecord::Progress { header } => {
-                if let Some(missed) = self.expected.get(self.next).filter(|event| event.revision <= *header) {
+                if let Some(missed) =
+                    self.expected.get(self.next).filter(|event| event.revision <= *header)
+                {
                     return Err(format!("progress, but {missed:?} was not delivered"));
                 }
             }
-            WatchRecord::Compacted { revision } => self.next = self.next.max(self.first_from(*revision)),
+            WatchRecord::Compacted { revision } => {
+                self.next = self.next.max(self.first_from(*revision))
+            }
             WatchRecord::Requested { .. } | WatchRecord::Created { .. } => {}
         }
         Ok(())
@@ -154,10 +190,17 @@ impl Cursor<'_> {
 
     fn events(&mut self, header: i64, events: &[WatchEvent], fragment: bool) -> Result<(), String> {
         for event in events {
-            let Some(expected) = self.expected.get(self.next) else { return Err(format!("{event:?} is unexpected or a duplicate")) };
+            let Some(expected) = self.expected.get(self.next) else {
+                return Err(format!("{event:?} is unexpected or a duplicate"));
+            };
             let gone = event.previous.is_none() && event.revision - 1 < self.compacted;
-            let previous = if self.prev_kv { gone || event.previous == expected.previous } else { event.previous.is_none() };
-            if (event.revision, &event.change) != (expected.revision, &expected.change) || !previous {
+            let previous = if self.prev_kv {
+                gone || event.previous == expected.previous
+            } else {
+                event.previous.is_none()
+            };
+            if (event.revision, &event.change) != (expected.revision, &expected.change) || !previous
+            {
                 return Err(format!("{event:?} where {expected:?} was due"));
             }
             if event.revision > header {
@@ -165,7 +208,9 @@ impl Cursor<'_> {
             }
             self.next += 1;
         }
-        let split = |last: &WatchEvent| self.expected.get(self.next).is_some_and(|next| next.revision == last.revision);
+        let split = |last: &WatchEvent| {
+            self.expected.get(self.next).is_some_and(|next| next.revision == last.revision)
+        };
         if !fragment && events.last().is_some_and(split) {
             return Err("a revision split over two responses".into());
         }

@@ -6,7 +6,12 @@ use crate::linearizability::watchers::{WatchEvent, WatchRecord};
 use crate::linearizability::wire::Range;
 
 fn version(revision: i64, number: i64) -> Version {
-    Version { value: format!("v{revision}"), create_revision: revision + 1 - number, mod_revision: revision, version: number }
+    Version {
+        value: format!("v{revision}"),
+        create_revision: revision + 1 - number,
+        mod_revision: revision,
+        version: number,
+    }
 }
 
 fn put(key: &str, revision: i64, number: i64) -> Change {
@@ -15,14 +20,19 @@ fn put(key: &str, revision: i64, number: i64) -> Change {
 
 /// The log: revision 2 changes a, revision 3 changes a and b, and revision 4 changes a.
 fn log() -> Log {
-    let revisions = vec![vec![put("a", 2, 1)], vec![put("a", 3, 2), put("b", 3, 1)], vec![put("a", 4, 3)]];
+    let revisions =
+        vec![vec![put("a", 2, 1)], vec![put("a", 3, 2), put("b", 3, 1)], vec![put("a", 4, 3)]];
     Log { first: 2, revisions }
 }
 
 fn heard(revision: i64, place: usize) -> WatchEvent {
     let change = log().at(revision)[place].clone();
     let previous = (change.key == "a" && revision > 2).then(|| version(revision - 1, revision - 2));
-    WatchEvent { revision, change: correct(change), previous: previous.map(|version| Version { create_revision: 2, ..version }) }
+    WatchEvent {
+        revision,
+        change: correct(change),
+        previous: previous.map(|version| Version { create_revision: 2, ..version }),
+    }
 }
 
 /// Gives all versions of `a` the same create revision.
@@ -42,14 +52,21 @@ fn asked(start: i64) -> WatchRecord {
 fn judge(moments: &[WatchRecord]) -> Vec<String> {
     let mut log = log();
     log.revisions.iter_mut().flatten().for_each(|change| *change = correct(change.clone()));
-    let moments: Vec<(u64, WatchRecord)> = moments.iter().map(|moment| (100, moment.clone())).collect();
+    let moments: Vec<(u64, WatchRecord)> =
+        moments.iter().map(|moment| (100, moment.clone())).collect();
     let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0 };
-    check(0, &Range::everything(), true, &moments, &facts).into_iter().map(|violation| violation.0).collect()
+    check(0, &Range::everything(), true, &moments, &facts)
+        .into_iter()
+        .map(|violation| violation.0)
+        .collect()
 }
 
 fn caught(moments: &[WatchRecord], what: &str) {
     let violations = judge(moments);
-    assert!(violations.iter().any(|violation| violation.contains(what)), "expected \"{what}\", got {violations:?}");
+    assert!(
+        violations.iter().any(|violation| violation.contains(what)),
+        "expected \"{what}\", got {violations:?}"
+    );
 }
 
 fn two() -> [WatchEvent; 2] {
@@ -59,22 +76,47 @@ fn two() -> [WatchEvent; 2] {
 #[test]
 fn correct_watchers_pass() {
     let none: Vec<String> = vec![];
-    assert_eq!(judge(&[asked(2), events(2, &[heard(2, 0)]), events(3, &two()), events(4, &[heard(4, 0)])]), none);
+    assert_eq!(
+        judge(&[asked(2), events(2, &[heard(2, 0)]), events(3, &two()), events(4, &[heard(4, 0)])]),
+        none
+    );
     let created = WatchRecord::Created { header: 3 };
     assert_eq!(judge(&[asked(0), created, events(4, &[heard(4, 0)])]), none, "from now on");
     let progress = WatchRecord::Progress { header: 3 };
     assert_eq!(
-        judge(&[asked(2), events(3, &[heard(2, 0), heard(3, 0), heard(3, 1)]), progress, asked(4), events(4, &[heard(4, 0)])]),
+        judge(&[
+            asked(2),
+            events(3, &[heard(2, 0), heard(3, 0), heard(3, 1)]),
+            progress,
+            asked(4),
+            events(4, &[heard(4, 0)])
+        ]),
         none
     );
-    let cut = WatchRecord::Events { header: 4, events: vec![heard(2, 0), heard(3, 0)], fragment: true };
-    assert_eq!(judge(&[asked(2), cut, asked(3), events(4, &two()), events(4, &[heard(4, 0)])]), none, "a cut revision is asked for again");
-    assert_eq!(judge(&[asked(2), WatchRecord::Compacted { revision: 4 }, asked(4), events(4, &[heard(4, 0)])]), none);
+    let cut =
+        WatchRecord::Events { header: 4, events: vec![heard(2, 0), heard(3, 0)], fragment: true };
+    assert_eq!(
+        judge(&[asked(2), cut, asked(3), events(4, &two()), events(4, &[heard(4, 0)])]),
+        none,
+        "a cut revision is asked for again"
+    );
+    assert_eq!(
+        judge(&[
+            asked(2),
+            WatchRecord::Compacted { revision: 4 },
+            asked(4),
+            events(4, &[heard(4, 0)])
+        ]),
+        none
+    );
 }
 
 #[test]
 fn disorder_is_caught() {
-    caught(&[asked(2), events(2, &[heard(2, 0)]), events(3, &[heard(3, 1), heard(3, 0)])], "was due");
+    caught(
+        &[asked(2), events(2, &[heard(2, 0)]), events(3, &[heard(3, 1), heard(3, 0)])],
+        "was due",
+    );
     caught(&[asked(3), events(4, &[heard(4, 0)]), events(3, &two())], "was due");
 }
 
@@ -116,14 +158,23 @@ fn an_event_from_the_future_is_caught() {
     let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0 };
     let moments = [(10, asked(4)), (80, events(4, &[heard(4, 0)]))];
     let violations = check(0, &Range::everything(), true, &moments, &facts);
-    assert!(violations.iter().any(|violation| violation.0.contains("before it was asked for")), "{violations:?}");
+    assert!(
+        violations.iter().any(|violation| violation.0.contains("before it was asked for")),
+        "{violations:?}"
+    );
 }
 
 #[test]
 fn watchers_that_contradict_each_other_are_caught() {
     let mut violations = Vec::new();
-    let moments = |events: &[WatchEvent]| vec![(0, asked(2)), (1, WatchRecord::Events { header: 4, events: events.to_vec(), fragment: false })];
-    let merged = merge(&[moments(&[heard(2, 0)]), moments(&[heard(2, 0), heard(3, 0)])], &mut violations);
+    let moments = |events: &[WatchEvent]| {
+        vec![
+            (0, asked(2)),
+            (1, WatchRecord::Events { header: 4, events: events.to_vec(), fragment: false }),
+        ]
+    };
+    let merged =
+        merge(&[moments(&[heard(2, 0)]), moments(&[heard(2, 0), heard(3, 0)])], &mut violations);
     assert_eq!((merged.last(), violations.len()), (3, 0));
     let other = WatchEvent { change: put("a", 2, 7), ..heard(2, 0) };
     merge(&[moments(&[heard(2, 0)]), moments(&[other])], &mut violations);
@@ -136,7 +187,13 @@ fn watchers_that_contradict_each_other_are_caught() {
 fn an_event_after_the_end_is_no_violation() {
     let late = WatchEvent { revision: 5, change: put("a", 5, 4), previous: None };
     let heard = [events(4, &[heard(2, 0)]), events(4, &two()), events(4, &[heard(4, 0)])];
-    let moments = |more: &[WatchRecord]| [&[asked(2)], &heard[..], more].concat().into_iter().map(|moment| (100, moment)).collect::<Vec<_>>();
+    let moments = |more: &[WatchRecord]| {
+        [&[asked(2)], &heard[..], more]
+            .concat()
+            .into_iter()
+            .map(|moment| (100, moment))
+            .collect::<Vec<_>>()
+    };
     let both = [moments(&[events(5, &[late])]), moments(&[WatchRecord::Progress { header: 4 }])];
     assert_eq!(merge(&both, &mut Vec::new()).last(), 5);
     let both = both.map(|moments| until(4, moments));

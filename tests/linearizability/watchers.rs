@@ -84,7 +84,11 @@ impl Watcher {
         loop {
             let member = random.random_range(0..shared.endpoints.len());
             // It mostly stays until the member fails, and sometimes only for a while.
-            let stay = Duration::from_millis(if random.random_bool(0.5) { random.random_range(50..3000) } else { 60_000 });
+            let stay = Duration::from_millis(if random.random_bool(0.5) {
+                random.random_range(50..3000)
+            } else {
+                60_000
+            });
             let lazy = random.random_bool(0.1);
             let _ = tokio::time::timeout(stay, self.follow(&shared, member, lazy)).await;
             // This limits the number of attempts, and waits for no condition.
@@ -100,7 +104,11 @@ impl Watcher {
         let channel = channel(&shared.endpoints[member], Duration::from_secs(3600));
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&self.range, start, self.prev_kv);
-        let mut responses = tokio::time::timeout(IDLE_TIMEOUT, client.watch(incoming)).await.ok()?.ok()?.into_inner();
+        let mut responses = tokio::time::timeout(IDLE_TIMEOUT, client.watch(incoming))
+            .await
+            .ok()?
+            .ok()?
+            .into_inner();
         let mut asking = tokio::time::interval(PROGRESS_INTERVAL);
         let mut last_response = Instant::now();
         loop {
@@ -132,7 +140,10 @@ impl Watcher {
             self.note(shared, WatchRecord::Created { header });
         }
         if response.canceled {
-            assert!(response.compact_revision > 0, "a watch was cancelled without reason: {response:?}");
+            assert!(
+                response.compact_revision > 0,
+                "a watch was cancelled without reason: {response:?}"
+            );
             self.note(shared, WatchRecord::Compacted { revision: response.compact_revision });
             self.next.fetch_max(response.compact_revision, Ordering::Relaxed);
             return None;

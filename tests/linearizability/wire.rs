@@ -31,7 +31,11 @@ pub struct WatchRequests(mpsc::Sender<WatchRequest>);
 
 impl WatchRequests {
     /// A stream whose first request creates a watch.
-    pub fn new(range: &Range, start_revision: i64, prev_kv: bool) -> (Self, ReceiverStream<WatchRequest>) {
+    pub fn new(
+        range: &Range,
+        start_revision: i64,
+        prev_kv: bool,
+    ) -> (Self, ReceiverStream<WatchRequest>) {
         let (sender, receiver) = mpsc::channel(8);
         let create = WatchCreateRequest {
             key: range.from.clone().into(),
@@ -49,6 +53,8 @@ impl WatchRequests {
 
     /// Asks for progress, unless older requests are still queued.
     pub fn ask_progress(&self) {
-        let _ = self.0.try_send(WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
+        let _ = self.0.try_send(WatchRequest {
+            request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+        });
     }
 }

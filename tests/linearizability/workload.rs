@@ -1,7 +1,7 @@
 //! Workload generator for the KV clients. A client's seed determines all its choices.
 
 use crate::linearizability::checker::PREFIX;
-use crate::linearizability::history::{Response, Call, Compare, OpResult, Op, Version};
+use crate::linearizability::history::{Call, Compare, Op, OpResult, Response, Version};
 use crate::linearizability::search::{SLOTS, key};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -107,13 +107,23 @@ impl Chooser {
             (0, Some(version)) => Compare::Value { key, value: version.value },
             (0, None) => Compare::Exists { key, exists: false },
             (1, known) if self.below(3) == 0 => Compare::Exists { key, exists: known.is_some() },
-            (_, Some(version)) => Compare::ModRevision { key, revision: version.mod_revision, believed: Some(version.value) },
+            (_, Some(version)) => Compare::ModRevision {
+                key,
+                revision: version.mod_revision,
+                believed: Some(version.value),
+            },
             (_, None) => Compare::ModRevision { key, revision: 0, believed: None },
         }
     }
 
     fn get(&mut self, key: &str) -> Call {
-        Call::Range { from: key.to_string(), to: format!("{key}\0"), revision: 0, serializable: self.below(3) == 0, limit: 0 }
+        Call::Range {
+            from: key.to_string(),
+            to: format!("{key}\0"),
+            revision: 0,
+            serializable: self.below(3) == 0,
+            limit: 0,
+        }
     }
 
     fn range(&mut self, group: usize, revision: i64, serializable: bool) -> Call {
@@ -129,11 +139,17 @@ impl Chooser {
     /// Remembers the current values that a response reveals.
     pub fn learn(&mut self, call: &Call, answer: &Response) {
         match (call, answer) {
-            (Call::Range { from, to, revision: 0, .. }, Response::Read { kvs, more: false, .. }) => {
+            (
+                Call::Range { from, to, revision: 0, .. },
+                Response::Read { kvs, more: false, .. },
+            ) => {
                 self.known.retain(|key, _| !(from..to).contains(&key));
                 self.known.extend(kvs.iter().cloned());
             }
-            (Call::Write { success, failure, .. }, Response::Wrote { revision, succeeded, done }) => {
+            (
+                Call::Write { success, failure, .. },
+                Response::Wrote { revision, succeeded, done },
+            ) => {
                 for (op, done) in if *succeeded { success } else { failure }.iter().zip(done) {
                     self.learn_one(op, done, *revision);
                 }
@@ -145,9 +161,15 @@ impl Chooser {
     fn learn_one(&mut self, op: &Op, done: &OpResult, revision: i64) {
         match (op, done) {
             (Op::Put { key, value }, OpResult::Put(before)) => {
-                let create_revision = before.as_ref().map_or(revision, |before| before.create_revision);
+                let create_revision =
+                    before.as_ref().map_or(revision, |before| before.create_revision);
                 let version = before.as_ref().map_or(0, |before| before.version) + 1;
-                let now = Version { value: value.clone(), create_revision, mod_revision: revision, version };
+                let now = Version {
+                    value: value.clone(),
+                    create_revision,
+                    mod_revision: revision,
+                    version,
+                };
                 self.known.insert(key.clone(), now);
             }
             (Op::Get { key }, OpResult::Got(Some(version))) => {

@@ -35,7 +35,14 @@ struct Call {
 }
 
 /// A call that rusd and etcd refuse with the same text.
-fn refused(name: &'static str, path: &'static str, headers: Headers, body: Vec<u8>, code: u8, message: &'static str) -> Call {
+fn refused(
+    name: &'static str,
+    path: &'static str,
+    headers: Headers,
+    body: Vec<u8>,
+    code: u8,
+    message: &'static str,
+) -> Call {
     Call { name, path, headers, body, code, message, as_etcd: true }
 }
 
@@ -44,7 +51,14 @@ fn fine(name: &'static str, headers: Headers, body: Vec<u8>) -> Call {
 }
 
 /// A call that only rusd refuses, or that etcd refuses with another text.
-fn ours(name: &'static str, path: &'static str, headers: Headers, body: Vec<u8>, code: u8, message: &'static str) -> Call {
+fn ours(
+    name: &'static str,
+    path: &'static str,
+    headers: Headers,
+    body: Vec<u8>,
+    code: u8,
+    message: &'static str,
+) -> Call {
     Call { as_etcd: false, ..refused(name, path, headers, body, code, message) }
 }
 
@@ -61,13 +75,19 @@ fn range() -> Vec<u8> {
 }
 
 fn put(value_bytes: usize) -> Vec<u8> {
-    PutRequest { key: "big".into(), value: vec![b'v'; value_bytes].into(), ..Default::default() }.encode_to_vec()
+    PutRequest { key: "big".into(), value: vec![b'v'; value_bytes].into(), ..Default::default() }
+        .encode_to_vec()
 }
 
 /// A put whose message has exactly this many bytes. The length of the key makes up the difference.
 fn put_of(bytes: usize) -> Vec<u8> {
-    let sized = |key: usize| PutRequest { key: vec![b'k'; key].into(), value: vec![b'v'; bytes - 64].into(), ..Default::default() };
-    let message = (1..64).map(|key| sized(key).encode_to_vec()).find(|message| message.len() == bytes);
+    let sized = |key: usize| PutRequest {
+        key: vec![b'k'; key].into(),
+        value: vec![b'v'; bytes - 64].into(),
+        ..Default::default()
+    };
+    let message =
+        (1..64).map(|key| sized(key).encode_to_vec()).find(|message| message.len() == bytes);
     message.expect("a key of some length fits")
 }
 
@@ -101,9 +121,30 @@ fn good() -> Vec<u8> {
 fn paths() -> Vec<Call> {
     vec![
         refused("an unknown service", "/foo.Bar/Baz", &[], good(), 12, "unknown service foo.Bar"),
-        refused("an unknown method", "/etcdserverpb.KV/Nope", &[], good(), 12, "unknown method Nope for service etcdserverpb.KV"),
-        refused("an unknown stream", "/etcdserverpb.Watch/Nope", &[], good(), 12, "unknown method Nope for service etcdserverpb.Watch"),
-        refused("a service alone", "/etcdserverpb.KV", &[], good(), 12, "malformed method name: \"/etcdserverpb.KV\""),
+        refused(
+            "an unknown method",
+            "/etcdserverpb.KV/Nope",
+            &[],
+            good(),
+            12,
+            "unknown method Nope for service etcdserverpb.KV",
+        ),
+        refused(
+            "an unknown stream",
+            "/etcdserverpb.Watch/Nope",
+            &[],
+            good(),
+            12,
+            "unknown method Nope for service etcdserverpb.Watch",
+        ),
+        refused(
+            "a service alone",
+            "/etcdserverpb.KV",
+            &[],
+            good(),
+            12,
+            "malformed method name: \"/etcdserverpb.KV\"",
+        ),
         refused("a deep path", "/a/b/c", &[], good(), 12, "unknown service a/b"),
         refused("an empty name", "//", &[], good(), 12, "unknown service "),
     ]
@@ -113,7 +154,14 @@ fn headers() -> Vec<Call> {
     const WEB: Headers = &[("content-type", b"application/grpc-web")];
     vec![
         fine("a message format of its own", &[("content-type", b"application/grpc+json")], good()),
-        refused("grpc-web", RANGE, WEB, good(), 3, "invalid gRPC request content-type \"application/grpc-web\""),
+        refused(
+            "grpc-web",
+            RANGE,
+            WEB,
+            good(),
+            3,
+            "invalid gRPC request content-type \"application/grpc-web\"",
+        ),
         fine("metadata that isn't UTF-8", &[("x-y", b"\xff\xfe")], good()),
         fine("a token that isn't UTF-8", &[("token", b"\xff\xfe")], good()),
         fine("hasleader that isn't UTF-8", &[("hasleader", b"\xff\xfe")], good()),
@@ -145,35 +193,107 @@ fn frames() -> Vec<Call> {
         ours("half a frame's head", RANGE, &[], vec![0, 0], 2, "unexpected EOF"),
         ours("no message", RANGE, &[], vec![], 13, "Missing request message."),
         refused("a flag without encoding", RANGE, &[], framed(1, &range()), 13, FLAG),
-        refused("a flag with identity", RANGE, &[("grpc-encoding", b"identity")], framed(1, &range()), 13, FLAG),
-        refused("an unknown flag", RANGE, &[], framed(2, &range()), 13, "grpc: received unexpected payload format 2"),
-        refused("an unknown encoding", RANGE, &[("grpc-encoding", b"snappy")], framed(1, &range()), 12, SNAPPY),
-        ours("gzip that isn't", RANGE, GZIP, framed(1, &range()), 13, "grpc: failed to decompress the message: unexpected end of file"),
+        refused(
+            "a flag with identity",
+            RANGE,
+            &[("grpc-encoding", b"identity")],
+            framed(1, &range()),
+            13,
+            FLAG,
+        ),
+        refused(
+            "an unknown flag",
+            RANGE,
+            &[],
+            framed(2, &range()),
+            13,
+            "grpc: received unexpected payload format 2",
+        ),
+        refused(
+            "an unknown encoding",
+            RANGE,
+            &[("grpc-encoding", b"snappy")],
+            framed(1, &range()),
+            12,
+            SNAPPY,
+        ),
+        ours(
+            "gzip that isn't",
+            RANGE,
+            GZIP,
+            framed(1, &range()),
+            13,
+            "grpc: failed to decompress the message: unexpected end of file",
+        ),
     ]
 }
 
 fn messages() -> Vec<Call> {
-    const WIRE: &str = "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
+    const WIRE: &str =
+        "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
     const UTF8: &str = "grpc: error unmarshalling request: string field contains invalid UTF-8";
-    const STREAM: &str = "grpc: failed to unmarshal the received message: proto: cannot parse invalid wire-format data";
+    const STREAM: &str = "grpc: failed to unmarshal the received message: proto: cannot parse invalid \
+         wire-format data";
     let garbage = || framed(0, &[0xff; 32]);
     let no_op = framed(0, &txn(vec![RequestOp { request: None }]));
-    let no_key = framed(0, &txn(vec![RequestOp { request: Some(Op::RequestRange(RangeRequest::default())) }]));
+    let no_key = framed(
+        0,
+        &txn(vec![RequestOp { request: Some(Op::RequestRange(RangeRequest::default())) }]),
+    );
     vec![
         refused("garbage", RANGE, &[], garbage(), 13, WIRE),
-        refused("a field longer than its message", RANGE, &[], framed(0, &[0x0a, 0x7f, 0x01]), 13, WIRE),
-        refused("a name that isn't UTF-8", "/etcdserverpb.Auth/UserGet", &[], framed(0, &[0x0a, 2, 0xff, 0xfe]), 13, UTF8),
+        refused(
+            "a field longer than its message",
+            RANGE,
+            &[],
+            framed(0, &[0x0a, 0x7f, 0x01]),
+            13,
+            WIRE,
+        ),
+        refused(
+            "a name that isn't UTF-8",
+            "/etcdserverpb.Auth/UserGet",
+            &[],
+            framed(0, &[0x0a, 2, 0xff, 0xfe]),
+            13,
+            UTF8,
+        ),
         refused("garbage for a watch", "/etcdserverpb.Watch/Watch", &[], garbage(), 13, STREAM),
-        refused("garbage for a lease", "/etcdserverpb.Lease/LeaseKeepAlive", &[], garbage(), 13, STREAM),
+        refused(
+            "garbage for a lease",
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            &[],
+            garbage(),
+            13,
+            STREAM,
+        ),
         // Go treats a field with a wrong wire type as an unknown field.
         ours("another wire type", RANGE, &[], framed(0, &[0x08, 0x01]), 13, WIRE),
-        fine("unknown fields", &[], framed(0, &[&range()[..], &[0xf8, 0x7f, 1, 0xfa, 0x7f, 1, 0]].concat())),
+        fine(
+            "unknown fields",
+            &[],
+            framed(0, &[&range()[..], &[0xf8, 0x7f, 1, 0xfa, 0x7f, 1, 0]].concat()),
+        ),
         refused("no key", RANGE, &[], framed(0, &[]), 3, "etcdserver: key is not provided"),
         refused("a txn of nothing", TXN, &[], no_op, 3, "etcdserver: key not found"),
         refused("a txn without key", TXN, &[], no_key, 3, "etcdserver: key is not provided"),
-        refused("txns in txns", TXN, &[], framed(0, &nested(4000)), 3, "etcdserver: too many operations in txn request"),
+        refused(
+            "txns in txns",
+            TXN,
+            &[],
+            framed(0, &nested(4000)),
+            3,
+            "etcdserver: too many operations in txn request",
+        ),
         // Go's protobuf accepts at most 10,000 nested messages, and reports more as malformed.
-        ours("txns in txns without end", TXN, &[], framed(0, &nested(40_000)), 3, "etcdserver: too many operations in txn request"),
+        ours(
+            "txns in txns without end",
+            TXN,
+            &[],
+            framed(0, &nested(40_000)),
+            3,
+            "etcdserver: too many operations in txn request",
+        ),
     ]
 }
 
@@ -185,9 +305,30 @@ fn sizes() -> Vec<Call> {
     let declared = [&[0, 0xff, 0xff, 0xff, 0xff][..], &range()].concat();
     vec![
         refused("4 GiB declared", RANGE, &[], declared, 8, DECLARED),
-        refused("one byte too many", PUT, &[], framed(0, &put_of(MESSAGE_BYTES_MAX + 1)), 8, BY_ONE),
-        refused("as long as gRPC takes", PUT, &[], framed(0, &put_of(MESSAGE_BYTES_MAX)), 3, TOO_LARGE),
-        refused("as long as a request may not be", PUT, &[], framed(0, &put(1_572_864)), 3, TOO_LARGE),
+        refused(
+            "one byte too many",
+            PUT,
+            &[],
+            framed(0, &put_of(MESSAGE_BYTES_MAX + 1)),
+            8,
+            BY_ONE,
+        ),
+        refused(
+            "as long as gRPC takes",
+            PUT,
+            &[],
+            framed(0, &put_of(MESSAGE_BYTES_MAX)),
+            3,
+            TOO_LARGE,
+        ),
+        refused(
+            "as long as a request may not be",
+            PUT,
+            &[],
+            framed(0, &put(1_572_864)),
+            3,
+            TOO_LARGE,
+        ),
         refused("a gzip bomb", PUT, GZIP, framed(1, &gzipped(&vec![0; 64 << 20])), 8, BOMB),
     ]
 }
@@ -197,7 +338,10 @@ fn unescaped(text: &[u8]) -> String {
     let mut bytes = Vec::new();
     let mut rest = text;
     while let [first, tail @ ..] = rest {
-        let hex = (*first == b'%').then(|| tail.get(..2)).flatten().and_then(|hex| std::str::from_utf8(hex).ok());
+        let hex = (*first == b'%')
+            .then(|| tail.get(..2))
+            .flatten()
+            .and_then(|hex| std::str::from_utf8(hex).ok());
         match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
             Some(byte) => (bytes.push(byte), rest = &tail[2..]),
             None => (bytes.push(*first), rest = tail),
@@ -210,15 +354,19 @@ fn unescaped(text: &[u8]) -> String {
 async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
     let authority = url.strip_prefix("http://").expect("http").to_owned();
     let io = TokioIo::new(tokio::net::TcpStream::connect(&authority).await.expect("it accepts"));
-    let handshake = hyper::client::conn::http2::Builder::new(TokioExecutor::new()).handshake(io).await;
+    let handshake =
+        hyper::client::conn::http2::Builder::new(TokioExecutor::new()).handshake(io).await;
     let (mut sender, connection) = handshake.expect("HTTP/2");
     let driver = tokio::spawn(connection);
     let body = Full::new(Bytes::from(call.body.clone()));
-    let mut request = http::Request::post(format!("{url}{}", call.path)).body(body).expect("a request");
+    let mut request =
+        http::Request::post(format!("{url}{}", call.path)).body(body).expect("a request");
     request.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
     request.headers_mut().insert("te", HeaderValue::from_static("trailers"));
     for (name, value) in call.headers {
-        request.headers_mut().insert(*name, HeaderValue::from_bytes(value).expect("a header value"));
+        request
+            .headers_mut()
+            .insert(*name, HeaderValue::from_bytes(value).expect("a header value"));
     }
     let answer = async {
         let (head, body) = sender.send_request(request).await.expect("an answer").into_parts();
@@ -226,7 +374,9 @@ async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
         let trailers = body.trailers().cloned().unwrap_or_default();
         (head.headers, body.to_bytes(), trailers)
     };
-    let answer = tokio::time::timeout(TEST_TIMEOUT, answer).await.unwrap_or_else(|_| panic!("no answer to {}", call.name));
+    let answer = tokio::time::timeout(TEST_TIMEOUT, answer)
+        .await
+        .unwrap_or_else(|_| panic!("no answer to {}", call.name));
     driver.abort();
     answer
 }
@@ -234,7 +384,9 @@ async fn exchange(url: &str, call: &Call) -> (HeaderMap, Bytes, HeaderMap) {
 /// Sends a request, and returns the status code and message.
 async fn call_status(url: &str, call: &Call) -> (u8, String) {
     let (head, _, trailers) = exchange(url, call).await;
-    let field = |name: &str| trailers.get(name).or_else(|| head.get(name)).map(|value| unescaped(value.as_bytes()));
+    let field = |name: &str| {
+        trailers.get(name).or_else(|| head.get(name)).map(|value| unescaped(value.as_bytes()))
+    };
     let code = field("grpc-status").expect("a status").parse().expect("a number");
     (code, field("grpc-message").unwrap_or_default())
 }
@@ -266,7 +418,12 @@ async fn responses_are_compressed_only_if_the_request_was() {
         for url in &urls {
             let (head, body, _) = exchange(url, &call).await;
             let actual = head.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
-            assert_eq!((actual, body.first() == Some(&1)), (compressed, compressed), "{} at {url}", call.name);
+            assert_eq!(
+                (actual, body.first() == Some(&1)),
+                (compressed, compressed),
+                "{} at {url}",
+                call.name
+            );
         }
     }
     victim.check("compression").await;

@@ -2,7 +2,8 @@
 
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
-    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, Wire, block, call, frame,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, Wire,
+    block, call, frame,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +33,10 @@ pub async fn beside_others(victim: &mut Victim, what: &str, work: impl Future<Ou
             let mut rounds = 0u32;
             while !done.load(Ordering::SeqCst) {
                 client.put("other", rounds.to_string()).await.expect("a put of another client");
-                assert_eq!(client.get("other").await.expect("a read of another client"), Some(rounds.to_string().into_bytes()));
+                assert_eq!(
+                    client.get("other").await.expect("a read of another client"),
+                    Some(rounds.to_string().into_bytes())
+                );
                 rounds += 1;
             }
             rounds
@@ -53,7 +57,11 @@ async fn rapid_resets_do_not_exhaust_the_server() {
     for port in victim.both_ports() {
         let pairs = (0..10_000u32).map(|number| {
             let id = 2 * number + 1;
-            [frame(HEADERS, END_HEADERS, id, &call(RANGE)), frame(RST_STREAM, 0, id, &8u32.to_be_bytes())].concat()
+            [
+                frame(HEADERS, END_HEADERS, id, &call(RANGE)),
+                frame(RST_STREAM, 0, id, &8u32.to_be_bytes()),
+            ]
+            .concat()
         });
         beside_others(&mut victim, "rapid resets", async { drop(flood(port, pairs).await) }).await;
     }
@@ -65,14 +73,17 @@ async fn floods_of_small_frames_are_endured() {
     let mut victim = Victim::new(&[]).await;
     let many = |piece: Vec<u8>| std::iter::repeat_n(piece.repeat(100), 1000);
     for port in victim.both_ports() {
-        for (what, piece) in
-            [("pings", frame(PING, 0, 0, &[0; 8])), ("settings", frame(SETTINGS, 0, 0, &[])), ("pongs", frame(PING, ACK, 0, &[0; 8]))]
-        {
+        for (what, piece) in [
+            ("pings", frame(PING, 0, 0, &[0; 8])),
+            ("settings", frame(SETTINGS, 0, 0, &[])),
+            ("pongs", frame(PING, ACK, 0, &[0; 8])),
+        ] {
             beside_others(&mut victim, what, async { drop(flood(port, many(piece)).await) }).await;
         }
         let opened = std::iter::once(frame(HEADERS, END_HEADERS, 1, &call(RANGE)));
         let empty = opened.chain(many(frame(DATA, 0, 1, &[])));
-        beside_others(&mut victim, "frames of nothing", async { drop(flood(port, empty).await) }).await;
+        beside_others(&mut victim, "frames of nothing", async { drop(flood(port, empty).await) })
+            .await;
     }
 }
 
@@ -85,17 +96,30 @@ async fn giant_header_lists_are_refused() {
     for port in victim.both_ports() {
         let begun = || std::iter::once(frame(HEADERS, 0, 1, &call(RANGE)));
         let field = begun().chain(long.chunks(16_000).map(|part| frame(CONTINUATION, 0, 1, part)));
-        beside_others(&mut victim, "a field of a megabyte", async { drop(flood(port, field).await) }).await;
-        let endless = begun().chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &block(&[("y", &[b'y'; 4000])])), 20_000));
-        beside_others(&mut victim, "continuations without end", async { drop(flood(port, endless).await) }).await;
+        beside_others(&mut victim, "a field of a megabyte", async {
+            drop(flood(port, field).await)
+        })
+        .await;
+        let endless = begun().chain(std::iter::repeat_n(
+            frame(CONTINUATION, 0, 1, &block(&[("y", &[b'y'; 4000])])),
+            20_000,
+        ));
+        beside_others(&mut victim, "continuations without end", async {
+            drop(flood(port, endless).await)
+        })
+        .await;
         // 0x40 adds an entry to the header table, and 0xbe refers to the newest entry. So each byte
         // sent stands for 4,000 bytes.
         let mut bomb = call(RANGE);
         bomb.extend([0x40, 1, b'z', 127, 0xa1, 0x1e]);
         bomb.extend(vec![b'z'; 4000]);
         bomb.extend(vec![0xbe; 10_000]);
-        let bombs = (0..50u32).map(|number| frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &bomb));
-        beside_others(&mut victim, "a table entry named again and again", async { drop(flood(port, bombs).await) }).await;
+        let bombs = (0..50u32)
+            .map(|number| frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &bomb));
+        beside_others(&mut victim, "a table entry named again and again", async {
+            drop(flood(port, bombs).await)
+        })
+        .await;
     }
 }
 
@@ -109,10 +133,17 @@ async fn calls_that_never_come_whole_cost_little() {
     let declared = [&[0][..], &(2u32 << 20).to_be_bytes(), b"begun"].concat();
     let calls = (0..5000u32).map(|number| {
         let id = 2 * number + 1;
-        [frame(HEADERS, END_HEADERS, id, &call("/etcdserverpb.KV/Put")), frame(DATA, 0, id, &declared)].concat()
+        [
+            frame(HEADERS, END_HEADERS, id, &call("/etcdserverpb.KV/Put")),
+            frame(DATA, 0, id, &declared),
+        ]
+        .concat()
     });
     let mut held = None;
-    beside_others(&mut victim, "calls that never come whole", async { held = Some(flood(port, calls).await) }).await;
+    beside_others(&mut victim, "calls that never come whole", async {
+        held = Some(flood(port, calls).await)
+    })
+    .await;
     drop(held);
     let process = &mut victim.cluster.members[0];
     crate::harness::eventually("their connection closed", || {

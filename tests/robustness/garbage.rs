@@ -3,8 +3,8 @@
 use crate::harness::TEST_TIMEOUT;
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
-    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block,
-    call, frame,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
+    SETTINGS, WINDOW_UPDATE, Wire, block, call, frame,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -12,7 +12,10 @@ use rand::{Rng, RngExt, SeedableRng};
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 fn seed() -> u64 {
-    let seed = std::env::var("ROBUST_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| u64::from(rand::random::<u32>()));
+    let seed = std::env::var("ROBUST_SEED")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_else(|| u64::from(rand::random::<u32>()));
     println!("ROBUST_SEED={seed}");
     seed
 }
@@ -50,7 +53,11 @@ async fn flipped_bits_in_valid_calls_affect_no_other_client() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut victim = Victim::new(&[]).await;
     for port in victim.both_ports() {
-        let path = if port == victim.client_port() { RANGE } else { "/rusd.peer.RaftInternal/AppendEntries" };
+        let path = if port == victim.client_port() {
+            RANGE
+        } else {
+            "/rusd.peer.RaftInternal/AppendEntries"
+        };
         let message = [&[0, 0, 0, 0, 3][..], &[0x0a, 0x01, b'k']].concat();
         let good = [
             PREFACE,
@@ -99,7 +106,11 @@ async fn broken_frames_end_with_a_goaway() {
         ("a window update of 0", [open.clone(), frame(WINDOW_UPDATE, 0, 0, &[0; 4])].concat()),
         (
             "a window beyond 2^31",
-            [frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffffu32.to_be_bytes()), frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffffu32.to_be_bytes())].concat(),
+            [
+                frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffffu32.to_be_bytes()),
+                frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffffu32.to_be_bytes()),
+            ]
+            .concat(),
         ),
         ("a push from a client", frame(5, END_HEADERS, 1, &[0, 0, 0, 2])),
         ("a goaway on a stream", frame(GOAWAY, 0, 1, &[0; 8])),
@@ -119,17 +130,46 @@ async fn broken_frames_end_with_a_goaway() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_requests_end_their_connection_at_most() {
     let mut victim = Victim::new(&[]).await;
-    let head = |fields: &[(&str, &[u8])]| frame(HEADERS, END_HEADERS | END_STREAM, 1, &block(fields));
+    let head =
+        |fields: &[(&str, &[u8])]| frame(HEADERS, END_HEADERS | END_STREAM, 1, &block(fields));
     let malformed: Vec<(&str, Vec<u8>)> = vec![
         ("no method", head(&[(":scheme", b"http"), (":path", b"/")])),
         ("no path", head(&[(":method", b"POST"), (":scheme", b"http")])),
         ("an empty path", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"")])),
-        ("two methods", head(&[(":method", b"POST"), (":method", b"GET"), (":scheme", b"http"), (":path", b"/")])),
-        ("an unknown pseudo header", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), (":x", b"y")])),
-        ("upper case", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("UPPER", b"y")])),
-        ("a connection header", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("connection", b"close")])),
-        ("a line break in a value", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("x", b"a\r\nb")])),
-        ("a NUL in a name", head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("x\0y", b"a")])),
+        (
+            "two methods",
+            head(&[
+                (":method", b"POST"),
+                (":method", b"GET"),
+                (":scheme", b"http"),
+                (":path", b"/"),
+            ]),
+        ),
+        (
+            "an unknown pseudo header",
+            head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), (":x", b"y")]),
+        ),
+        (
+            "upper case",
+            head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("UPPER", b"y")]),
+        ),
+        (
+            "a connection header",
+            head(&[
+                (":method", b"POST"),
+                (":scheme", b"http"),
+                (":path", b"/"),
+                ("connection", b"close"),
+            ]),
+        ),
+        (
+            "a line break in a value",
+            head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("x", b"a\r\nb")]),
+        ),
+        (
+            "a NUL in a name",
+            head(&[(":method", b"POST"), (":scheme", b"http"), (":path", b"/"), ("x\0y", b"a")]),
+        ),
         (
             "a lie about the length",
             [
@@ -183,9 +223,12 @@ async fn bad_http1_is_answered_or_hung_up_on() {
         format!("GET / HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(100_000)),
         "POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999999999\r\n\r\n".into(),
         "POST /health HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n".into(),
-        "POST /health HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\nffffffffffffffffff\r\n".into(),
+        "POST /health HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nContent-Length: \
+         5\r\n\r\nffffffffffffffffff\r\n"
+            .into(),
         "GET /%ff%fe%00 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".into(),
-        "GET /health?serializable=%zz&exclude=%ff HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".into(),
+        "GET /health?serializable=%zz&exclude=%ff HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+            .into(),
         "GET /readyz/../../etc/passwd HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".into(),
     ];
     for port in victim.both_ports() {
@@ -193,7 +236,10 @@ async fn bad_http1_is_answered_or_hung_up_on() {
             let mut wire = Wire::connect(port).await;
             wire.send(request.as_bytes()).await;
             let what = request.chars().take(60).collect::<String>();
-            assert!(wire.rest(TEST_TIMEOUT).await.is_some(), "{what:?} on {port} keeps its connection");
+            assert!(
+                wire.rest(TEST_TIMEOUT).await.is_some(),
+                "{what:?} on {port} keeps its connection"
+            );
         }
     }
     victim.check("bad HTTP/1.1").await;

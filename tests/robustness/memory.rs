@@ -4,11 +4,15 @@
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually};
-use crate::robustness::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE, Wire, call, frame};
+use crate::robustness::wire::{
+    DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE, Wire, call, frame,
+};
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
-use rusd::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
+use rusd::pb::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -21,9 +25,14 @@ const CLIENTS: usize = 64;
 
 async fn fill(client: &Client) {
     for first in (0..KEYS).step_by(120) {
-        let put =
-            |number| PutRequest { key: format!("big/{number:06}").into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() };
-        let success = (first..first + 120).map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) }).collect();
+        let put = |number| PutRequest {
+            key: format!("big/{number:06}").into(),
+            value: vec![b'v'; VALUE_BYTES].into(),
+            ..Default::default()
+        };
+        let success = (first..first + 120)
+            .map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) })
+            .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
 }
@@ -42,9 +51,17 @@ fn nth_request(number: usize) -> (&'static str, Vec<u8>) {
         3 => ("/etcdserverpb.KV/Range", message(&RangeRequest { sort_order: 2, ..all })),
         4 => ("/etcdserverpb.KV/Range", message(&RangeRequest { min_mod_revision: 1, ..all })),
         5 => {
-            let put = PutRequest { key: format!("txn/{number}").into(), value: Bytes::from_static(b"v"), ..Default::default() };
-            let success = [Request::RequestRange(all), Request::RequestPut(put)].map(|request| RequestOp { request: Some(request) });
-            ("/etcdserverpb.KV/Txn", message(&TxnRequest { success: success.into(), ..Default::default() }))
+            let put = PutRequest {
+                key: format!("txn/{number}").into(),
+                value: Bytes::from_static(b"v"),
+                ..Default::default()
+            };
+            let success = [Request::RequestRange(all), Request::RequestPut(put)]
+                .map(|request| RequestOp { request: Some(request) });
+            (
+                "/etcdserverpb.KV/Txn",
+                message(&TxnRequest { success: success.into(), ..Default::default() }),
+            )
         }
         6 => {
             let success = vec![RequestOp { request: Some(Request::RequestRange(all)) }];
@@ -59,8 +76,17 @@ async fn send_request(port: u16, number: usize, reads: bool, done: Arc<AtomicBoo
     let mut wire = Wire::http2(port).await;
     let (path, question) = nth_request(number);
     let endless = i32::MAX.cast_unsigned().to_be_bytes();
-    let windows = [frame(SETTINGS, 0, 0, &[&[0, 4][..], &endless].concat()), frame(WINDOW_UPDATE, 0, 0, &(endless_rest()))].concat();
-    let asked = [windows, frame(HEADERS, END_HEADERS, 1, &call(path)), frame(DATA, END_STREAM, 1, &question)].concat();
+    let windows = [
+        frame(SETTINGS, 0, 0, &[&[0, 4][..], &endless].concat()),
+        frame(WINDOW_UPDATE, 0, 0, &(endless_rest())),
+    ]
+    .concat();
+    let asked = [
+        windows,
+        frame(HEADERS, END_HEADERS, 1, &call(path)),
+        frame(DATA, END_STREAM, 1, &question),
+    ]
+    .concat();
     assert!(wire.send(&asked).await, "it listens");
     let (mut got, mut buffer) = (0, vec![0; 256 << 10]);
     while !done.load(SeqCst) {
@@ -94,7 +120,11 @@ async fn a_member_survives_responses_of_many_times_its_memory() {
     fill(&client).await;
     println!("{} MiB at most while it was filled", cluster.members[0].process().peak_bytes() >> 20);
 
-    let (port, done, whole) = (cluster.members[0].client_port, Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let (port, done, whole) = (
+        cluster.members[0].client_port,
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicUsize::new(0)),
+    );
     let asking = (0..CLIENTS).map(|number| {
         let (reads, done, whole) = (number % 4 == 0, done.clone(), whole.clone());
         tokio::spawn(async move {
@@ -107,7 +137,8 @@ async fn a_member_survives_responses_of_many_times_its_memory() {
     let mut served = 0;
     eventually("answers for those who read", || {
         served += 1;
-        let (client, new, whole) = (client.clone(), Client::long_timeout(&cluster.members[0].client_url()), whole.clone());
+        let (client, new, whole) =
+            (client.clone(), Client::long_timeout(&cluster.members[0].client_url()), whole.clone());
         async move {
             client.put("small", "1").await.expect("a put meanwhile");
             new.get("small").await.expect("a read meanwhile");
@@ -121,7 +152,11 @@ async fn a_member_survives_responses_of_many_times_its_memory() {
     tokio::time::timeout(TEST_TIMEOUT, join_all(asking)).await.expect("they end");
     let process = cluster.members[0].process();
     let (peak, ended) = (process.peak_bytes(), process.exit_status());
-    println!("{} of {CLIENTS} got all, {served} puts and reads meanwhile, {} MiB at most", whole.load(SeqCst), peak >> 20);
+    println!(
+        "{} of {CLIENTS} got all, {served} puts and reads meanwhile, {} MiB at most",
+        whole.load(SeqCst),
+        peak >> 20
+    );
     assert_eq!(ended, None);
     assert!(peak < MEMORY_BYTES as u64, "{} MiB", peak >> 20);
 }
@@ -139,8 +174,14 @@ async fn a_txn_does_not_write_far_more_than_it_holds() {
         client.put(format!("large/{number}"), "v".repeat(1 << 20)).await.expect("a put");
     }
     let keep = |count| {
-        let put = |number| PutRequest { key: format!("large/{number}").into(), ignore_value: true, ..Default::default() };
-        let success = (0..count).map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) }).collect();
+        let put = |number| PutRequest {
+            key: format!("large/{number}").into(),
+            ignore_value: true,
+            ..Default::default()
+        };
+        let success = (0..count)
+            .map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) })
+            .collect();
         let mut kv = client.kv.clone();
         async move { kv.txn(TxnRequest { success, ..Default::default() }).await }
     };

@@ -12,8 +12,8 @@
 //! | `wide` | transactions with as many operations as a request can hold |
 //! | `slow` | thousands of clients that don't read, don't write, or send nothing |
 
-mod calls;
 mod busy_connection;
+mod calls;
 mod floods;
 mod garbage;
 mod memory;

@@ -3,7 +3,9 @@
 use crate::harness::client::{Client, channel};
 use crate::harness::{TEST_TIMEOUT, eventually, skipped};
 use crate::robustness::victim::Victim;
-use crate::robustness::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, Wire, call, frame};
+use crate::robustness::wire::{
+    DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, Wire, call, frame,
+};
 use prost::Message;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
@@ -42,8 +44,10 @@ async fn ten_thousand_idle_connections_leave_room_for_others() {
     victim.settle(500);
     let before = victim.cluster.members[0].process().open_files();
     let begun = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
-    let waiting = [&begun[..], &frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Watch/Watch"))].concat();
-    let states: [&[u8]; 5] = [b"", &PREFACE[..10], &begun, &waiting, b"GET /health HTTP/1.1\r\nHost"];
+    let waiting =
+        [&begun[..], &frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Watch/Watch"))].concat();
+    let states: [&[u8]; 5] =
+        [b"", &PREFACE[..10], &begun, &waiting, b"GET /health HTTP/1.1\r\nHost"];
     let mut wires = Vec::new();
     for number in 0..IDLE {
         let mut wire = Wire::connect(victim.both_ports()[number % 2]).await;
@@ -96,7 +100,13 @@ async fn fill(victim: &Victim, values: usize) {
 
 /// A request for all these values.
 fn all() -> Vec<u8> {
-    let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), serializable: true, ..Default::default() }.encode_to_vec();
+    let range = RangeRequest {
+        key: "big/".into(),
+        range_end: "big0".into(),
+        serializable: true,
+        ..Default::default()
+    }
+    .encode_to_vec();
     let mut message = vec![0];
     message.extend(u32::try_from(range.len()).expect("short").to_be_bytes());
     message.extend(range);
@@ -112,14 +122,24 @@ async fn unread_responses_stay_bounded() {
     let mut wires = Vec::new();
     for _ in 0..40 {
         let mut wire = Wire::http2(victim.client_port()).await;
-        wire.send(&[frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Range")), frame(DATA, END_STREAM, 1, &all())].concat()).await;
+        wire.send(
+            &[
+                frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Range")),
+                frame(DATA, END_STREAM, 1, &all()),
+            ]
+            .concat(),
+        )
+        .await;
         wires.push(wire);
     }
     victim.check("forty unread responses of 32 MiB").await;
     // A client that reads gets its whole response, although the others still hold theirs.
     let client = Client::long_timeout(&victim.url());
     let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
-    let whole = eventually("a response for a client that reads", || async { client.kv.clone().range(range.clone()).await.ok() }).await;
+    let whole = eventually("a response for a client that reads", || async {
+        client.kv.clone().range(range.clone()).await.ok()
+    })
+    .await;
     assert_eq!(whole.into_inner().kvs.len(), 64);
     victim.check("one that is read").await;
     hang_up(wires);
@@ -132,7 +152,11 @@ async fn unread_watches_cost_no_more_than_their_window() {
     // All events for all watches together would take 5,000 MiB.
     victim.settle(700);
     let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest { key: "w".into(), prev_kv: true, ..Default::default() })),
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "w".into(),
+            prev_kv: true,
+            ..Default::default()
+        })),
     };
     // The streams are kept and never read, so their windows fill up and stay full.
     let mut held = Vec::new();
@@ -152,7 +176,11 @@ async fn unread_watches_cost_no_more_than_their_window() {
     // A watch that is read at last gets all events.
     let mut seen = 0;
     while seen < 400 {
-        let response = tokio::time::timeout(TEST_TIMEOUT, held[0].message()).await.expect("in time").expect("well").expect("goes on");
+        let response = tokio::time::timeout(TEST_TIMEOUT, held[0].message())
+            .await
+            .expect("in time")
+            .expect("well")
+            .expect("goes on");
         seen += response.events.len();
     }
     assert_eq!(seen, 400);
@@ -174,7 +202,11 @@ async fn a_partial_request_times_out() {
         }
     }
     for (port, half, wire) in &mut wires {
-        assert!(wire.rest(TEST_TIMEOUT).await.is_some(), "{:?} on {port} is kept", String::from_utf8_lossy(half));
+        assert!(
+            wire.rest(TEST_TIMEOUT).await.is_some(),
+            "{:?} on {port} is kept",
+            String::from_utf8_lossy(half)
+        );
     }
     victim.check("half beginnings").await;
 }
@@ -191,7 +223,9 @@ async fn connections_have_tcp_keepalive() {
             let table = std::fs::read_to_string("/proc/net/tcp").expect("it reads");
             // This is the server's side of the connection: the server's port is the local one.
             // Timer 02 is that of keep-alive probes.
-            let of_server = table.lines().find(|line| line.contains(&format!(":{port:04X} 0100007F:{local:04X} ")))?;
+            let of_server = table
+                .lines()
+                .find(|line| line.contains(&format!(":{port:04X} 0100007F:{local:04X} ")))?;
             of_server.split_whitespace().nth(5).filter(|timer| timer.starts_with("02:")).map(drop)
         };
         eventually("the keep-alive timer", probed).await;

@@ -17,11 +17,17 @@ const COUNT: i64 = 15_000;
 /// A client with a small receive window, like Go's.
 fn small_window_channel(url: &str) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
-    endpoint.initial_stream_window_size(65_535).initial_connection_window_size(65_535).connect_lazy()
+    endpoint
+        .initial_stream_window_size(65_535)
+        .initial_connection_window_size(65_535)
+        .connect_lazy()
 }
 
 /// Yields requests one by one. `sent` is notified after the last; the stream then stays open.
-fn one_by_one<T: Send + 'static>(make: fn(i64) -> T, sent: Arc<Notify>) -> impl Stream<Item = T> + Send + 'static {
+fn one_by_one<T: Send + 'static>(
+    make: fn(i64) -> T,
+    sent: Arc<Notify>,
+) -> impl Stream<Item = T> + Send + 'static {
     let requests = futures::stream::iter(1..=COUNT).then(move |number| async move {
         tokio::task::yield_now().await;
         make(number)
@@ -39,11 +45,13 @@ async fn thousands_of_keep_alives_at_once_are_answered_in_order() {
     for member in 0..3 {
         let sent = Arc::new(Notify::new());
         let requests = one_by_one(|id| LeaseKeepAliveRequest { id }, sent.clone());
-        let mut lease = LeaseClient::new(small_window_channel(&cluster.members[member].client_url()));
+        let mut lease =
+            LeaseClient::new(small_window_channel(&cluster.members[member].client_url()));
         let mut answers = lease.lease_keep_alive(requests).await.expect("a stream").into_inner();
         sent.notified().await;
         for id in 1..=COUNT {
-            let answer = answers.message().await.expect("the connection lives").expect("the stream lives");
+            let answer =
+                answers.message().await.expect("the connection lives").expect("the stream lives");
             assert_eq!((answer.id, answer.ttl), (id, 0), "there are no leases");
         }
     }
@@ -58,10 +66,12 @@ async fn thousands_of_watches_begin_at_once() {
     };
     let sent = Arc::new(Notify::new());
     let mut watch = WatchClient::new(small_window_channel(&cluster.members[0].client_url()));
-    let mut answers = watch.watch(one_by_one(create, sent.clone())).await.expect("a stream").into_inner();
+    let mut answers =
+        watch.watch(one_by_one(create, sent.clone())).await.expect("a stream").into_inner();
     sent.notified().await;
     for id in 0..COUNT {
-        let answer = answers.message().await.expect("the connection lives").expect("the stream lives");
+        let answer =
+            answers.message().await.expect("the connection lives").expect("the stream lives");
         assert_eq!((answer.watch_id, answer.created, answer.canceled), (id, true, false));
     }
 }

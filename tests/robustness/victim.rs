@@ -54,8 +54,14 @@ impl Victim {
         let (key, value) = ("bystander", self.puts.to_string());
         // Each check uses a new client, because new connections must be accepted, too.
         let client = Client::long_timeout(&self.url());
-        client.put(key, value.clone()).await.unwrap_or_else(|status| panic!("no put after {after}: {status}"));
-        let read = client.get(key).await.unwrap_or_else(|status| panic!("no read after {after}: {status}"));
+        client
+            .put(key, value.clone())
+            .await
+            .unwrap_or_else(|status| panic!("no put after {after}: {status}"));
+        let read = client
+            .get(key)
+            .await
+            .unwrap_or_else(|status| panic!("no read after {after}: {status}"));
         assert_eq!(read, Some(value.into_bytes()), "after {after}");
         for (port, path) in [(self.client_port(), "/health"), (self.peer_port(), "/version")] {
             let text = eventually("an answer over HTTP/1.1", || get(port, path)).await;
@@ -74,7 +80,12 @@ impl Victim {
 async fn get(port: u16, path: &str) -> Option<String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.ok()?;
+    stream
+        .write_all(
+            format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes(),
+        )
+        .await
+        .ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).await.ok()?;
     Some(text)

@@ -4,7 +4,9 @@ use crate::harness::client::Client;
 use crate::robustness::floods::beside_others;
 use crate::robustness::victim::Victim;
 use rusd::pb::NestedTxn;
-use rusd::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
+use rusd::pb::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
+};
 
 /// A level may have 128 operations, including those of the levels above it.
 const WIDTHS: [u32; 3] = [32, 32, 63];
@@ -18,7 +20,10 @@ fn txn(widths: &[u32], first: u32, operation: &impl Fn(u32) -> Request) -> TxnRe
         [] => operation(first + at),
         _ => Request::RequestTxn(NestedTxn { 0: txn(inner, first + at * each, operation) }),
     };
-    TxnRequest { success: (0..*width).map(|at| RequestOp { request: Some(request(at)) }).collect(), ..Default::default() }
+    TxnRequest {
+        success: (0..*width).map(|at| RequestOp { request: Some(request(at)) }).collect(),
+        ..Default::default()
+    }
 }
 
 /// A transaction of 64,512 operations: deletes in the first half, and puts in the second.
@@ -26,7 +31,10 @@ fn wide(prefix: u8) -> TxnRequest {
     let half = WIDTHS.iter().product::<u32>() / 2;
     let key = |number: u32| [&[prefix][..], &number.to_be_bytes()].concat().into();
     txn(&WIDTHS, 0, &|number| match number < half {
-        true => Request::RequestDeleteRange(DeleteRangeRequest { key: key(number), ..Default::default() }),
+        true => Request::RequestDeleteRange(DeleteRangeRequest {
+            key: key(number),
+            ..Default::default()
+        }),
         false => Request::RequestPut(PutRequest { key: key(number), ..Default::default() }),
     })
 }

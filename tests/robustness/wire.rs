@@ -84,7 +84,10 @@ impl Wire {
 
     /// Sends bytes, and returns whether that succeeded; the server may have closed the connection.
     pub async fn send(&mut self, bytes: &[u8]) -> bool {
-        matches!(tokio::time::timeout(Duration::from_secs(5), self.0.write_all(bytes)).await, Ok(Ok(())))
+        matches!(
+            tokio::time::timeout(Duration::from_secs(5), self.0.write_all(bytes)).await,
+            Ok(Ok(()))
+        )
     }
 
     /// The next frame as kind, flags, stream and payload. `None` if the server has closed the

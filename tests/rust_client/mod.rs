@@ -21,10 +21,19 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     // They are examples, because `cargo install --git` looks for binaries in the whole repository.
     for program in ["protoc", "rust-client"] {
         let mut build = Command::new(env!("CARGO"));
-        build.args(["build", "--locked", "-p", program, "--example", program, "--target-dir"]).arg(&target).env("PROTOC", &protoc);
+        build
+            .args(["build", "--locked", "-p", program, "--example", program, "--target-dir"])
+            .arg(&target)
+            .env("PROTOC", &protoc);
         build.current_dir(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/rust-client"));
         let ended = run(build, BUILD_TIMEOUT);
-        assert_eq!(ended.code, Some(0), "{program} doesn't build:\n{}{}", ended.stdout, ended.stderr);
+        assert_eq!(
+            ended.code,
+            Some(0),
+            "{program} doesn't build:\n{}{}",
+            ended.stdout,
+            ended.stderr
+        );
     }
     target.join("debug/examples/rust-client")
 });
@@ -34,7 +43,12 @@ fn drive(cluster: &Cluster) {
     program.args(cluster.endpoints());
     let ended = run(program, BUILD_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{}{}", ended.stdout, ended.stderr);
-    assert_eq!(ended.stdout.lines().filter(|line| line.starts_with("ok ")).count(), STEPS, "{}", ended.stdout);
+    assert_eq!(
+        ended.stdout.lines().filter(|line| line.starts_with("ok ")).count(),
+        STEPS,
+        "{}",
+        ended.stdout
+    );
 }
 
 #[tokio::test]

@@ -80,7 +80,8 @@ fn transcript(cluster: &Cluster) -> Vec<String> {
         });
         let ended = cluster.etcdctl(&arguments.collect::<Vec<_>>());
         // The client's own log lines contain addresses and times.
-        let errors: Vec<&str> = ended.stderr.lines().filter(|line| !line.starts_with('{')).collect();
+        let errors: Vec<&str> =
+            ended.stderr.lines().filter(|line| !line.starts_with('{')).collect();
         format!("{line}\n{}{}", ended.stdout, errors.join("\n"))
     };
     COMMANDS.iter().map(answer).collect()
@@ -93,7 +94,9 @@ async fn users_and_roles_are_managed_as_with_etcd() {
     for (one, three) in one.iter().zip(&three) {
         assert_eq!(one, three, "a cluster of three says otherwise");
     }
-    let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
+    let Some(binary) = find_tool("etcd") else {
+        return skipped("the same of etcd itself", "tools/bin/etcd is missing");
+    };
     let mut etcd = Cluster::prepare(1, &["--bcrypt-cost=4"]);
     etcd.members[0].binary = binary;
     etcd.start_all();

@@ -45,7 +45,9 @@ impl Rule {
     /// The error that a caller gets; `None` if the request is authorized.
     fn auth_error(self, caller: &str) -> Option<&'static str> {
         match (self, caller) {
-            (Self::Open, _) | (Self::Anonymous | Self::Users, "plain" | "reader" | "writer") | (_, "root") => None,
+            (Self::Open, _)
+            | (Self::Anonymous | Self::Users, "plain" | "reader" | "writer")
+            | (_, "root") => None,
             (_, "bad token") => Some(INVALID),
             (Self::Anonymous, _) => None,
             (_, "anonymous") => Some(EMPTY),
@@ -70,7 +72,11 @@ fn rusd_rows() -> Vec<Row> {
     use Rule::{Readers, Root, Users};
     let search = inspect::SearchRequest { prefix: "k".into(), ..Default::default() };
     vec![
-        ("rusd.inspect.Inspect/Prefixes", Readers, inspect::PrefixesRequest { prefix: "k".into() }.encode_to_vec()),
+        (
+            "rusd.inspect.Inspect/Prefixes",
+            Readers,
+            inspect::PrefixesRequest { prefix: "k".into() }.encode_to_vec(),
+        ),
         ("rusd.inspect.Inspect/Clients", Root, Vec::new()),
         ("rusd.inspect.Inspect/Recent", Users, Vec::new()),
         ("rusd.inspect.Inspect/Overview", Users, Vec::new()),
@@ -85,92 +91,213 @@ fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
     use Rule::{Anonymous, Open, Readers, Root, Users, Writers};
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
     let own = Bytes::from(format!("own-{caller}"));
-    let leader = election::LeaderKey { name: own.clone(), key: Bytes::from(format!("own-{caller}/1")), rev: 1, lease: 0 };
+    let leader = election::LeaderKey {
+        name: own.clone(),
+        key: Bytes::from(format!("own-{caller}/1")),
+        rev: 1,
+        lease: 0,
+    };
     let kv = |method, rule, message| -> Row { (method, rule, message) };
     let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
     let put = pb::PutRequest { key: key.clone(), value, ..Default::default() };
     let watch = pb::WatchCreateRequest { key: key.clone(), ..Default::default() };
-    let watch = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch)) };
-    let compared = pb::Compare { key: key.clone(), target_union: Some(pb::compare::TargetUnion::Version(0)), ..Default::default() };
+    let watch = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch)),
+    };
+    let compared = pb::Compare {
+        key: key.clone(),
+        target_union: Some(pb::compare::TargetUnion::Version(0)),
+        ..Default::default()
+    };
     let hidden = pb::RequestOp { request: Some(Op::RequestPut(put.clone())) };
     // The branch that isn't taken counts as well.
-    let txn = pb::TxnRequest { compare: vec![compared], success: vec![hidden], failure: Vec::new() };
+    let txn =
+        pb::TxnRequest { compare: vec![compared], success: vec![hidden], failure: Vec::new() };
     let (ghost, role) = ("ghost".to_owned(), "ghost".to_owned());
     let perm = Some(authpb::Permission { perm_type: 0, key: key.clone(), range_end: Bytes::new() });
     vec![
         kv("etcdserverpb.KV/Range", Readers, range.encode_to_vec()),
         kv("etcdserverpb.KV/RangeStream", Readers, range.encode_to_vec()),
         kv("etcdserverpb.KV/Put", Writers, put.encode_to_vec()),
-        kv("etcdserverpb.KV/DeleteRange", Writers, pb::DeleteRangeRequest { key: "gone".into(), ..Default::default() }.encode_to_vec()),
+        kv(
+            "etcdserverpb.KV/DeleteRange",
+            Writers,
+            pb::DeleteRangeRequest { key: "gone".into(), ..Default::default() }.encode_to_vec(),
+        ),
         kv("etcdserverpb.KV/Txn", Writers, txn.encode_to_vec()),
-        kv("etcdserverpb.KV/Compact", Root, pb::CompactionRequest { revision: 1, physical: false }.encode_to_vec()),
+        kv(
+            "etcdserverpb.KV/Compact",
+            Root,
+            pb::CompactionRequest { revision: 1, physical: false }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Watch/Watch", Readers, watch.encode_to_vec()),
-        kv("etcdserverpb.Lease/LeaseGrant", Users, pb::LeaseGrantRequest { ttl: 100, id: 0 }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Lease/LeaseGrant",
+            Users,
+            pb::LeaseGrantRequest { ttl: 100, id: 0 }.encode_to_vec(),
+        ),
         // Lease 7 holds a key.
-        kv("etcdserverpb.Lease/LeaseRevoke", Writers, pb::LeaseRevokeRequest { id: 7 }.encode_to_vec()),
-        kv("etcdserverpb.Lease/LeaseKeepAlive", Writers, pb::LeaseKeepAliveRequest { id: 8 }.encode_to_vec()),
-        kv("etcdserverpb.Lease/LeaseTimeToLive", Readers, pb::LeaseTimeToLiveRequest { id: 8, keys: true }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Lease/LeaseRevoke",
+            Writers,
+            pb::LeaseRevokeRequest { id: 7 }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Lease/LeaseKeepAlive",
+            Writers,
+            pb::LeaseKeepAliveRequest { id: 8 }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Lease/LeaseTimeToLive",
+            Readers,
+            pb::LeaseTimeToLiveRequest { id: 8, keys: true }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Lease/LeaseLeases", Readers, Vec::new()),
         kv(
             "etcdserverpb.Cluster/MemberAdd",
             Root,
-            pb::MemberAddRequest { peer_ur_ls: vec![taken.into()], ..Default::default() }.encode_to_vec(),
+            pb::MemberAddRequest { peer_ur_ls: vec![taken.into()], ..Default::default() }
+                .encode_to_vec(),
         ),
-        kv("etcdserverpb.Cluster/MemberRemove", Root, pb::MemberRemoveRequest { id: 1 }.encode_to_vec()),
-        kv("etcdserverpb.Cluster/MemberUpdate", Root, pb::MemberUpdateRequest { id: 1, peer_ur_ls: vec![taken.into()] }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Cluster/MemberRemove",
+            Root,
+            pb::MemberRemoveRequest { id: 1 }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Cluster/MemberUpdate",
+            Root,
+            pb::MemberUpdateRequest { id: 1, peer_ur_ls: vec![taken.into()] }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Cluster/MemberList", Users, Vec::new()),
-        kv("etcdserverpb.Cluster/MemberPromote", Root, pb::MemberPromoteRequest { id: 1 }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Cluster/MemberPromote",
+            Root,
+            pb::MemberPromoteRequest { id: 1 }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Maintenance/Alarm", Users, Vec::new()),
         kv("etcdserverpb.Maintenance/Status", Users, Vec::new()),
         kv("etcdserverpb.Maintenance/Defragment", Root, Vec::new()),
         kv("etcdserverpb.Maintenance/Hash", Root, Vec::new()),
         kv("etcdserverpb.Maintenance/HashKV", Root, Vec::new()),
         kv("etcdserverpb.Maintenance/Snapshot", Root, Vec::new()),
-        kv("etcdserverpb.Maintenance/MoveLeader", Root, pb::MoveLeaderRequest { target_id: 1 }.encode_to_vec()),
-        kv("etcdserverpb.Maintenance/Downgrade", Root, pb::DowngradeRequest { action: 2, version: String::new() }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Maintenance/MoveLeader",
+            Root,
+            pb::MoveLeaderRequest { target_id: 1 }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Maintenance/Downgrade",
+            Root,
+            pb::DowngradeRequest { action: 2, version: String::new() }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Auth/AuthEnable", Root, Vec::new()),
         kv("etcdserverpb.Auth/AuthStatus", Anonymous, Vec::new()),
-        kv("etcdserverpb.Auth/Authenticate", Open, pb::AuthenticateRequest { name: ghost.clone(), ..Default::default() }.encode_to_vec()),
-        kv("etcdserverpb.Auth/UserAdd", Root, pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }.encode_to_vec()),
-        kv("etcdserverpb.Auth/UserGet", Root, pb::AuthUserGetRequest { name: ghost.clone() }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Auth/Authenticate",
+            Open,
+            pb::AuthenticateRequest { name: ghost.clone(), ..Default::default() }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Auth/UserAdd",
+            Root,
+            pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Auth/UserGet",
+            Root,
+            pb::AuthUserGetRequest { name: ghost.clone() }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Auth/UserList", Root, Vec::new()),
-        kv("etcdserverpb.Auth/UserDelete", Root, pb::AuthUserDeleteRequest { name: ghost.clone() }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Auth/UserDelete",
+            Root,
+            pb::AuthUserDeleteRequest { name: ghost.clone() }.encode_to_vec(),
+        ),
         kv(
             "etcdserverpb.Auth/UserChangePassword",
             Root,
-            pb::AuthUserChangePasswordRequest { name: ghost.clone(), ..Default::default() }.encode_to_vec(),
+            pb::AuthUserChangePasswordRequest { name: ghost.clone(), ..Default::default() }
+                .encode_to_vec(),
         ),
         kv(
             "etcdserverpb.Auth/UserGrantRole",
             Root,
-            pb::AuthUserGrantRoleRequest { user: ghost.clone(), role: role.clone() }.encode_to_vec(),
+            pb::AuthUserGrantRoleRequest { user: ghost.clone(), role: role.clone() }
+                .encode_to_vec(),
         ),
-        kv("etcdserverpb.Auth/UserRevokeRole", Root, pb::AuthUserRevokeRoleRequest { name: ghost, role: role.clone() }.encode_to_vec()),
-        kv("etcdserverpb.Auth/RoleAdd", Root, pb::AuthRoleAddRequest { name: "reader".into() }.encode_to_vec()),
-        kv("etcdserverpb.Auth/RoleGet", Root, pb::AuthRoleGetRequest { role: role.clone() }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Auth/UserRevokeRole",
+            Root,
+            pb::AuthUserRevokeRoleRequest { name: ghost, role: role.clone() }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Auth/RoleAdd",
+            Root,
+            pb::AuthRoleAddRequest { name: "reader".into() }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Auth/RoleGet",
+            Root,
+            pb::AuthRoleGetRequest { role: role.clone() }.encode_to_vec(),
+        ),
         kv("etcdserverpb.Auth/RoleList", Root, Vec::new()),
-        kv("etcdserverpb.Auth/RoleDelete", Root, pb::AuthRoleDeleteRequest { role: role.clone() }.encode_to_vec()),
-        kv("etcdserverpb.Auth/RoleGrantPermission", Root, pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm }.encode_to_vec()),
+        kv(
+            "etcdserverpb.Auth/RoleDelete",
+            Root,
+            pb::AuthRoleDeleteRequest { role: role.clone() }.encode_to_vec(),
+        ),
+        kv(
+            "etcdserverpb.Auth/RoleGrantPermission",
+            Root,
+            pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm }.encode_to_vec(),
+        ),
         kv(
             "etcdserverpb.Auth/RoleRevokePermission",
             Root,
             pb::AuthRoleRevokePermissionRequest { role, key, ..Default::default() }.encode_to_vec(),
         ),
-        kv("v3lockpb.Lock/Lock", Writers, lock::LockRequest { name: own.clone(), lease: 0 }.encode_to_vec()),
-        kv("v3lockpb.Lock/Unlock", Writers, lock::UnlockRequest { key: "gone".into() }.encode_to_vec()),
+        kv(
+            "v3lockpb.Lock/Lock",
+            Writers,
+            lock::LockRequest { name: own.clone(), lease: 0 }.encode_to_vec(),
+        ),
+        kv(
+            "v3lockpb.Lock/Unlock",
+            Writers,
+            lock::UnlockRequest { key: "gone".into() }.encode_to_vec(),
+        ),
         kv(
             "v3electionpb.Election/Campaign",
             Writers,
-            election::CampaignRequest { name: Bytes::from(format!("c-{caller}")), lease: 0, value: Bytes::new() }.encode_to_vec(),
+            election::CampaignRequest {
+                name: Bytes::from(format!("c-{caller}")),
+                lease: 0,
+                value: Bytes::new(),
+            }
+            .encode_to_vec(),
         ),
         kv(
             "v3electionpb.Election/Proclaim",
             Writers,
-            election::ProclaimRequest { leader: Some(leader.clone()), value: Bytes::new() }.encode_to_vec(),
+            election::ProclaimRequest { leader: Some(leader.clone()), value: Bytes::new() }
+                .encode_to_vec(),
         ),
-        kv("v3electionpb.Election/Leader", Readers, election::LeaderRequest { name: "led".into() }.encode_to_vec()),
-        kv("v3electionpb.Election/Observe", Readers, election::LeaderRequest { name: "led".into() }.encode_to_vec()),
-        kv("v3electionpb.Election/Resign", Writers, election::ResignRequest { leader: Some(leader) }.encode_to_vec()),
+        kv(
+            "v3electionpb.Election/Leader",
+            Readers,
+            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Observe",
+            Readers,
+            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Resign",
+            Writers,
+            election::ResignRequest { leader: Some(leader) }.encode_to_vec(),
+        ),
         kv("grpc.health.v1.Health/Check", Open, Vec::new()),
         kv("grpc.health.v1.Health/List", Open, Vec::new()),
         kv("grpc.health.v1.Health/Watch", Open, Vec::new()),
@@ -212,7 +339,12 @@ impl Decoder for Raw {
 }
 
 /// The auth error of a request; `None` if it was authorized, whatever its result.
-async fn auth_error(channel: &Channel, method: &str, message: Vec<u8>, token: Option<&str>) -> Option<String> {
+async fn auth_error(
+    channel: &Channel,
+    method: &str,
+    message: Vec<u8>,
+    token: Option<&str>,
+) -> Option<String> {
     let mut request = Request::new(tokio_stream::once(message));
     if let Some(token) = token {
         request.metadata_mut().insert("token", MetadataValue::try_from(token).expect("letters"));
@@ -223,7 +355,9 @@ async fn auth_error(channel: &Channel, method: &str, message: Vec<u8>, token: Op
         let path = format!("/{method}").parse().expect("a path");
         grpc.streaming(request, path, Raw).await?.into_inner().message().await
     };
-    let outcome = tokio::time::timeout(TEST_TIMEOUT, call).await.unwrap_or_else(|_| panic!("{method}: no answer"));
+    let outcome = tokio::time::timeout(TEST_TIMEOUT, call)
+        .await
+        .unwrap_or_else(|_| panic!("{method}: no answer"));
     match outcome {
         // A watch reports its rejection in the cancel reason.
         Ok(Some(answer)) if method.ends_with("Watch/Watch") => {
@@ -231,7 +365,8 @@ async fn auth_error(channel: &Channel, method: &str, message: Vec<u8>, token: Op
             Some(reason.split_once(" desc = ")?.1.to_owned())
         }
         Ok(_) => None,
-        Err(status) => Some(status.message().to_owned()).filter(|text| [EMPTY, INVALID, DENIED, OLD].contains(&&text[..])),
+        Err(status) => Some(status.message().to_owned())
+            .filter(|text| [EMPTY, INVALID, DENIED, OLD].contains(&&text[..])),
     }
 }
 
@@ -258,15 +393,21 @@ fn prepare(cluster: &Cluster) {
 async fn token(channel: &Channel, user: &str) -> String {
     let request = pb::AuthenticateRequest { name: user.into(), password: "pw".into() };
     let mut auth = pb::auth_client::AuthClient::new(channel.clone());
-    auth.authenticate(request).await.unwrap_or_else(|status| panic!("{user}: {status}")).into_inner().token
+    auth.authenticate(request)
+        .await
+        .unwrap_or_else(|status| panic!("{user}: {status}"))
+        .into_inner()
+        .token
 }
 
 /// Grants leases with one key each, for authorized callers to revoke.
 async fn lease_keys(channel: &Channel, root: &str) {
     for id in [7, 8] {
         let grant = pb::LeaseGrantRequest { id, ttl: 1000 };
-        auth_error(channel, "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), Some(root)).await;
-        let put = pb::PutRequest { key: format!("leased-{id}").into(), lease: id, ..Default::default() };
+        auth_error(channel, "etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), Some(root))
+            .await;
+        let put =
+            pb::PutRequest { key: format!("leased-{id}").into(), lease: id, ..Default::default() };
         auth_error(channel, "etcdserverpb.KV/Put", put.encode_to_vec(), Some(root)).await;
     }
 }
@@ -285,7 +426,11 @@ async fn outcomes(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<
         };
         for (method, _, message) in rows(number, &cluster.members[0].peer_url()) {
             lease_keys(&channel, &root).await;
-            outcomes.push((method, caller, auth_error(&channel, method, message, token.as_deref()).await));
+            outcomes.push((
+                method,
+                caller,
+                auth_error(&channel, method, message, token.as_deref()).await,
+            ));
         }
     }
     outcomes
@@ -297,10 +442,16 @@ fn each_call_has_a_rule() {
     let methods = set.file.iter().flat_map(|file| {
         let services = file.service.iter().map(|service| (file.package(), service));
         services.flat_map(|(package, service)| {
-            service.method.iter().map(move |method| format!("{package}.{}/{}", service.name(), method.name()))
+            service
+                .method
+                .iter()
+                .map(move |method| format!("{package}.{}/{}", service.name(), method.name()))
         })
     });
-    let (methods, rows) = (methods.collect::<BTreeSet<_>>(), rows(0, "").into_iter().map(|(method, ..)| method.to_owned()).collect());
+    let (methods, rows) = (
+        methods.collect::<BTreeSet<_>>(),
+        rows(0, "").into_iter().map(|(method, ..)| method.to_owned()).collect(),
+    );
     assert_eq!(methods, rows);
 }
 
@@ -309,17 +460,23 @@ async fn every_rpc_enforces_its_rule() {
     let ours = outcomes(&Cluster::running(1, &["--bcrypt-cost=4"]).await).await;
     let rules = rows(0, "");
     for (method, caller, error) in &ours {
-        let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
+        let (_, rule, _) =
+            rules.iter().find(|(known, ..)| known == method).expect("it is from there");
         assert_eq!(error.as_deref(), rule.auth_error(caller), "{method} by {caller}");
     }
-    let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
+    let Some(binary) = find_tool("etcd") else {
+        return skipped("the same of etcd itself", "tools/bin/etcd is missing");
+    };
     let mut etcd = Cluster::prepare(1, &["--bcrypt-cost=4"]);
     etcd.members[0].binary = binary;
     etcd.start_all();
     etcd.wait_all().await;
     let theirs = outcomes(&etcd).await;
     // etcd closes an observer's stream without an error, and lacks rusd's own RPCs.
-    for (ours, theirs) in ours.iter().zip(&theirs).filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
+    for (ours, theirs) in ours
+        .iter()
+        .zip(&theirs)
+        .filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
     {
         assert_eq!(ours, theirs, "etcd says otherwise");
     }
@@ -331,7 +488,8 @@ async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
     let secret = cluster.root().join("secret");
     std::fs::write(&secret, "secret").expect("it writes");
     let it = &mut cluster.members[0];
-    it.flags.push(format!("--auth-token=jwt,sign-method=HS256,ttl=10m,priv-key={}", secret.display()));
+    it.flags
+        .push(format!("--auth-token=jwt,sign-method=HS256,ttl=10m,priv-key={}", secret.display()));
     it.binary = program.unwrap_or_else(|| it.binary.clone());
     cluster.start_all();
     cluster.wait_all().await;
@@ -339,7 +497,9 @@ async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
 }
 
 /// The auth error, if any, of each RPC for users whose tokens predate the last role change.
-async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'static str, Option<String>)> {
+async fn outcomes_of_old_tokens(
+    cluster: &Cluster,
+) -> Vec<(&'static str, &'static str, Option<String>)> {
     prepare(cluster);
     let channel = channel(&cluster.members[0].client_url(), TEST_TIMEOUT);
     let mut old = Vec::new();
@@ -352,7 +512,11 @@ async fn outcomes_of_old_tokens(cluster: &Cluster) -> Vec<(&'static str, &'stati
     for (number, (caller, token)) in old.iter().enumerate() {
         for (method, _, message) in rows(number, &cluster.members[0].peer_url()) {
             lease_keys(&channel, &root).await;
-            outcomes.push((method, *caller, auth_error(&channel, method, message, Some(token)).await));
+            outcomes.push((
+                method,
+                *caller,
+                auth_error(&channel, method, message, Some(token)).await,
+            ));
         }
     }
     outcomes
@@ -365,16 +529,22 @@ async fn a_stale_token_is_accepted_where_etcd_accepts_it() {
     let ours = outcomes_of_old_tokens(&signing(None).await).await;
     let rules = rows(0, "");
     for (method, caller, error) in &ours {
-        let (_, rule, _) = rules.iter().find(|(known, ..)| known == method).expect("it is from there");
+        let (_, rule, _) =
+            rules.iter().find(|(known, ..)| known == method).expect("it is from there");
         let is_root_with_leases = *caller == "root" && method.contains("/Lease");
         let depends_on_keys = matches!(rule, Rule::Readers | Rule::Writers) && !is_root_with_leases;
         let expected = if depends_on_keys { Some(OLD) } else { rule.auth_error(caller) };
         assert_eq!(error.as_deref(), expected, "{method} by {caller}");
     }
-    let Some(binary) = find_tool("etcd") else { return skipped("the same of etcd itself", "tools/bin/etcd is missing") };
+    let Some(binary) = find_tool("etcd") else {
+        return skipped("the same of etcd itself", "tools/bin/etcd is missing");
+    };
     let theirs = outcomes_of_old_tokens(&signing(Some(binary)).await).await;
     // etcd closes an observer's stream without an error, and lacks rusd's own RPCs.
-    for (ours, theirs) in ours.iter().zip(&theirs).filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
+    for (ours, theirs) in ours
+        .iter()
+        .zip(&theirs)
+        .filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
     {
         assert_eq!(ours, theirs, "etcd says otherwise");
     }

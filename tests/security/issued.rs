@@ -10,7 +10,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const OWNERS: [&str; 3] = ["--member=0=localhost,127.0.0.1,::1", "--member=1=127.0.0.1", "--client=root"];
+const OWNERS: [&str; 3] =
+    ["--member=0=localhost,127.0.0.1,::1", "--member=1=127.0.0.1", "--client=root"];
 
 fn certs(directory: &Path, arguments: &[&str]) -> RunOutput {
     let mut command = Command::new(rusd());
@@ -21,23 +22,43 @@ fn certs(directory: &Path, arguments: &[&str]) -> RunOutput {
 /// All files of the directory.
 fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(directory).expect("it lists").flatten();
-    entries.map(|entry| (entry.file_name().into_string().expect("text"), fs::read(entry.path()).expect("it reads"))).collect()
+    entries
+        .map(|entry| {
+            (
+                entry.file_name().into_string().expect("text"),
+                fs::read(entry.path()).expect("it reads"),
+            )
+        })
+        .collect()
 }
 
 /// Configures mTLS on both ports of all members, without plaintext.
 fn secure(cluster: &mut Cluster, pki: &Path) {
     let file = |name: String| pki.join(name).display().to_string();
     for (place, member) in cluster.members.iter_mut().enumerate() {
-        let [client, peer] = [member.client_url(), member.peer_url()].map(|url| url.replace("http:", "https:"));
-        let (certificate, key) = (file(format!("member-{place}.crt")), file(format!("member-{place}.key")));
-        member.flags = [("listen-client-urls", &client), ("advertise-client-urls", &client), ("listen-peer-urls", &peer)]
-            .into_iter()
-            .chain([("initial-advertise-peer-urls", &peer), ("trusted-ca-file", &file("ca.crt".into()))])
-            .chain([("peer-trusted-ca-file", &file("ca.crt".into())), ("cert-file", &certificate), ("key-file", &key)])
-            .chain([("peer-cert-file", &certificate), ("peer-key-file", &key)])
-            .map(|(flag, value)| format!("--{flag}={value}"))
-            .chain(["--client-cert-auth".into(), "--peer-client-cert-auth".into()])
-            .collect();
+        let [client, peer] =
+            [member.client_url(), member.peer_url()].map(|url| url.replace("http:", "https:"));
+        let (certificate, key) =
+            (file(format!("member-{place}.crt")), file(format!("member-{place}.key")));
+        member.flags = [
+            ("listen-client-urls", &client),
+            ("advertise-client-urls", &client),
+            ("listen-peer-urls", &peer),
+        ]
+        .into_iter()
+        .chain([
+            ("initial-advertise-peer-urls", &peer),
+            ("trusted-ca-file", &file("ca.crt".into())),
+        ])
+        .chain([
+            ("peer-trusted-ca-file", &file("ca.crt".into())),
+            ("cert-file", &certificate),
+            ("key-file", &key),
+        ])
+        .chain([("peer-cert-file", &certificate), ("peer-key-file", &key)])
+        .map(|(flag, value)| format!("--{flag}={value}"))
+        .chain(["--client-cert-auth".into(), "--peer-client-cert-auth".into()])
+        .collect();
     }
     cluster.initial_cluster = cluster.peers().replace("http:", "https:");
 }
@@ -48,16 +69,24 @@ async fn members_and_clients_connect_with_issued_certificates() {
         let mut cluster = Cluster::prepare(2, &[]);
         let pki: PathBuf = cluster.root().join("pki");
         let made = certs(&pki, &OWNERS);
-        assert!(made.code == Some(0) && made.stdout.contains("member-0.crt: for localhost, 127.0.0.1, ::1, valid until"), "{made:?}");
+        assert!(
+            made.code == Some(0)
+                && made.stdout.contains("member-0.crt: for localhost, 127.0.0.1, ::1, valid until"),
+            "{made:?}"
+        );
         cluster.members.iter_mut().for_each(|member| member.binary = program.clone());
         secure(&mut cluster, &pki);
         cluster.start_all();
         cluster.wait_all().await;
-        let endpoints: Vec<String> = cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
+        let endpoints: Vec<String> =
+            cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
         let flag = |name: &str, file: &str| format!("--{name}={}", pki.join(file).display());
         let files = [flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
-        let ask = |arguments: &[&str]| etcdctl(&endpoints, &[&files.each_ref().map(String::as_str)[..], arguments].concat());
-        eventually("a put", || async { (ask(&["put", "a", "1"]).code == Some(0)).then_some(()) }).await;
+        let ask = |arguments: &[&str]| {
+            etcdctl(&endpoints, &[&files.each_ref().map(String::as_str)[..], arguments].concat())
+        };
+        eventually("a put", || async { (ask(&["put", "a", "1"]).code == Some(0)).then_some(()) })
+            .await;
         // The files are renewed while members run, and take effect on the next connection.
         let renewed = certs(&pki, &["--renew"]);
         assert!(renewed.code == Some(0) && renewed.stdout.lines().count() == 3, "{renewed:?}");
@@ -79,7 +108,10 @@ fn no_key_is_ever_written_over() {
     }
     // A second run changes nothing, and reports an error if the hosts differ.
     let again = certs(&pki, &OWNERS);
-    assert!(again.code == Some(0) && again.stdout.matches("kept, valid until").count() == 3, "{again:?}");
+    assert!(
+        again.code == Some(0) && again.stdout.matches("kept, valid until").count() == 3,
+        "{again:?}"
+    );
     let other = certs(&pki, &["--member=0=10.0.0.1"]);
     assert!(other.code == Some(1) && other.stderr.contains("--renew reissues it"), "{other:?}");
     assert_eq!(files(&pki), before);
@@ -111,7 +143,10 @@ fn a_ca_with_a_missing_certificate_is_not_regenerated() {
     let before = files(&pki);
     let named = format!("--ca-key={}", pki.join("ca.key").display());
     for refused in [certs(&pki, &["--client=new"]), certs(&other, &["--client=new", &named])] {
-        assert!(refused.code == Some(1) && refused.stderr.contains("--trusted-ca-file"), "{refused:?}");
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains("--trusted-ca-file"),
+            "{refused:?}"
+        );
     }
     assert_eq!(files(&pki), before);
     assert!(files(&other).is_empty());
@@ -130,7 +165,17 @@ fn a_ca_of_openssls_signs_too() {
     let directory = tempfile::tempdir().expect("a directory");
     let made = Command::new("openssl")
         .current_dir(directory.path())
-        .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30"])
+        .args([
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-nodes",
+            "-days",
+            "30",
+        ])
         .args(["-subj", "/C=DE/O=Example/CN=my CA", "-keyout", "ca.key", "-out", "ca.crt"])
         .output();
     if !made.is_ok_and(|made| made.status.success()) {

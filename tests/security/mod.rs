@@ -8,8 +8,8 @@
 //! | `tls` | certificates on both ports, while a cluster moves to TLS and changes |
 //! | `auth_commands` | users, roles and tokens as an operator manages them with `etcdctl` |
 
+mod auth_commands;
 mod calls;
 pub mod certificates;
 mod issued;
-mod auth_commands;
 mod tls;

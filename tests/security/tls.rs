@@ -8,8 +8,10 @@ use crate::security::certificates::Authority;
 /// Adds mTLS flags for both ports. The client port also accepts plaintext, which the harness uses.
 fn secure(cluster: &mut Cluster, member: usize, authority: &Authority, name: &str) {
     let it = &mut cluster.members[member];
-    let (client, peer) = (format!("127.0.0.1:{}", it.client_port), format!("127.0.0.1:{}", it.peer_port));
-    let [certificate, key, ca] = [&format!("{name}.crt"), &format!("{name}.key"), "ca.crt"].map(|name| authority.path(name));
+    let (client, peer) =
+        (format!("127.0.0.1:{}", it.client_port), format!("127.0.0.1:{}", it.peer_port));
+    let [certificate, key, ca] =
+        [&format!("{name}.crt"), &format!("{name}.key"), "ca.crt"].map(|name| authority.path(name));
     it.flags.extend([
         format!("--listen-client-urls=http://{client},https://{client}"),
         format!("--advertise-client-urls=https://{client}"),
@@ -28,10 +30,17 @@ fn secure(cluster: &mut Cluster, member: usize, authority: &Authority, name: &st
 
 /// `etcdctl` over TLS, with the certificate of `name`.
 fn etcdctl(cluster: &Cluster, authority: &Authority, name: &str, arguments: &[&str]) -> RunOutput {
-    let endpoints: Vec<String> = cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
-    let files = [("cacert", "ca.crt".to_owned()), ("cert", format!("{name}.crt")), ("key", format!("{name}.key"))];
-    let flags: Vec<String> = files.iter().map(|(flag, file)| format!("--{flag}={}", authority.path(file))).collect();
-    let all: Vec<&str> = flags.iter().map(String::as_str).chain(arguments.iter().copied()).collect();
+    let endpoints: Vec<String> =
+        cluster.endpoints().iter().map(|url| url.replace("http:", "https:")).collect();
+    let files = [
+        ("cacert", "ca.crt".to_owned()),
+        ("cert", format!("{name}.crt")),
+        ("key", format!("{name}.key")),
+    ];
+    let flags: Vec<String> =
+        files.iter().map(|(flag, file)| format!("--{flag}={}", authority.path(file))).collect();
+    let all: Vec<&str> =
+        flags.iter().map(String::as_str).chain(arguments.iter().copied()).collect();
     crate::harness::client::etcdctl(&endpoints, &all)
 }
 
@@ -46,26 +55,44 @@ async fn members_and_clients_connect_over_tls() {
     cluster.wait_all().await;
     let run = |cluster: &Cluster, arguments: &[&str]| {
         let ended = etcdctl(cluster, &authority, "alice", arguments);
-        (ended.code == Some(0), format!("{}{}", ended.stdout, ended.stderr.lines().last().unwrap_or_default()))
+        (
+            ended.code == Some(0),
+            format!("{}{}", ended.stdout, ended.stderr.lines().last().unwrap_or_default()),
+        )
     };
     assert_eq!(run(&cluster, &["put", "a", "1"]), (true, "OK\n".into()));
 
     let leader = cluster.wait_leader().await;
     // With authentication enabled, the common name is the user name.
-    for arguments in [&["user", "add", "root:pw"][..], &["user", "add", "alice", "--no-password"], &["role", "add", "r"]] {
+    for arguments in [
+        &["user", "add", "root:pw"][..],
+        &["user", "add", "alice", "--no-password"],
+        &["role", "add", "r"],
+    ] {
         assert!(run(&cluster, arguments).0, "{arguments:?}");
     }
-    for arguments in [&["role", "grant-permission", "r", "readwrite", "a"][..], &["user", "grant-role", "alice", "r"], &["auth", "enable"]]
-    {
+    for arguments in [
+        &["role", "grant-permission", "r", "readwrite", "a"][..],
+        &["user", "grant-role", "alice", "r"],
+        &["auth", "enable"],
+    ] {
         assert!(run(&cluster, arguments).0, "{arguments:?}");
     }
     assert_eq!(run(&cluster, &["get", "a"]), (true, "a\n1\n".into()));
-    assert_eq!(run(&cluster, &["get", "b"]), (false, "Error: etcdserver: permission denied".into()));
-    assert_eq!(cluster.etcdctl(&["get", "a"]).code, Some(1), "without TLS a client has no user name");
+    assert_eq!(
+        run(&cluster, &["get", "b"]),
+        (false, "Error: etcdserver: permission denied".into())
+    );
+    assert_eq!(
+        cluster.etcdctl(&["get", "a"]).code,
+        Some(1),
+        "without TLS a client has no user name"
+    );
 
     // The leader is killed, and restarts with a renewed certificate after the log has advanced.
     cluster.kill(leader);
-    eventually("another leader", || async { run(&cluster, &["put", "a", "2"]).0.then_some(()) }).await;
+    eventually("another leader", || async { run(&cluster, &["put", "a", "2"]).0.then_some(()) })
+        .await;
     authority.sign("member");
     cluster.start(leader);
     cluster.wait_ready(leader).await;
@@ -76,11 +103,20 @@ async fn members_and_clients_connect_over_tls() {
 /// Writes `NAME.crt` and `NAME.key` with a key of this kind from `tests/rules`. The certificate is
 /// self-signed, so it is appended to `ca.crt`, too.
 fn take(authority: &Authority, name: &str, kind: &str) {
-    let known: Vec<serde_json::Value> = serde_json::from_str(include_str!("../rules/certificates-handshakes.json")).expect("it is JSON");
-    let pair = &known.iter().find(|known| known["sample"] == kind).expect("there is such a kind")["value"];
-    let [certificate, key] = ["certificate", "key"].map(|field| pair[field].as_str().expect("a text"));
-    let trusted = std::fs::read_to_string(authority.path("ca.crt")).expect("it reads") + certificate;
-    for (file, text) in [(format!("{name}.crt"), certificate), (format!("{name}.key"), key), ("ca.crt".into(), &trusted)] {
+    let known: Vec<serde_json::Value> =
+        serde_json::from_str(include_str!("../rules/certificates-handshakes.json"))
+            .expect("it is JSON");
+    let pair =
+        &known.iter().find(|known| known["sample"] == kind).expect("there is such a kind")["value"];
+    let [certificate, key] =
+        ["certificate", "key"].map(|field| pair[field].as_str().expect("a text"));
+    let trusted =
+        std::fs::read_to_string(authority.path("ca.crt")).expect("it reads") + certificate;
+    for (file, text) in [
+        (format!("{name}.crt"), certificate),
+        (format!("{name}.key"), key),
+        ("ca.crt".into(), &trusted),
+    ] {
         std::fs::write(authority.path(&file), text).expect("it writes");
     }
 }
@@ -99,7 +135,12 @@ async fn members_and_clients_connect_with_any_key_type() {
     cluster.wait_all().await;
     for client in ["m0", "m1", "m2"] {
         let ended = etcdctl(&cluster, &authority, client, &["put", "a", client]);
-        assert_eq!((ended.code, ended.stdout.as_str()), (Some(0), "OK\n"), "{client}: {}", ended.stderr);
+        assert_eq!(
+            (ended.code, ended.stdout.as_str()),
+            (Some(0), "OK\n"),
+            "{client}: {}",
+            ended.stderr
+        );
     }
 }
 
@@ -113,14 +154,21 @@ async fn a_plain_cluster_moves_to_tls_member_by_member() {
     // Before a member speaks TLS, all must trust it: the CA comes first.
     for member in 0..3 {
         cluster.terminate(member).await;
-        cluster.members[member].flags.push(format!("--peer-trusted-ca-file={}", authority.path("ca.crt")));
-        cluster.members[member].flags.push(format!("--peer-cert-file={}", authority.path("member.crt")));
-        cluster.members[member].flags.push(format!("--peer-key-file={}", authority.path("member.key")));
+        cluster.members[member]
+            .flags
+            .push(format!("--peer-trusted-ca-file={}", authority.path("ca.crt")));
+        cluster.members[member]
+            .flags
+            .push(format!("--peer-cert-file={}", authority.path("member.crt")));
+        cluster.members[member]
+            .flags
+            .push(format!("--peer-key-file={}", authority.path("member.key")));
         cluster.start(member);
         cluster.wait_ready(member).await;
     }
     for member in 0..3 {
-        let status = eventually("its id", || async { cluster.client(member).status().await.ok() }).await;
+        let status =
+            eventually("its id", || async { cluster.client(member).status().await.ok() }).await;
         let id = format!("{:x}", status.header.expect("always there").member_id);
         let url = cluster.members[member].peer_url().replace("http:", "https:");
         let ended = cluster.etcdctl(&["member", "update", &id, &format!("--peer-urls={url}")]);
@@ -129,7 +177,10 @@ async fn a_plain_cluster_moves_to_tls_member_by_member() {
         cluster.members[member].flags.push(format!("--listen-peer-urls={url}"));
         cluster.start(member);
         cluster.wait_ready(member).await;
-        eventually("a write through it", || async { cluster.client(member).put("k", member.to_string()).await.ok() }).await;
+        eventually("a write through it", || async {
+            cluster.client(member).put("k", member.to_string()).await.ok()
+        })
+        .await;
     }
     let list = cluster.etcdctl(&["member", "list"]).stdout;
     assert_eq!((list.matches("https://").count(), list.lines().count()), (3, 3), "{list}");

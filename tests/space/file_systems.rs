@@ -29,12 +29,19 @@ async fn serves_on_a_full(mkfs: &str) {
     for round in 0..3 {
         disk.top_up();
         if round == 0 {
-            eventually("a refusal", || async { client.put("more", "v").await.err().filter(is_refused) }).await;
+            eventually("a refusal", || async {
+                client.put("more", "v").await.err().filter(is_refused)
+            })
+            .await;
         } else {
             client = start(&mut cluster).await;
         }
         let deletion = DeleteRangeRequest { key: format!("{round}").into(), ..Default::default() };
-        assert_eq!(client.kv.delete_range(deletion).await.expect("a deletion").into_inner().deleted, 1, "round {round}");
+        assert_eq!(
+            client.kv.delete_range(deletion).await.expect("a deletion").into_inner().deleted,
+            1,
+            "round {round}"
+        );
         assert_eq!(client.get("kept").await.expect("a read"), Some(b"v".to_vec()), "round {round}");
         match round {
             0 => cluster.kill(0),
@@ -64,8 +71,16 @@ async fn a_member_does_without_a_full_wal_dir() {
     for (round, name) in ["wal", "wal", "another"].into_iter().enumerate() {
         cluster.members[0].flags = vec![format!("--wal-dir={}", disk.path().join(name).display())];
         let client = start(&mut cluster).await;
-        assert_eq!(cluster.log(0).contains("no space for the journal"), round > 0, "{}", cluster.log(0));
-        assert_eq!(client.get("k").await.expect("a read"), round.checked_sub(1).map(|before| format!("{before}").into_bytes()));
+        assert_eq!(
+            cluster.log(0).contains("no space for the journal"),
+            round > 0,
+            "{}",
+            cluster.log(0)
+        );
+        assert_eq!(
+            client.get("k").await.expect("a read"),
+            round.checked_sub(1).map(|before| format!("{before}").into_bytes())
+        );
         client.put("k", format!("{round}")).await.expect("a put");
         match round {
             0 => assert!(cluster.terminate(0).await.success()),

@@ -30,8 +30,13 @@ fn is_refused(error: &Status) -> bool {
     error.code() == Code::ResourceExhausted && error.message() == EXCEEDED
 }
 
-async fn alarm(client: &Client, action: pb::alarm_request::AlarmAction, member_id: u64) -> Result<Vec<pb::AlarmMember>, Status> {
-    let request = pb::AlarmRequest { action: action as i32, member_id, alarm: pb::AlarmType::Nospace as i32 };
+async fn alarm(
+    client: &Client,
+    action: pb::alarm_request::AlarmAction,
+    member_id: u64,
+) -> Result<Vec<pb::AlarmMember>, Status> {
+    let request =
+        pb::AlarmRequest { action: action as i32, member_id, alarm: pb::AlarmType::Nospace as i32 };
     Ok(client.maintenance.clone().alarm(request).await?.into_inner().alarms)
 }
 
@@ -44,7 +49,9 @@ async fn alarms(client: &Client) -> Vec<u64> {
 /// Switches all alarms off, as `etcdctl alarm disarm` does.
 async fn disarm(client: &Client) {
     for member in alarms(client).await {
-        alarm(client, pb::alarm_request::AlarmAction::Deactivate, member).await.expect("it is disarmed");
+        alarm(client, pb::alarm_request::AlarmAction::Deactivate, member)
+            .await
+            .expect("it is disarmed");
     }
 }
 
@@ -52,7 +59,15 @@ async fn disarm(client: &Client) {
 async fn compact(client: &Client) {
     // A linearizable read, since this member may lag behind writes sent to another.
     let everything = pb::RangeRequest { key: "a".into(), count_only: true, ..Default::default() };
-    let header = client.kv.clone().range(everything).await.expect("a read").into_inner().header.expect("a header");
+    let header = client
+        .kv
+        .clone()
+        .range(everything)
+        .await
+        .expect("a read")
+        .into_inner()
+        .header
+        .expect("a header");
     let request = pb::CompactionRequest { revision: header.revision, physical: true };
     if let Err(error) = client.kv.clone().compact(request).await {
         assert_eq!(error.message(), "etcdserver: mvcc: required revision has been compacted");
@@ -60,5 +75,10 @@ async fn compact(client: &Client) {
 }
 
 async fn defragment(client: &Client) {
-    client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.expect("it is defragmented");
+    client
+        .maintenance
+        .clone()
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .expect("it is defragmented");
 }

@@ -31,15 +31,31 @@ async fn assert_only_reads_and_deletes(client: &Client) {
     let mut kv = client.kv.clone();
     let small = client.put("small", "v").await.expect_err("the alarm is on");
     assert!(is_refused(&small), "{small}");
-    let grant = client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect_err("the alarm is on");
+    let grant = client
+        .lease
+        .clone()
+        .lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 })
+        .await
+        .expect_err("the alarm is on");
     assert!(is_refused(&grant), "{grant}");
-    let put = pb::request_op::Request::RequestPut(pb::PutRequest { key: "t".into(), ..Default::default() });
-    let delete = pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest { key: "t".into(), ..Default::default() });
-    let txn = |request| pb::TxnRequest { success: vec![pb::RequestOp { request: Some(request) }], ..Default::default() };
+    let put = pb::request_op::Request::RequestPut(pb::PutRequest {
+        key: "t".into(),
+        ..Default::default()
+    });
+    let delete = pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: "t".into(),
+        ..Default::default()
+    });
+    let txn = |request| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }],
+        ..Default::default()
+    };
     let refused = kv.txn(txn(put)).await.expect_err("the alarm is on");
     assert!(is_refused(&refused), "{refused}");
     kv.txn(txn(delete)).await.expect("a txn that only deletes");
-    kv.delete_range(pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() }).await.expect("a deletion");
+    kv.delete_range(pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() })
+        .await
+        .expect("a deletion");
     assert!(client.get("key").await.expect("a read").is_some());
 }
 

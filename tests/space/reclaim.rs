@@ -23,7 +23,11 @@ async fn overwrite(client: &Client, round: u8, random: &mut StdRng) {
     keys.shuffle(random);
     for keys in keys.chunks(PUTS_PER_TXN) {
         let put = |key: &usize| {
-            let put = pb::PutRequest { key: format!("{key:050}").into(), value: vec![round; VALUE_BYTES].into(), ..Default::default() };
+            let put = pb::PutRequest {
+                key: format!("{key:050}").into(),
+                value: vec![round; VALUE_BYTES].into(),
+                ..Default::default()
+            };
             pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
         };
         let txn = pb::TxnRequest { success: keys.iter().map(put).collect(), ..Default::default() };
@@ -72,7 +76,11 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
         status.db_size_in_use as u64 / MIB,
         status.db_size as u64 / MIB
     );
-    assert!(on_disk(&directory) < 3 * alive / 2 + 72 * MIB, "{} MiB on disk", on_disk(&directory) / MIB);
+    assert!(
+        on_disk(&directory) < 3 * alive / 2 + 72 * MIB,
+        "{} MiB on disk",
+        on_disk(&directory) / MIB
+    );
     let size = u64::try_from(status.db_size).expect("a size");
     assert!((alive..alive * 3 / 2).contains(&size), "{size} bytes, alive are {alive}");
     assert!(status.db_size_in_use <= status.db_size);
@@ -109,7 +117,12 @@ async fn writes_continue_during_defragmentation() {
     cluster.kill(0);
     cluster.start(0);
     cluster.wait_ready(0).await;
-    let all = pb::RangeRequest { key: "during/".into(), range_end: "during0".into(), count_only: true, ..Default::default() };
+    let all = pb::RangeRequest {
+        key: "during/".into(),
+        range_end: "during0".into(),
+        count_only: true,
+        ..Default::default()
+    };
     assert_eq!(client.kv.clone().range(all).await.expect("a count").into_inner().count, written);
     let value = client.get(format!("{:050}", 0)).await.expect("a read").expect("a value");
     assert_eq!(value, [2; VALUE_BYTES]);

@@ -15,7 +15,11 @@ const DISK_MIB: u32 = 600;
 const OTHER_UID: &str = "64321";
 
 fn run(program: &str, arguments: &[&str], last: &Path) -> Result<String, String> {
-    let output = Command::new(program).args(arguments).arg(last).output().map_err(|error| format!("{program}: {error}"))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .arg(last)
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         false => Err(format!("{program}: {}", String::from_utf8_lossy(&output.stderr))),
@@ -36,8 +40,13 @@ fn disk(directory: &Path, options: &str) -> Result<Disk, String> {
 /// Fills the disk as an unprivileged user.
 fn fill_for_others(disk: &Disk) {
     let file = File::create(disk.path().join("others")).expect("a file");
-    let user = [format!("--reuid={OTHER_UID}"), format!("--regid={OTHER_UID}"), "--clear-groups".into()];
-    let filled = Command::new("setpriv").args(user).args(["dd", "if=/dev/zero", "bs=64k", "status=none"]).stdout(file).output();
+    let user =
+        [format!("--reuid={OTHER_UID}"), format!("--regid={OTHER_UID}"), "--clear-groups".into()];
+    let filled = Command::new("setpriv")
+        .args(user)
+        .args(["dd", "if=/dev/zero", "bs=64k", "status=none"])
+        .stdout(file)
+        .output();
     assert!(!filled.expect("it starts").status.success(), "the disk can't hold everything");
 }
 
@@ -63,7 +72,10 @@ async fn member(what: &str, options: &str, prefix: &[&str]) -> Option<(Cluster, 
 
 #[tokio::test]
 async fn root_can_write_to_reserved_blocks() {
-    let Some((cluster, disk, client)) = member("what is kept for root", "loop,resuid=0", &[]).await else { return };
+    let Some((cluster, disk, client)) = member("what is kept for root", "loop,resuid=0", &[]).await
+    else {
+        return;
+    };
     for number in 0..200 {
         client.put(format!("{number}"), vec![b'v'; 100_000]).await.expect("there is room for root");
     }
@@ -76,7 +88,8 @@ async fn root_can_write_to_reserved_blocks() {
 async fn root_stops_in_time_where_the_reserve_belongs_to_another() {
     let options = format!("loop,resuid={OTHER_UID}");
     let Some((mut cluster, disk, client)) =
-        member("a reserve of another user", &options, &["setpriv", "--bounding-set=-sys_resource"]).await
+        member("a reserve of another user", &options, &["setpriv", "--bounding-set=-sys_resource"])
+            .await
     else {
         return;
     };

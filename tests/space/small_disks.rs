@@ -56,14 +56,16 @@ async fn fill(client: &Client, round: usize) -> usize {
 }
 
 async fn delete_all(client: &Client) {
-    let request = DeleteRangeRequest { key: "r".into(), range_end: "s".into(), ..Default::default() };
+    let request =
+        DeleteRangeRequest { key: "r".into(), range_end: "s".into(), ..Default::default() };
     client.kv.clone().delete_range(request).await.expect("a deletion");
 }
 
 #[tokio::test]
 async fn full_disks_end_nobody_and_are_left_without_larger_ones() {
     let Some((mut cluster, disks)) = on_disks("members on small disks", 3).await else { return };
-    let clients: Vec<Client> = (0..3).map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
+    let clients: Vec<Client> =
+        (0..3).map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
     for round in 0..3 {
         let puts = fill(&clients[round], round).await;
         println!("round {round}: {puts} values of {VALUE_BYTES} bytes");

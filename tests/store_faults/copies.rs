@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 fn copy_into(options: &str, from: &Path, to: &Path) {
-    let output = Command::new("cp").arg(options).arg(from.join(".")).arg(to).output().expect("cp starts");
+    let output =
+        Command::new("cp").arg(options).arg(from.join(".")).arg(to).output().expect("cp starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

@@ -14,8 +14,11 @@ use std::path::Path;
 /// The number of journals in use here. A killed member's journal in a former `--wal-dir` is never
 /// deleted: it might belong to another member, of which this one is a copy.
 fn used(directory: &Path) -> usize {
-    let is_used = |path: &Path| File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
-    std::fs::read_dir(directory).map_or(0, |entries| entries.flatten().filter(|entry| is_used(&entry.path())).count())
+    let is_used = |path: &Path| {
+        File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    };
+    std::fs::read_dir(directory)
+        .map_or(0, |entries| entries.flatten().filter(|entry| is_used(&entry.path())).count())
 }
 
 #[tokio::test]
@@ -23,14 +26,25 @@ async fn the_disk_of_the_log_may_change() {
     let mut cluster = Cluster::prepare(1, &[]);
     let (one, other) = (cluster.root().join("one"), cluster.root().join("other"));
     let mut written = Vec::new();
-    for (round, wal_dir) in [None, Some(&one), Some(&one), None, Some(&other), Some(&one), None].into_iter().enumerate() {
-        cluster.members[0].flags = wal_dir.iter().map(|path| format!("--wal-dir={}", path.display())).collect();
+    for (round, wal_dir) in
+        [None, Some(&one), Some(&one), None, Some(&other), Some(&one), None].into_iter().enumerate()
+    {
+        cluster.members[0].flags =
+            wal_dir.iter().map(|path| format!("--wal-dir={}", path.display())).collect();
         cluster.start(0);
         cluster.wait_ready(0).await;
-        assert_eq!((used(&one), used(&other)), (usize::from(wal_dir == Some(&one)), usize::from(wal_dir == Some(&other))), "round {round}");
+        assert_eq!(
+            (used(&one), used(&other)),
+            (usize::from(wal_dir == Some(&one)), usize::from(wal_dir == Some(&other))),
+            "round {round}"
+        );
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for key in &written {
-            assert_eq!(client.get(format!("{key}")).await.expect("a read"), Some(b"v".to_vec()), "{key} in round {round}");
+            assert_eq!(
+                client.get(format!("{key}")).await.expect("a read"),
+                Some(b"v".to_vec()),
+                "{key} in round {round}"
+            );
         }
         client.put(format!("{round}"), "v").await.expect("a put");
         written.push(round);
@@ -50,12 +64,19 @@ async fn a_log_that_is_away_is_waited_for() {
     cluster.kill(0);
     std::fs::rename(&disk, &elsewhere).expect("unmounted");
     let path = disk.display().to_string();
-    refusal("without its log", &run(cluster.command(0), TEST_TIMEOUT), &[&path, "no such file", "newest writes", "--wal-dir"]);
+    refusal(
+        "without its log",
+        &run(cluster.command(0), TEST_TIMEOUT),
+        &[&path, "no such file", "newest writes", "--wal-dir"],
+    );
     let _ = std::fs::remove_dir(&disk);
     std::fs::rename(&elsewhere, &disk).expect("mounted again");
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"),
+        Some(b"v".to_vec())
+    );
 }
 
 /// After a power cut the WAL disk is rolled back by several writes.
@@ -78,19 +99,33 @@ async fn an_older_log_is_refused_after_a_power_cut() {
     }
     let synced = disk.path().join("data/member/db-1/SYNCED");
     eventually("a checkpoint on the device", || async {
-        let (synced, mut image, mut block) = (std::fs::read(&synced).ok()?, File::open(&image).ok()?, [0; 1024]);
-        std::iter::from_fn(|| image.read_exact(&mut block).ok().map(|()| block.starts_with(&synced))).find(|found| *found)
+        let (synced, mut image, mut block) =
+            (std::fs::read(&synced).ok()?, File::open(&image).ok()?, [0; 1024]);
+        std::iter::from_fn(|| {
+            image.read_exact(&mut block).ok().map(|()| block.starts_with(&synced))
+        })
+        .find(|found| *found)
     })
     .await;
     disk.cut();
     cluster.kill(0);
     disk.repower();
-    let flags = std::mem::replace(&mut cluster.members[0].flags, vec![format!("--wal-dir={}", older.display())]);
-    refusal("with an older log", &run(cluster.command(0), TEST_TIMEOUT), &["newest writes", "there were more"]);
+    let flags = std::mem::replace(
+        &mut cluster.members[0].flags,
+        vec![format!("--wal-dir={}", older.display())],
+    );
+    refusal(
+        "with an older log",
+        &run(cluster.command(0), TEST_TIMEOUT),
+        &["newest writes", "there were more"],
+    );
     cluster.members[0].flags = flags;
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"), Some(b"4".to_vec()));
+    assert_eq!(
+        Client::long_timeout(&cluster.members[0].client_url()).get("k").await.expect("a read"),
+        Some(b"4".to_vec())
+    );
     cluster.kill(0);
 }
 
@@ -110,7 +145,11 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
     cluster.wait_ready(0).await;
     cluster.kill(0);
     std::fs::remove_dir_all(&disk).expect("it was there");
-    refusal("without its log", &run(cluster.command(0), TEST_TIMEOUT), &["newest writes", "--force-new-cluster"]);
+    refusal(
+        "without its log",
+        &run(cluster.command(0), TEST_TIMEOUT),
+        &["newest writes", "--force-new-cluster"],
+    );
     let forced = [&flags[..], &["--force-new-cluster".into()]].concat();
     cluster.members[0].flags = forced.clone();
     cluster.start(0);

@@ -22,7 +22,9 @@ const INSPECTIONS: [&[&str]; 5] = [
 
 fn offline(args: &[&str], directory: &Path) -> RunOutput {
     let mut command = Command::new(rusd());
-    command.args(args.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }));
+    command.args(
+        args.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }),
+    );
     run(command, TEST_TIMEOUT)
 }
 
@@ -32,7 +34,11 @@ fn inspect(case: &str, directory: &Path, is_intact: bool) {
     for args in INSPECTIONS {
         let ended = offline(args, directory);
         assert_eq!(ended.code == Some(0), is_intact, "{case}, {args:?}: {}", ended.stderr);
-        assert_eq!(differences(&before, &tree(directory)), Vec::<String>::new(), "{case}, {args:?}");
+        assert_eq!(
+            differences(&before, &tree(directory)),
+            Vec::<String>::new(),
+            "{case}, {args:?}"
+        );
     }
 }
 
@@ -58,7 +64,11 @@ async fn inspections_change_nothing() {
 #[tokio::test]
 async fn the_doctor_changes_nothing() {
     let store = Store::filled().await;
-    let modified = || std::fs::metadata(store.data_dir()).and_then(|directory| directory.modified()).expect("it is there");
+    let modified = || {
+        std::fs::metadata(store.data_dir())
+            .and_then(|directory| directory.modified())
+            .expect("it is there")
+    };
     let (before, then) = (tree(store.data_dir()), modified());
     let mut doctor = Command::new(rusd());
     doctor.arg("doctor").args(store.cluster.command(0).get_args());
@@ -71,7 +81,12 @@ async fn change(client: &Client) {
     for (key, value) in [("gone", "old"), ("k", "old"), ("k", "new")] {
         client.put(key, value).await.expect("a put");
     }
-    client.kv.clone().delete_range(DeleteRangeRequest { key: "gone".into(), ..Default::default() }).await.expect("a deletion");
+    client
+        .kv
+        .clone()
+        .delete_range(DeleteRangeRequest { key: "gone".into(), ..Default::default() })
+        .await
+        .expect("a deletion");
 }
 
 fn keys(directory: &Path) -> String {
@@ -116,7 +131,11 @@ async fn so_does_each_member_of_a_quiet_cluster() {
 #[tokio::test]
 async fn what_root_defragments_stays_the_members() {
     let store = Store::filled().await;
-    let given = Command::new("chown").args(["-R", "64321:64321"]).arg(store.data_dir()).output().expect("chown starts");
+    let given = Command::new("chown")
+        .args(["-R", "64321:64321"])
+        .arg(store.data_dir())
+        .output()
+        .expect("chown starts");
     if !given.status.success() {
         return skipped("a data dir of another user", "it needs root");
     }
@@ -124,6 +143,11 @@ async fn what_root_defragments_stays_the_members() {
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     assert!(store.file("db-2").exists(), "{}", ended.stderr);
     for path in tree(store.data_dir()).into_keys() {
-        assert_eq!(std::fs::metadata(&path).expect("it is there").uid(), 64321, "{}", path.display());
+        assert_eq!(
+            std::fs::metadata(&path).expect("it is there").uid(),
+            64321,
+            "{}",
+            path.display()
+        );
     }
 }

@@ -10,7 +10,9 @@ use crate::store_faults::store::{Store, copy, differences, refusal, tree};
 /// use it afterwards.
 #[tokio::test]
 async fn an_etcds_log_alone_is_left_as_it_is() {
-    let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
+    let Some(etcd) = find_tool("etcd") else {
+        return skipped("an etcd's data dir", "tools/bin/etcd is missing");
+    };
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.members[0].binary = etcd.clone();
     cluster.start(0);
@@ -25,7 +27,11 @@ async fn an_etcds_log_alone_is_left_as_it_is() {
     cluster.members[0].binary = crate::harness::rusd();
     let log = directory.join("member/wal").display().to_string();
     let ended = run(cluster.command(0), TEST_TIMEOUT);
-    refusal("an etcd's log", &ended, &[&log, "belongs to an etcd whose database is missing", "choose another --data-dir"]);
+    refusal(
+        "an etcd's log",
+        &ended,
+        &[&log, "belongs to an etcd whose database is missing", "choose another --data-dir"],
+    );
     assert_eq!(differences(&before, &tree(&directory)), Vec::<String>::new());
     std::fs::rename(&elsewhere, &database).expect("moved back");
     cluster.members[0].binary = etcd;
@@ -49,13 +55,23 @@ async fn another_members_directory_is_refused() {
     let directory = cluster.members[0].data_dir.join("member").display().to_string();
     let ended = run(cluster.command(1), TEST_TIMEOUT);
     let (m0, m1) = (cluster.members[0].peer_url(), cluster.members[1].peer_url());
-    refusal("another member's", &ended, &[&directory, "belongs to member", &m0, &m1, "\"m1\"", "--data-dir"]);
+    refusal(
+        "another member's",
+        &ended,
+        &[&directory, "belongs to member", &m0, &m1, "\"m1\"", "--data-dir"],
+    );
     assert_eq!(differences(&before, &tree(&cluster.members[0].data_dir)), Vec::<String>::new());
     cluster.members[1].data_dir = own;
     cluster.start_all();
     cluster.wait_all().await;
     for member in 0..3 {
-        assert_eq!(Client::long_timeout(&cluster.members[member].client_url()).get("k").await.expect("a read"), Some(b"v".to_vec()));
+        assert_eq!(
+            Client::long_timeout(&cluster.members[member].client_url())
+                .get("k")
+                .await
+                .expect("a read"),
+            Some(b"v".to_vec())
+        );
     }
 }
 
@@ -69,7 +85,11 @@ async fn a_directory_in_use_is_refused_and_its_holder_goes_on() {
     store.cluster.members[other].name = "m0".into();
     let ended = run(store.cluster.command(other), TEST_TIMEOUT);
     let directory = store.file("").display().to_string();
-    refusal("in use", &ended, &[directory.trim_end_matches('/'), "is in use by another process", "Stop it", "--data-dir"]);
+    refusal(
+        "in use",
+        &ended,
+        &[directory.trim_end_matches('/'), "is in use by another process", "Stop it", "--data-dir"],
+    );
     let client = store.cluster.client(0);
     eventually("the holder serves", || async { client.put("key-000", "new").await.ok() }).await;
     assert!(store.cluster.terminate(0).await.success());

@@ -13,8 +13,14 @@ use std::process::Command;
 /// A member whose file system is such a share.
 fn on_a_share(what: &str) -> Option<Cluster> {
     let mut cluster = Cluster::prepare(1, &[]);
-    let (source, library) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store_faults/share.c"), cluster.root().join("share.so"));
-    let made = Command::new("cc").args(["-shared", "-fPIC", "-w", "-o"]).args([&library, &source]).output();
+    let (source, library) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store_faults/share.c"),
+        cluster.root().join("share.so"),
+    );
+    let made = Command::new("cc")
+        .args(["-shared", "-fPIC", "-w", "-o"])
+        .args([&library, &source])
+        .output();
     match made {
         Ok(made) if made.status.success() => {}
         Ok(made) => panic!("{}", String::from_utf8_lossy(&made.stderr)),
@@ -35,10 +41,19 @@ async fn a_share_is_enough_for_a_member() {
         cluster.wait_ready(0).await;
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for before in 0..round {
-            assert_eq!(client.get(format!("{before}")).await.expect("a read"), Some(b"v".to_vec()), "{before}");
+            assert_eq!(
+                client.get(format!("{before}")).await.expect("a read"),
+                Some(b"v".to_vec()),
+                "{before}"
+            );
         }
         client.put(format!("{round}"), "v").await.expect("a put");
-        client.maintenance.clone().defragment(DefragmentRequest {}).await.expect("it is defragmented");
+        client
+            .maintenance
+            .clone()
+            .defragment(DefragmentRequest {})
+            .await
+            .expect("it is defragmented");
         match round {
             0 => cluster.kill(0),
             _ => assert!(cluster.terminate(0).await.success()),
@@ -51,7 +66,11 @@ async fn a_share_without_locks_is_refused() {
     let Some(mut cluster) = on_a_share("a share without locks") else { return };
     cluster.members[0].environment.push(("WITHOUT_LOCKS".into(), "1".into()));
     let data_dir = cluster.members[0].data_dir.display().to_string();
-    refusal("without locks", &run(cluster.command(0), TEST_TIMEOUT), &[&data_dir, "lock", "two servers", "--data-dir"]);
+    refusal(
+        "without locks",
+        &run(cluster.command(0), TEST_TIMEOUT),
+        &[&data_dir, "lock", "two servers", "--data-dir"],
+    );
     // It is mounted with locks, as the advice says.
     cluster.members[0].environment.retain(|(name, _)| name != "WITHOUT_LOCKS");
     cluster.start(0);

@@ -87,7 +87,8 @@ fn key(number: usize) -> String {
 fn value(number: usize) -> Vec<u8> {
     let mut state = number as u64 + 1;
     let mut next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 56) as u8
     };
     (0..VALUE_BYTES).map(|_| next()).collect()
@@ -101,9 +102,12 @@ pub fn refusal(case: &str, ended: &RunOutput, fragments: &[&str]) -> String {
     for word in ["panicked at", "RUST_BACKTRACE", "stack backtrace"] {
         assert!(!output.contains(word), "{case}: {word}\n{}", tail(&output));
     }
-    let lines =
-        output.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap_or_else(|_| panic!("{case}: bare {line}")));
-    let errors: Vec<_> = lines.filter(|line| matches!(line["level"].as_str(), Some("error" | "fatal"))).collect();
+    let lines = output.lines().map(|line| {
+        serde_json::from_str::<serde_json::Value>(line)
+            .unwrap_or_else(|_| panic!("{case}: bare {line}"))
+    });
+    let errors: Vec<_> =
+        lines.filter(|line| matches!(line["level"].as_str(), Some("error" | "fatal"))).collect();
     assert_eq!(errors.len(), 1, "{case}: expected exactly one error line: {errors:#?}");
     let message = errors[0]["error"].as_str().unwrap_or_default().to_owned();
     // Which file hits the fault first is random. Also, storage formats OS errors as Rust does, and
@@ -118,13 +122,15 @@ pub fn refusal(case: &str, ended: &RunOutput, fragments: &[&str]) -> String {
 
 /// Copies a directory with its permissions.
 pub fn copy(from: &Path, to: &Path) {
-    let output = std::process::Command::new("cp").arg("-a").args([from, to]).output().expect("cp starts");
+    let output =
+        std::process::Command::new("cp").arg("-a").args([from, to]).output().expect("cp starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Changes the bytes of a file.
 pub fn alter(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = std::fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let mut bytes =
+        std::fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     change(&mut bytes);
     std::fs::write(path, bytes).expect("it writes");
 }
@@ -136,20 +142,34 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, (bool, u32, i64, Vec<u8>)> {
     let mut open = vec![root.to_path_buf()];
     while let Some(path) = open.pop() {
         let metadata = std::fs::symlink_metadata(&path).expect("it is there");
-        let bytes = if metadata.is_file() { std::fs::read(&path).expect("it reads") } else { Vec::new() };
+        let bytes =
+            if metadata.is_file() { std::fs::read(&path).expect("it reads") } else { Vec::new() };
         if metadata.is_dir() {
-            open.extend(std::fs::read_dir(&path).expect("it lists").flatten().map(|entry| entry.path()));
+            open.extend(
+                std::fs::read_dir(&path).expect("it lists").flatten().map(|entry| entry.path()),
+            );
         }
         // The time of a directory also changes when the server tests whether it can write there, so
         // only those of files are compared.
-        let changed = if metadata.is_file() { metadata.mtime() * 1_000_000_000 + metadata.mtime_nsec() } else { 0 };
+        let changed = if metadata.is_file() {
+            metadata.mtime() * 1_000_000_000 + metadata.mtime_nsec()
+        } else {
+            0
+        };
         found.insert(path, (metadata.is_dir(), metadata.permissions().mode(), changed, bytes));
     }
     found
 }
 
 /// The names of everything that differs.
-pub fn differences<T: PartialEq>(before: &BTreeMap<PathBuf, T>, after: &BTreeMap<PathBuf, T>) -> Vec<String> {
+pub fn differences<T: PartialEq>(
+    before: &BTreeMap<PathBuf, T>,
+    after: &BTreeMap<PathBuf, T>,
+) -> Vec<String> {
     let names = before.keys().chain(after.keys()).collect::<std::collections::BTreeSet<_>>();
-    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(|name| name.display().to_string()).collect()
+    names
+        .into_iter()
+        .filter(|name| before.get(*name) != after.get(*name))
+        .map(|name| name.display().to_string())
+        .collect()
 }

@@ -16,7 +16,11 @@ async fn a_file_for_a_data_dir_is_refused() {
         let path = if inner.is_empty() { directory.clone() } else { directory.join(inner) };
         std::fs::remove_dir_all(&path).expect("it is there");
         std::fs::write(&path, "a file").expect("it writes");
-        refusal(&format!("a file at {}", path.display()), &store.run_to_exit(), &[path.to_str().expect("UTF-8"), "not a directory", "--data-dir"]);
+        refusal(
+            &format!("a file at {}", path.display()),
+            &store.run_to_exit(),
+            &[path.to_str().expect("UTF-8"), "not a directory", "--data-dir"],
+        );
         assert_eq!(std::fs::read(&path).expect("it reads"), b"a file");
         std::fs::remove_file(&path).expect("it is there");
     }
@@ -48,7 +52,11 @@ async fn a_read_only_data_dir_is_refused() {
     refusal(
         "read-only",
         &store.run_to_exit(),
-        &[store.data_dir().to_str().expect("UTF-8"), "read-only file system", "Let the server write there"],
+        &[
+            store.data_dir().to_str().expect("UTF-8"),
+            "read-only file system",
+            "Let the server write there",
+        ],
     );
     disk.allow_writes(true);
     assert_eq!(differences(&before, &tree(store.data_dir())), Vec::<String>::new());
@@ -63,7 +71,11 @@ async fn a_full_disk_is_told_at_the_start_and_costs_nothing() {
     disk.fill();
     let new = disk.path().join("new");
     store.cluster.members[0].data_dir.clone_from(&new);
-    refusal("a new member on a full disk", &store.run_to_exit(), &[new.to_str().expect("UTF-8"), "no space left", "Make room"]);
+    refusal(
+        "a new member on a full disk",
+        &store.run_to_exit(),
+        &[new.to_str().expect("UTF-8"), "no space left", "Make room"],
+    );
     store.cluster.members[0].data_dir = filled;
     store.cluster.start(0);
     // The member may find enough free space in its own file. Then it serves until it needs more.
@@ -72,7 +84,10 @@ async fn a_full_disk_is_told_at_the_start_and_costs_nothing() {
     let log = store.cluster.log(0);
     store.cluster.kill(0);
     assert!(!log.contains("panicked at"), "{log}");
-    assert!(began || log.to_lowercase().contains("no space left") && log.contains("Make room"), "{log}");
+    assert!(
+        began || log.to_lowercase().contains("no space left") && log.contains("Make room"),
+        "{log}"
+    );
     disk.make_room();
     store.assert_intact("with room").await;
 }

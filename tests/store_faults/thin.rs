@@ -23,7 +23,11 @@ struct ThinVolume {
 
 fn run(command: &str, arguments: &[&Path]) -> Result<String, String> {
     let words: Vec<&str> = command.split(' ').collect();
-    let output = Command::new(words[0]).args(&words[1..]).args(arguments).output().map_err(|error| format!("{command}: {error}"))?;
+    let output = Command::new(words[0])
+        .args(&words[1..])
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("{command}: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         false => Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr))),
@@ -34,7 +38,8 @@ impl ThinVolume {
     /// # Errors
     /// There are no root rights, or no loop devices.
     fn new(directory: &Path) -> Result<Self, String> {
-        let mut thin = Self { pool: directory.join("pool"), mount: directory.join("thin"), device: None };
+        let mut thin =
+            Self { pool: directory.join("pool"), mount: directory.join("thin"), device: None };
         for path in [&thin.pool, &thin.mount] {
             std::fs::create_dir(path).map_err(|error| error.to_string())?;
         }
@@ -46,10 +51,12 @@ impl ThinVolume {
         let device = Path::new(&device);
         // Small I/O requests, so that writes are torn.
         let name = device.file_name().expect("a device").to_string_lossy().into_owned();
-        std::fs::write(format!("/sys/block/{name}/queue/max_sectors_kb"), "4").map_err(|error| error.to_string())?;
+        std::fs::write(format!("/sys/block/{name}/queue/max_sectors_kb"), "4")
+            .map_err(|error| error.to_string())?;
         // Initialize the file system's metadata now, so that only data writes fail.
         run(
-            "mkfs.ext4 -q -F -O ^uninit_bg,^metadata_csum,^resize_inode -J size=4 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0",
+            "mkfs.ext4 -q -F -O ^uninit_bg,^metadata_csum,^resize_inode -J size=4 -E \
+             nodiscard,lazy_itable_init=0,lazy_journal_init=0",
             &[device],
         )?;
         thin.attach()?;
@@ -57,7 +64,8 @@ impl ThinVolume {
     }
 
     fn attach(&self) -> Result<(), String> {
-        run("mount", &[Path::new(self.device.as_deref().unwrap_or_default()), &self.mount]).map(drop)
+        run("mount", &[Path::new(self.device.as_deref().unwrap_or_default()), &self.mount])
+            .map(drop)
     }
 
     /// Drops the page cache, as a reboot would.
@@ -137,7 +145,11 @@ async fn what_is_acknowledged_after_refused_writes_outlives_a_reboot() {
         cluster.wait_ready(0).await;
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for key in &acknowledged.0 {
-            assert_eq!(client.get(key.clone()).await.expect("a read"), Some(value(key)), "{key} after {after}");
+            assert_eq!(
+                client.get(key.clone()).await.expect("a read"),
+                Some(value(key)),
+                "{key} after {after}"
+            );
         }
         assert!(acknowledged.put(&client, format!("after {after}")).await, "a healthy disk");
         assert!(cluster.terminate(0).await.success());

@@ -39,7 +39,11 @@ impl<'a> Crate<'a> {
                 for rest in text.split(begin).skip(1) {
                     read(rest, &[], &mut found);
                 }
-                passed_on.extend(found.into_iter().filter_map(|path| Some(((module.as_str(), *path.last()?), path))));
+                passed_on.extend(
+                    found
+                        .into_iter()
+                        .filter_map(|path| Some(((module.as_str(), *path.last()?), path))),
+                );
             }
         }
         Self { root, modules, passed_on }
@@ -53,9 +57,16 @@ impl<'a> Crate<'a> {
             at = match *name {
                 "crate" => self.root.to_owned(),
                 "self" => at,
-                "super" => at.rsplit_once('/').map_or_else(String::new, |(above, _)| above.to_owned()),
+                "super" => {
+                    at.rsplit_once('/').map_or_else(String::new, |(above, _)| above.to_owned())
+                }
                 _ if self.modules.contains_key(&below) => below,
-                name => return self.passed_on.get(&(at.as_str(), name)).map_or_else(|| at.clone(), |real| self.find(&at, real)),
+                name => {
+                    return self
+                        .passed_on
+                        .get(&(at.as_str(), name))
+                        .map_or_else(|| at.clone(), |real| self.find(&at, real));
+                }
             };
             rest = after;
         }
@@ -68,7 +79,8 @@ impl<'a> Crate<'a> {
         for (module, text) in self.modules {
             for path in paths(text) {
                 if let Some(pair) = neighbours(module, &self.find(module, &path)) {
-                    uses.entry(pair).or_insert_with(|| format!("{module} uses {}", path.join("::")));
+                    uses.entry(pair)
+                        .or_insert_with(|| format!("{module} uses {}", path.join("::")));
                 }
             }
         }
@@ -81,7 +93,8 @@ fn paths(text: &str) -> Vec<Names<'_>> {
     let mut found = Vec::new();
     for begin in ["crate::", "super::", "self::"] {
         for (at, _) in text.match_indices(begin) {
-            let is_begin = !text[..at].ends_with(|letter: char| letter.is_alphanumeric() || "_:$".contains(letter));
+            let is_begin = !text[..at]
+                .ends_with(|letter: char| letter.is_alphanumeric() || "_:$".contains(letter));
             if is_begin {
                 read(&text[at..], &[], &mut found);
             }
@@ -108,7 +121,8 @@ fn read<'a>(text: &'a str, before: &[&'a str], found: &mut Vec<Names<'a>>) -> &'
         }
     }
     let is_name = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let (name, rest) = text.split_at(text.find(|letter: char| !is_name(letter)).unwrap_or(text.len()));
+    let (name, rest) =
+        text.split_at(text.find(|letter: char| !is_name(letter)).unwrap_or(text.len()));
     let mut path = before.to_vec();
     path.push(name);
     if let Some(rest) = rest.strip_prefix("::") {
@@ -121,9 +135,11 @@ fn read<'a>(text: &'a str, before: &[&'a str], found: &mut Vec<Names<'a>>) -> &'
 
 /// The two modules beside each other in which these are; `None` if one of them is in the other.
 fn neighbours(one: &str, other: &str) -> Option<[String; 2]> {
-    let (ones, others): (Names<'_>, Names<'_>) = (one.split('/').collect(), other.split('/').collect());
+    let (ones, others): (Names<'_>, Names<'_>) =
+        (one.split('/').collect(), other.split('/').collect());
     let same = ones.iter().zip(&others).take_while(|(one, other)| one == other).count();
-    (same < ones.len() && same < others.len()).then(|| [ones[..=same].join("/"), others[..=same].join("/")])
+    (same < ones.len() && same < others.len())
+        .then(|| [ones[..=same].join("/"), others[..=same].join("/")])
 }
 
 #[test]
@@ -133,8 +149,9 @@ fn no_neighbours_use_each_other() {
         let files = product(root).into_iter().filter(|(path, _)| !path.ends_with("/main.rs"));
         let modules = files.map(|(path, text)| (folder_of(&path).to_owned(), text)).collect();
         let uses = Crate::new(root, &modules).uses();
-        for ([one, other], how) in uses.iter().filter(|([one, other], _)| one < other && !ALLOWED.contains(&[one.as_str(), other.as_str()]))
-        {
+        for ([one, other], how) in uses.iter().filter(|([one, other], _)| {
+            one < other && !ALLOWED.contains(&[one.as_str(), other.as_str()])
+        }) {
             let back = uses.get(&[other.clone(), one.clone()]);
             circles.extend(back.map(|back| format!("{how}, and {back}")));
         }
@@ -151,7 +168,8 @@ fn paths_are_found_however_they_are_written() {
     ];
     let modules = files.map(|(module, text)| (module.to_owned(), text.to_owned())).into();
     let all = Crate::new("x", &modules);
-    let found: Vec<String> = paths(&modules["x/b"]).iter().map(|path| all.find("x/b", path)).collect();
+    let found: Vec<String> =
+        paths(&modules["x/b"]).iter().map(|path| all.find("x/b", path)).collect();
     assert_eq!(found, ["x/a/c", "x/a/c", "x/a/c", "x"]);
     assert_eq!(all.uses().into_keys().collect::<Vec<_>>(), [["x/b".to_owned(), "x/a".to_owned()]]);
 }

@@ -35,8 +35,13 @@ fn documents() -> Vec<String> {
 
 /// Expands braces: `a/{b,c}.rs` stands for two paths.
 fn expanded(path: &str) -> Vec<String> {
-    match path.split_once('{').and_then(|(before, rest)| rest.split_once('}').map(|(all, after)| (before, all, after))) {
-        Some((before, all, after)) => all.split(',').flat_map(|each| expanded(&format!("{before}{each}{after}"))).collect(),
+    match path
+        .split_once('{')
+        .and_then(|(before, rest)| rest.split_once('}').map(|(all, after)| (before, all, after)))
+    {
+        Some((before, all, after)) => {
+            all.split(',').flat_map(|each| expanded(&format!("{before}{each}{after}"))).collect()
+        }
         None => vec![path.to_owned()],
     }
 }
@@ -46,11 +51,14 @@ fn documents_name_files_that_exist() {
     let mut gone = Vec::new();
     for document in documents() {
         for quoted in read(&document).split('`').skip(1).step_by(2) {
-            let is_path = ["src/", "storage/", "network/", "tests/", "scripts/", "tools/", "proto/", "docs/"]
-                .iter()
-                .any(|start| quoted.starts_with(start));
+            let is_path =
+                ["src/", "storage/", "network/", "tests/", "scripts/", "tools/", "proto/", "docs/"]
+                    .iter()
+                    .any(|start| quoted.starts_with(start));
             if is_path && !quoted.contains([' ', '*', '\n']) {
-                let missing = expanded(quoted).into_iter().filter(|path| !root().join(path).exists() && !path.starts_with("tools/bin"));
+                let missing = expanded(quoted)
+                    .into_iter()
+                    .filter(|path| !root().join(path).exists() && !path.starts_with("tools/bin"));
                 gone.extend(missing.map(|path| format!("{document}: {path}")));
             }
         }
@@ -65,10 +73,19 @@ fn links_resolve() {
         let page = read(&document);
         let named = page.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "));
         let direct = page.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        let targets = direct.chain(named.map(|(_, target)| target)).filter(|target| !target.contains("://"));
-        broken.extend(targets.filter(|target| !resolves(&document, target)).map(|target| format!("{document}: {target}")));
+        let targets =
+            direct.chain(named.map(|(_, target)| target)).filter(|target| !target.contains("://"));
+        broken.extend(
+            targets
+                .filter(|target| !resolves(&document, target))
+                .map(|target| format!("{document}: {target}")),
+        );
         let names = page.split("][").skip(1).filter_map(|rest| rest.split(']').next());
-        broken.extend(names.filter(|name| !page.contains(&format!("\n[{name}]: "))).map(|name| format!("{document}: [{name}]")));
+        broken.extend(
+            names
+                .filter(|name| !page.contains(&format!("\n[{name}]: ")))
+                .map(|name| format!("{document}: [{name}]")),
+        );
     }
     assert_eq!(broken, Vec::<String>::new());
 }
@@ -89,25 +106,37 @@ fn headings(path: &Path) -> Vec<String> {
     };
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let prose = text.split("```").step_by(2).flat_map(str::lines);
-    let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
-    headings.map(|heading| heading.to_lowercase().chars().filter_map(anchor_char).collect()).collect()
+    let headings =
+        prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+    headings
+        .map(|heading| heading.to_lowercase().chars().filter_map(anchor_char).collect())
+        .collect()
 }
 
 #[test]
 fn documented_log_phrases_are_in_the_source() {
     // Long messages span several source lines.
-    let all: String =
-        PRODUCT.iter().flat_map(|root| sources(root)).map(|(_, text)| text.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    let all: String = PRODUCT
+        .iter()
+        .flat_map(|root| sources(root))
+        .map(|(_, text)| text.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
     let all = all.replace("\\ ", "");
     let page = read("docs/troubleshooting.md");
-    let rows = section(&page, "What the log says").lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
+    let rows = section(&page, "What the log says")
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
     let phrases: Vec<&str> = rows.flat_map(|row| row.trim_end_matches('`').split("`, `")).collect();
     assert!(phrases.len() > 10, "{phrases:?}");
-    assert_eq!(phrases.into_iter().filter(|phrase| !all.contains(phrase)).collect::<Vec<_>>(), Vec::<&str>::new());
+    assert_eq!(
+        phrases.into_iter().filter(|phrase| !all.contains(phrase)).collect::<Vec<_>>(),
+        Vec::<&str>::new()
+    );
 }
 
 fn section<'a>(page: &'a str, title: &str) -> &'a str {
-    let (_, text) = page.split_once(&format!("## {title}\n")).unwrap_or_else(|| panic!("no section {title}"));
+    let (_, text) =
+        page.split_once(&format!("## {title}\n")).unwrap_or_else(|| panic!("no section {title}"));
     text.split("\n## ").next().expect("its text")
 }
 
@@ -117,11 +146,17 @@ fn alerts_use_existing_metrics_and_are_documented() {
     let table = section(&page, "Alerts");
     let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
     let words = rules.split(|character: char| !character.is_alphanumeric() && character != '_');
-    let families = words.filter(|word| ["etcd_", "grpc_server_", "rusd_"].iter().any(|start| word.starts_with(start)));
-    let unknown = families.filter(|family| !metrics.contains(&format!("\"{}\"", family.trim_end_matches("_bucket"))));
+    let families = words.filter(|word| {
+        ["etcd_", "grpc_server_", "rusd_"].iter().any(|start| word.starts_with(start))
+    });
+    let unknown = families
+        .filter(|family| !metrics.contains(&format!("\"{}\"", family.trim_end_matches("_bucket"))));
     assert_eq!(unknown.collect::<Vec<_>>(), Vec::<&str>::new());
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    assert_eq!(alerts.filter(|alert| !table.contains(&format!("`{alert}`"))).collect::<Vec<_>>(), Vec::<&str>::new());
+    assert_eq!(
+        alerts.filter(|alert| !table.contains(&format!("`{alert}`"))).collect::<Vec<_>>(),
+        Vec::<&str>::new()
+    );
 }
 
 #[test]
@@ -129,20 +164,34 @@ fn metrics_that_etcd_lacks_are_documented() {
     let page = read("docs/monitoring.md");
     let table = section(&page, "Metrics that etcd lacks");
     let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
-    let ours: Vec<&str> = metrics.split('"').filter(|text| text.starts_with("rusd_") && !text.contains(' ')).collect();
+    let ours: Vec<&str> = metrics
+        .split('"')
+        .filter(|text| text.starts_with("rusd_") && !text.contains(' '))
+        .collect();
     assert!(ours.len() > 10, "{ours:?}");
-    assert_eq!(ours.into_iter().filter(|name| !table.contains(&format!("`{name}`"))).collect::<Vec<_>>(), Vec::<&str>::new());
+    assert_eq!(
+        ours.into_iter().filter(|name| !table.contains(&format!("`{name}`"))).collect::<Vec<_>>(),
+        Vec::<&str>::new()
+    );
 }
 
 #[test]
 fn the_readme_repeats_figures_of_the_benchmarks() {
     let (readme, page) = (read("README.md"), read("docs/benchmarks.md"));
-    let rows: Vec<&str> = section(&readme, "Performance").lines().filter(|line| line.starts_with("| ")).skip(1).collect();
+    let rows: Vec<&str> = section(&readme, "Performance")
+        .lines()
+        .filter(|line| line.starts_with("| "))
+        .skip(1)
+        .collect();
     assert_eq!(rows.len(), 5, "{rows:?}");
     for row in rows {
         // The figures for etcd and rusd, without units. They must come from the same row.
-        let figures: Vec<&str> = row.split(" | ").skip(1).filter_map(|cell| cell.split(' ').next()).collect();
+        let figures: Vec<&str> =
+            row.split(" | ").skip(1).filter_map(|cell| cell.split(' ').next()).collect();
         assert_eq!(figures.len(), 2, "{row}");
-        assert!(page.contains(&format!("| {} |", figures.join(" | "))), "not in docs/benchmarks.md: {row}");
+        assert!(
+            page.contains(&format!("| {} |", figures.join(" | "))),
+            "not in docs/benchmarks.md: {row}"
+        );
     }
 }

@@ -7,7 +7,10 @@ use crate::source::{code, sources, without_tests};
 fn users(roots: &[&str], word: &str, allowed: &[&str]) -> Vec<String> {
     let all = roots.iter().flat_map(|root| sources(root));
     let using = all.filter(|(_, text)| code(text).any(|line| line.contains(word)));
-    using.map(|(path, _)| path).filter(|path| !allowed.iter().any(|prefix| path.starts_with(prefix))).collect()
+    using
+        .map(|(path, _)| path)
+        .filter(|path| !allowed.iter().any(|prefix| path.starts_with(prefix)))
+        .collect()
 }
 
 #[test]
@@ -17,8 +20,13 @@ fn only_the_engine_knows_sled() {
 
 #[test]
 fn openraft_is_named_in_few_places() {
-    let allowed =
-        ["storage/src/raft/", "network/src/", "src/server/consensus/", "src/server/requests/propose.rs", "src/server/requests/read.rs"];
+    let allowed = [
+        "storage/src/raft/",
+        "network/src/",
+        "src/server/consensus/",
+        "src/server/requests/propose.rs",
+        "src/server/requests/read.rs",
+    ];
     assert_eq!(users(&PRODUCT, "openraft::", &allowed), Vec::<String>::new());
 }
 
@@ -43,7 +51,11 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/watch/tests",
     ];
     for word in ["tokio::spawn(", ".spawn("] {
-        assert_eq!(users(&["src/boot", "src/server", "src/watch"], word, &others), Vec::<String>::new(), "{word}");
+        assert_eq!(
+            users(&["src/boot", "src/server", "src/watch"], word, &others),
+            Vec::<String>::new(),
+            "{word}"
+        );
     }
 }
 
@@ -60,7 +72,11 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
         assert_eq!(users(&["etcdfiles/src"], word, &[]), Vec::<String>::new(), "{word}");
     }
     assert_eq!(
-        users(&["src", "storage/src", "network/src"], "rusd_etcdfiles", &["src/backup/", "src/boot/live_takeover.rs", "src/grpc/snapshot.rs"]),
+        users(
+            &["src", "storage/src", "network/src"],
+            "rusd_etcdfiles",
+            &["src/backup/", "src/boot/live_takeover.rs", "src/grpc/snapshot.rs"]
+        ),
         Vec::<String>::new()
     );
 }
@@ -68,12 +84,21 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
 #[test]
 fn the_engine_and_the_parts_of_the_state_look_only_down() {
     for (part, words) in [
-        ("storage/src/engine", &["crate::mvcc", "crate::apply", "crate::raft", "crate::statelog"][..]),
+        (
+            "storage/src/engine",
+            &["crate::mvcc", "crate::apply", "crate::raft", "crate::statelog"][..],
+        ),
         ("storage/src/mvcc", &["crate::apply", "crate::raft", "crate::lessor", "crate::cluster"]),
         ("storage/src/lessor", &["crate::apply", "crate::raft", "crate::mvcc", "crate::cluster"]),
         ("storage/src/cluster", &["crate::apply", "crate::raft", "crate::mvcc", "crate::lessor"]),
-        ("storage/src/auth", &["crate::apply", "crate::raft", "crate::mvcc", "crate::lessor", "crate::cluster"]),
-        ("storage/src/limits", &["crate::apply", "crate::raft", "crate::mvcc", "crate::lessor", "crate::cluster"]),
+        (
+            "storage/src/auth",
+            &["crate::apply", "crate::raft", "crate::mvcc", "crate::lessor", "crate::cluster"],
+        ),
+        (
+            "storage/src/limits",
+            &["crate::apply", "crate::raft", "crate::mvcc", "crate::lessor", "crate::cluster"],
+        ),
     ] {
         for word in words {
             assert_eq!(users(&[part], word, &[]), Vec::<String>::new(), "{part} uses {word}");
@@ -101,7 +126,8 @@ fn commands_and_basic_types_know_no_other_module_of_storage() {
 
 #[test]
 fn every_file_says_its_idea() {
-    let silent = PRODUCT.iter().flat_map(|root| sources(root)).filter(|(_, text)| !text.starts_with("//!"));
+    let silent =
+        PRODUCT.iter().flat_map(|root| sources(root)).filter(|(_, text)| !text.starts_with("//!"));
     assert_eq!(silent.map(|(path, _)| path).collect::<Vec<_>>(), Vec::<String>::new());
 }
 
@@ -117,8 +143,12 @@ fn nothing_is_left_unbuilt() {
 #[test]
 fn nobody_prints_what_may_have_no_reader() {
     for word in ["println!(", "print!("] {
-        let all = PRODUCT.iter().flat_map(|root| sources(root)).filter(|(path, _)| !path.contains("/tests"));
-        let using = all.filter(|(_, text)| code(without_tests(text)).any(|line| line.contains(word)));
+        let all = PRODUCT
+            .iter()
+            .flat_map(|root| sources(root))
+            .filter(|(path, _)| !path.contains("/tests"));
+        let using =
+            all.filter(|(_, text)| code(without_tests(text)).any(|line| line.contains(word)));
         assert_eq!(using.map(|(path, _)| path).collect::<Vec<_>>(), Vec::<String>::new(), "{word}");
     }
 }
@@ -143,11 +173,16 @@ const FLOORS: [&[&str]; 13] = [
 
 /// The level of a module in `src/`.
 fn floor_of(module: &str) -> usize {
-    FLOORS.iter().position(|modules| modules.contains(&module)).unwrap_or_else(|| panic!("say in FLOORS where `{module}` belongs"))
+    FLOORS
+        .iter()
+        .position(|modules| modules.contains(&module))
+        .unwrap_or_else(|| panic!("say in FLOORS where `{module}` belongs"))
 }
 
 fn first_name(path: &str) -> &str {
-    path.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().expect("the first part")
+    path.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+        .next()
+        .expect("the first part")
 }
 
 #[test]

@@ -7,9 +7,15 @@ use crate::source::read;
 /// The packages of `Cargo.lock` that depend on one whose entry begins so.
 fn dependents(lock: &str, on: &str) -> Vec<String> {
     let quoted = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
-    let depends = |package: &&str| package.lines().any(|line| line.starts_with(" \"") && (quoted(line) + " ").starts_with(on));
+    let depends = |package: &&str| {
+        package.lines().any(|line| line.starts_with(" \"") && (quoted(line) + " ").starts_with(on))
+    };
     let packages = lock.split("[[package]]").skip(1).filter(depends);
-    packages.map(|package| quoted(package.lines().find(|line| line.starts_with("name = ")).expect("it has a name"))).collect()
+    packages
+        .map(|package| {
+            quoted(package.lines().find(|line| line.starts_with("name = ")).expect("it has a name"))
+        })
+        .collect()
 }
 
 #[test]

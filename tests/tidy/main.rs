@@ -19,4 +19,12 @@ mod source;
 mod unused;
 
 /// The source folders of the crates that make the product.
-const PRODUCT: [&str; 7] = ["src", "ctl/src", "storage/src", "network/src", "transport/src", "etcdfiles/src", "gocompat/src"];
+const PRODUCT: [&str; 7] = [
+    "src",
+    "ctl/src",
+    "storage/src",
+    "network/src",
+    "transport/src",
+    "etcdfiles/src",
+    "gocompat/src",
+];

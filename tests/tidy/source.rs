@@ -20,7 +20,9 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
             continue;
         }
         if root().join(&path).is_dir() {
-            let names = std::fs::read_dir(root().join(&path)).expect("readable").map(|entry| entry.expect("an entry").file_name());
+            let names = std::fs::read_dir(root().join(&path))
+                .expect("readable")
+                .map(|entry| entry.expect("an entry").file_name());
             // What is compiled there isn't ours.
             open.extend(names.filter(|name| name != "target").map(|name| path.join(name)));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -39,7 +41,9 @@ pub fn code(text: &str) -> impl Iterator<Item = &str> {
 
 /// The text before the tests at its end.
 pub fn without_tests(text: &str) -> &str {
-    let begins_tests = |at: usize| text[at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'));
+    let begins_tests = |at: usize| {
+        text[at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
+    };
     let tests = text.match_indices("#[cfg(test)]").find(|(at, _)| begins_tests(*at));
     tests.map_or(text, |(at, _)| &text[..at])
 }
@@ -48,17 +52,23 @@ pub fn without_tests(text: &str) -> &str {
 pub fn product(folder: &str) -> Vec<(String, String)> {
     let all = sources(folder);
     let tests: Vec<String> = all.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
-    let is_test =
-        |path: &str| tests.iter().any(|test| path.strip_prefix(test.as_str()).is_some_and(|rest| rest == ".rs" || rest.starts_with('/')));
+    let is_test = |path: &str| {
+        tests.iter().any(|test| {
+            path.strip_prefix(test.as_str())
+                .is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
+        })
+    };
     let kept = all.into_iter().filter(|(path, _)| !is_test(path));
-    kept.map(|(path, text)| (path, code(without_tests(&text)).collect::<Vec<_>>().join("\n"))).collect()
+    kept.map(|(path, text)| (path, code(without_tests(&text)).collect::<Vec<_>>().join("\n")))
+        .collect()
 }
 
 /// The modules that a file declares for tests only, as paths without their endings.
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = folder_of(path);
-    let declared =
-        text.match_indices("#[cfg(test)]").filter_map(|(at, _)| text[at..].lines().nth(1)?.split_once("mod ")?.1.strip_suffix(';'));
+    let declared = text
+        .match_indices("#[cfg(test)]")
+        .filter_map(|(at, _)| text[at..].lines().nth(1)?.split_once("mod ")?.1.strip_suffix(';'));
     declared.map(|name| format!("{folder}/{name}")).collect()
 }
 
@@ -71,7 +81,14 @@ pub fn folder_of(path: &str) -> &str {
 /// The name of the item of this kind that a line declares.
 pub fn declared<'a>(line: &'a str, kind: &str) -> Option<&'a str> {
     let (before, rest) = line.split_once(&format!("{kind} "))?;
-    let is_modifier = |word: &str| word.starts_with("pub") || word.ends_with(')') || ["const", "async", "unsafe"].contains(&word);
+    let is_modifier = |word: &str| {
+        word.starts_with("pub")
+            || word.ends_with(')')
+            || ["const", "async", "unsafe"].contains(&word)
+    };
     let name = rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next()?;
-    (before.split_whitespace().all(is_modifier) && !name.is_empty() && !["fn", "unsafe"].contains(&name)).then_some(name)
+    (before.split_whitespace().all(is_modifier)
+        && !name.is_empty()
+        && !["fn", "unsafe"].contains(&name))
+    .then_some(name)
 }

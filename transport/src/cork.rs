@@ -59,7 +59,17 @@ pub struct Cork<I> {
 impl<I> Cork<I> {
     /// Wraps a connection on which nothing was written.
     pub fn new(io: I) -> Self {
-        Self { io, buffer: Vec::new(), written: 0, len_at_yield: None, useless_yields: 0, immediate_flushes: 0, has_request: false, pong_until: None, timer: None }
+        Self {
+            io,
+            buffer: Vec::new(),
+            written: 0,
+            len_at_yield: None,
+            useless_yields: 0,
+            immediate_flushes: 0,
+            has_request: false,
+            pong_until: None,
+            timer: None,
+        }
     }
 }
 
@@ -72,17 +82,23 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
             }
         }
         self.buffer.clear();
-        (self.written, self.len_at_yield, self.has_request, self.pong_until) = (0, None, false, None);
+        (self.written, self.len_at_yield, self.has_request, self.pong_until) =
+            (0, None, false, None);
         Poll::Ready(Ok(()))
     }
 
     /// Whether this flush should yield to the other tasks first.
     fn should_yield(&mut self) -> bool {
         if let Some(before) = self.len_at_yield {
-            self.useless_yields = if self.buffer.len() > before { 0 } else { (self.useless_yields + 1).min(MAX_BACKOFF_EXPONENT) };
+            self.useless_yields = if self.buffer.len() > before {
+                0
+            } else {
+                (self.useless_yields + 1).min(MAX_BACKOFF_EXPONENT)
+            };
             // Yields are an odd number of flushes apart, so that with two flushes per response they
             // don't always hit the same one.
-            self.immediate_flushes = if self.useless_yields == 0 { 0 } else { 1 << self.useless_yields };
+            self.immediate_flushes =
+                if self.useless_yields == 0 { 0 } else { 1 << self.useless_yields };
             return false;
         }
         if self.immediate_flushes > 0 {
@@ -95,7 +111,11 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
 
     /// Whether the buffer holds only a pong that can wait for a response.
     fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.has_request || self.written > 0 || self.buffer.len() != PONG_BYTES || !self.buffer.starts_with(&PONG_HEADER) {
+        if !self.has_request
+            || self.written > 0
+            || self.buffer.len() != PONG_BYTES
+            || !self.buffer.starts_with(&PONG_HEADER)
+        {
             return false;
         }
         let now = Instant::now();
@@ -112,7 +132,11 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Cork<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, into))?;
         self.has_request |= into.filled().len() - before > MAX_PING_READ_BYTES;
@@ -121,7 +145,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Cork<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, piece: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        piece: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.buffer.len() + piece.len() > MAX_BUFFER_BYTES {
             ready!(self.poll_drain(cx))?;
         }
@@ -137,7 +165,9 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
         if self.holds_pong(cx) {
             return Poll::Ready(Ok(()));
         }
-        let is_small = !self.buffer.is_empty() && self.written == 0 && self.buffer.len() < MAX_BUFFER_BYTES / 2;
+        let is_small = !self.buffer.is_empty()
+            && self.written == 0
+            && self.buffer.len() < MAX_BUFFER_BYTES / 2;
         if is_small && self.should_yield() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -230,7 +260,11 @@ mod tests {
         });
         driven.await.expect("the far end lives");
         assert_eq!(received(&mut far, PONG.len()).await, PONG);
-        assert!(begin.elapsed() >= PONG_DELAY && polls <= 4, "after {:?} and {polls} polls", begin.elapsed());
+        assert!(
+            begin.elapsed() >= PONG_DELAY && polls <= 4,
+            "after {:?} and {polls} polls",
+            begin.elapsed()
+        );
     }
 
     #[tokio::test]
@@ -240,7 +274,11 @@ mod tests {
         let large = vec![7; MAX_BUFFERED_WRITE_BYTES + 1];
         cork.write_all(b"head").await.expect("it buffers");
         cork.write_all(&large).await.expect("the far end lives");
-        assert_eq!(received(&mut far, 4 + large.len()).await, [&b"head"[..], &large].concat(), "without a flush");
+        assert_eq!(
+            received(&mut far, 4 + large.len()).await,
+            [&b"head"[..], &large].concat(),
+            "without a flush"
+        );
         cork.shutdown().await.expect("the far end lives");
     }
 

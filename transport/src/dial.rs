@@ -29,7 +29,8 @@ pub struct Dialer {
 }
 
 /// TLS for dialers without their own settings. It uses the system's trust store.
-static SYSTEM_CONNECTOR: LazyLock<Option<Connector>> = LazyLock::new(|| Connector::new(&Settings::default()).ok());
+static SYSTEM_CONNECTOR: LazyLock<Option<Connector>> =
+    LazyLock::new(|| Connector::new(&Settings::default()).ok());
 
 impl Dialer {
     /// Uses these TLS settings. The default dialer uses the system's trust store.
@@ -69,17 +70,24 @@ impl Dialer {
     /// Returns the error of the last valid URL.
     pub async fn dial(&self, urls: &[String]) -> io::Result<Stream> {
         let is_unix_tls = |url: &str| self.is_client && url.starts_with("unixs:");
-        let targets: Vec<Target> =
-            urls.iter().filter_map(|url| target(url).map(|target| Target { tls: target.tls || is_unix_tls(url), ..target })).collect();
+        let targets: Vec<Target> = urls
+            .iter()
+            .filter_map(|url| {
+                target(url).map(|target| Target { tls: target.tls || is_unix_tls(url), ..target })
+            })
+            .collect();
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no peer URL");
         for (left, target) in (0..targets.len()).rev().zip(targets) {
             let connecting = self.connect(target);
             let outcome = match left {
                 // The last URL has no timeout here, because the caller has one for the whole call.
                 0 => connecting.await,
-                _ => tokio::time::timeout(self.connect_timeout.unwrap_or(CONNECT_TIMEOUT), connecting)
-                    .await
-                    .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
+                _ => tokio::time::timeout(
+                    self.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+                    connecting,
+                )
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
             };
             match outcome {
                 Ok(stream) => return Ok(stream),
@@ -109,7 +117,8 @@ impl Dialer {
         if !tls {
             return Ok(Stream::plain(BufReader::with_capacity(UNBUFFERED, socket), address));
         }
-        let no_tls = || io::Error::new(io::ErrorKind::Unsupported, "TLS can't be set up on this machine");
+        let no_tls =
+            || io::Error::new(io::ErrorKind::Unsupported, "TLS can't be set up on this machine");
         self.tls
             .as_deref()
             .or_else(|| SYSTEM_CONNECTOR.as_ref())
@@ -125,8 +134,13 @@ impl Dialer {
 }
 
 async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{host} can't be reached from {from}"));
-    for to in dns::resolve(host, port).await?.into_iter().filter(|to| to.is_ipv4() == from.is_ipv4()) {
+    let mut last = io::Error::new(
+        io::ErrorKind::AddrNotAvailable,
+        format!("{host} can't be reached from {from}"),
+    );
+    for to in
+        dns::resolve(host, port).await?.into_iter().filter(|to| to.is_ipv4() == from.is_ipv4())
+    {
         let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.bind((from, 0).into())?;
         match socket.connect(to).await {
@@ -147,14 +161,22 @@ pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
                 None => false,
                 Some(Destination::Unix(path)) => refuses(UnixStream::connect(path), timeout).await,
                 Some(Destination::Tcp(host, port)) => {
-                    let Ok(Ok(found)) = tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await else { return false };
-                    let each: Vec<_> = found.map(|address| refuses(TcpStream::connect(address), timeout)).collect();
-                    !each.is_empty() && futures::future::join_all(each).await.into_iter().all(|refused| refused)
+                    let Ok(Ok(found)) =
+                        tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await
+                    else {
+                        return false;
+                    };
+                    let each: Vec<_> = found
+                        .map(|address| refuses(TcpStream::connect(address), timeout))
+                        .collect();
+                    !each.is_empty()
+                        && futures::future::join_all(each).await.into_iter().all(|refused| refused)
                 }
             }
         }
     };
-    !urls.is_empty() && futures::future::join_all(urls.iter().map(closed)).await.into_iter().all(|closed| closed)
+    !urls.is_empty()
+        && futures::future::join_all(urls.iter().map(closed)).await.into_iter().all(|closed| closed)
 }
 
 /// Whether one of these URLs accepts a connection within `timeout`. The process may still be
@@ -167,7 +189,9 @@ pub async fn port_is_open(urls: &[String], timeout: Duration) -> bool {
                 match place {
                     None => false,
                     Some(Destination::Unix(path)) => UnixStream::connect(path).await.is_ok(),
-                    Some(Destination::Tcp(host, port)) => TcpStream::connect((host, port)).await.is_ok(),
+                    Some(Destination::Tcp(host, port)) => {
+                        TcpStream::connect((host, port)).await.is_ok()
+                    }
                 }
             };
             tokio::time::timeout(timeout, connecting).await.unwrap_or(false)
@@ -191,12 +215,23 @@ mod tests {
         let url = format!("http://{}", open.local_addr().expect("it is bound"));
         let wait = Duration::from_secs(5);
         assert!(!port_is_closed(std::slice::from_ref(&url), wait).await, "it listens");
-        assert!(!port_is_closed(&["http://127.0.0.1:1".into(), url.clone()], wait).await, "one of two listens");
-        assert!(port_is_open(&["http://127.0.0.1:1".into(), url.clone()], wait).await, "one of two listens");
+        assert!(
+            !port_is_closed(&["http://127.0.0.1:1".into(), url.clone()], wait).await,
+            "one of two listens"
+        );
+        assert!(
+            port_is_open(&["http://127.0.0.1:1".into(), url.clone()], wait).await,
+            "one of two listens"
+        );
         drop(open);
-        assert!(!port_is_open(std::slice::from_ref(&url), wait).await && !port_is_open(&[], wait).await);
+        assert!(
+            !port_is_open(std::slice::from_ref(&url), wait).await && !port_is_open(&[], wait).await
+        );
         assert!(port_is_closed(&["http://127.0.0.1:1".into(), url], wait).await);
-        assert!(!port_is_closed(&[], wait).await && !port_is_closed(&["http://nowhere.invalid:1".into()], wait).await);
+        assert!(
+            !port_is_closed(&[], wait).await
+                && !port_is_closed(&["http://nowhere.invalid:1".into()], wait).await
+        );
     }
 
     #[tokio::test]
@@ -211,8 +246,12 @@ mod tests {
         assert!(!port_is_closed(&urls, wait).await);
         drop(open);
         assert!(port_is_closed(&urls, wait).await);
-        assert_eq!(dialer.dial(&urls).await.err().map(|error| error.kind()), Some(io::ErrorKind::ConnectionRefused));
-        let error = dialer.dial(&["https://127.0.0.1:1".into()]).await.expect_err("the port is closed");
+        assert_eq!(
+            dialer.dial(&urls).await.err().map(|error| error.kind()),
+            Some(io::ErrorKind::ConnectionRefused)
+        );
+        let error =
+            dialer.dial(&["https://127.0.0.1:1".into()]).await.expect_err("the port is closed");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
@@ -221,7 +260,8 @@ mod tests {
         let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let urls = [format!("http://{}", open.local_addr().expect("it is bound"))];
         let from = IpAddr::from([127, 0, 0, 9]);
-        let (dialled, accepted) = (Dialer::default().from_address(Some(from)).dial(&urls).await, open.accept().await);
+        let (dialled, accepted) =
+            (Dialer::default().from_address(Some(from)).dial(&urls).await, open.accept().await);
         assert_eq!((dialled.is_ok(), accepted.expect("a connection").1.ip()), (true, from));
     }
 
@@ -231,9 +271,17 @@ mod tests {
     async fn an_unresponsive_url_is_skipped() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = |listener: &tokio::net::TcpListener| listener.local_addr().expect("it is bound");
+        let address =
+            |listener: &tokio::net::TcpListener| listener.local_addr().expect("it is bound");
         let urls = [format!("https://{}", address(&silent)), format!("http://{}", address(&open))];
-        let connector = Connector::new(&crate::tls::Settings::default()).expect("nothing has to be read");
-        assert!(!Dialer::new(Arc::new(connector)).dial(&urls).await.expect("the second one responds").is_tls());
+        let connector =
+            Connector::new(&crate::tls::Settings::default()).expect("nothing has to be read");
+        assert!(
+            !Dialer::new(Arc::new(connector))
+                .dial(&urls)
+                .await
+                .expect("the second one responds")
+                .is_tls()
+        );
     }
 }

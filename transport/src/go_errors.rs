@@ -20,13 +20,17 @@ pub(crate) fn of(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_message(*alert)),
         Error::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
-        Error::InvalidCertificate(error) => format!("tls: failed to verify certificate: {}", certificate_message(error)),
+        Error::InvalidCertificate(error) => {
+            format!("tls: failed to verify certificate: {}", certificate_message(error))
+        }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => NO_TLS.into(),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "tls: no cipher suite supported by both client and server".into()
         }
         Error::PeerIncompatible(reason) => format!("tls: incompatible peer: {reason:?}"),
-        Error::NoApplicationProtocol => "tls: client requested unsupported application protocols".into(),
+        Error::NoApplicationProtocol => {
+            "tls: client requested unsupported application protocols".into()
+        }
         other => format!("tls: {other}"),
     }
 }
@@ -93,14 +97,26 @@ mod tests {
     fn failures_read_as_gos() {
         let invalid = Error::InvalidCertificate;
         for (error, text) in [
-            (Error::AlertReceived(AlertDescription::BadCertificate), "remote error: tls: bad certificate"),
-            (Error::AlertReceived(AlertDescription::UnknownCA), "remote error: tls: unknown certificate authority"),
+            (
+                Error::AlertReceived(AlertDescription::BadCertificate),
+                "remote error: tls: bad certificate",
+            ),
+            (
+                Error::AlertReceived(AlertDescription::UnknownCA),
+                "remote error: tls: unknown certificate authority",
+            ),
             (Error::NoCertificatesPresented, "tls: client didn't provide a certificate"),
-            (invalid(CertificateError::UnknownIssuer), "tls: failed to verify certificate: x509: certificate signed by unknown authority"),
+            (
+                invalid(CertificateError::UnknownIssuer),
+                "tls: failed to verify certificate: x509: certificate signed by unknown authority",
+            ),
         ] {
             assert_eq!(of(&error), text);
         }
         assert_eq!(system(&io::Error::from_raw_os_error(2)), "no such file or directory");
-        assert_eq!(of_io(&io::Error::new(io::ErrorKind::InvalidData, Error::NoCertificatesPresented)), of(&Error::NoCertificatesPresented));
+        assert_eq!(
+            of_io(&io::Error::new(io::ErrorKind::InvalidData, Error::NoCertificatesPresented)),
+            of(&Error::NoCertificatesPresented)
+        );
     }
 }

@@ -13,12 +13,12 @@
 mod cork;
 mod dial;
 pub mod dns;
+mod go_errors;
 pub mod limits;
 mod port;
 mod stream;
 mod target;
 pub mod tls;
-mod go_errors;
 
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open};

@@ -5,10 +5,10 @@
 //! by [`AcceptedConnection::open`] in the connection's own task, so that a stalled connection
 //! blocks no other.
 
+use crate::go_errors;
 use crate::stream::{Address, Buffered, RejectedConnection, Socket, Stream, UNBUFFERED};
 use crate::target::socket_file;
 use crate::tls::Acceptor;
-use crate::go_errors;
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
@@ -56,10 +56,12 @@ impl fmt::Display for Port {
     /// Writes the address, or the path, at which the port is bound.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.listener {
-            BoundSocket::Tcp(port) => port.local_addr().map_or(Ok(()), |address| write!(f, "{address}")),
-            BoundSocket::Unix(port) => {
-                port.local_addr().map_or(Ok(()), |address| write!(f, "{}", address.as_pathname().unwrap_or(Path::new("")).display()))
+            BoundSocket::Tcp(port) => {
+                port.local_addr().map_or(Ok(()), |address| write!(f, "{address}"))
             }
+            BoundSocket::Unix(port) => port.local_addr().map_or(Ok(()), |address| {
+                write!(f, "{}", address.as_pathname().unwrap_or(Path::new("")).display())
+            }),
         }
     }
 }
@@ -103,7 +105,12 @@ impl Port {
             BoundSocket::Tcp(port) => AsyncSocket::Tcp(tokio::net::TcpListener::from_std(port)?),
             BoundSocket::Unix(port) => AsyncSocket::Unix(tokio::net::UnixListener::from_std(port)?),
         };
-        Ok(Listener { listener, plain: self.plain, acceptor: self.acceptor, user_timeout: TCP_USER_TIMEOUT })
+        Ok(Listener {
+            listener,
+            plain: self.plain,
+            acceptor: self.acceptor,
+            user_timeout: TCP_USER_TIMEOUT,
+        })
     }
 }
 
@@ -122,7 +129,9 @@ fn file_of(url: &Url) -> Option<PathBuf> {
 fn bind_unix(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     if std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         match std::os::unix::net::UnixStream::connect(path) {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path)?,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                std::fs::remove_file(path)?
+            }
             // The bind below then fails with the reason.
             Err(_) | Ok(_) => {}
         }
@@ -152,7 +161,9 @@ fn address(url: &Url) -> io::Result<SocketAddr> {
     let port = url.port_or_known_default().unwrap_or(0);
     let all: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
     let chosen = all.iter().find(|address| address.is_ipv4()).or(all.first());
-    chosen.copied().ok_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the host has no address"))
+    chosen
+        .copied()
+        .ok_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the host has no address"))
 }
 
 /// A port that is served.
@@ -182,11 +193,22 @@ impl Listener {
     pub async fn accept(&self) -> AcceptedConnection {
         loop {
             let accepted = match &self.listener {
-                AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| (configure_socket(stream, self.user_timeout), Address::Tcp(from))),
-                AsyncSocket::Unix(port) => port.accept().await.map(|(stream, _)| (Socket::Unix(stream), Address::Unix)),
+                AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| {
+                    (configure_socket(stream, self.user_timeout), Address::Tcp(from))
+                }),
+                AsyncSocket::Unix(port) => {
+                    port.accept().await.map(|(stream, _)| (Socket::Unix(stream), Address::Unix))
+                }
             };
             match accepted {
-                Ok((socket, address)) => return AcceptedConnection { socket, address, plain: self.plain, acceptor: self.acceptor.clone() },
+                Ok((socket, address)) => {
+                    return AcceptedConnection {
+                        socket,
+                        address,
+                        plain: self.plain,
+                        acceptor: self.acceptor.clone(),
+                    };
+                }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     tracing::error!(%error, "failed to accept a connection; retrying");
@@ -206,7 +228,8 @@ fn is_connection_error(error: &io::Error) -> bool {
 /// vanished client.
 fn configure_socket(stream: TcpStream, user_timeout: Duration) -> Socket {
     let socket = SockRef::from(&stream);
-    let probes = TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL);
+    let probes =
+        TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL);
     let set = stream
         .set_nodelay(true)
         .and_then(|()| socket.set_tcp_keepalive(&probes))
@@ -233,26 +256,48 @@ impl AcceptedConnection {
     /// The connection is rejected, or the client has disconnected.
     pub async fn open(self) -> Result<Stream, RejectedConnection> {
         let Some(acceptor) = self.acceptor else {
-            return Ok(Stream::plain(BufReader::with_capacity(UNBUFFERED, self.socket), self.address));
+            return Ok(Stream::plain(
+                BufReader::with_capacity(UNBUFFERED, self.socket),
+                self.address,
+            ));
         };
         let socket = BufReader::with_capacity(RECORD_BYTES, self.socket);
-        let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, open(socket, self.address, &acceptor, self.plain)).await;
-        opened.unwrap_or_else(|_| Err(RejectedConnection::new(self.address, "tls: the handshake took too long")))
+        let opened = tokio::time::timeout(
+            HANDSHAKE_TIMEOUT,
+            open(socket, self.address, &acceptor, self.plain),
+        )
+        .await;
+        opened.unwrap_or_else(|_| {
+            Err(RejectedConnection::new(self.address, "tls: the handshake took too long"))
+        })
     }
 }
 
 /// Peeks at the first byte to detect TLS. A plaintext client of a TLS port is disconnected without
 /// a response, as in etcd, because a TLS alert would look like a garbled response to it.
-async fn open(mut socket: Buffered, address: Address, acceptor: &Acceptor, plain: bool) -> Result<Stream, RejectedConnection> {
+async fn open(
+    mut socket: Buffered,
+    address: Address,
+    acceptor: &Acceptor,
+    plain: bool,
+) -> Result<Stream, RejectedConnection> {
     match socket.fill_buf().await.map(|bytes| bytes.first().copied()) {
         Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address).await,
         Ok(Some(_)) if plain => Ok(Stream::plain(socket, address)),
         Ok(Some(_)) => {
             let why = "the client speaks without TLS; with it, its URL begins with https://".into();
-            Err(RejectedConnection { explanation: why, ..RejectedConnection::new(address, go_errors::NO_TLS) })
+            Err(RejectedConnection {
+                explanation: why,
+                ..RejectedConnection::new(address, go_errors::NO_TLS)
+            })
         }
-        Ok(None) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, "EOF") }),
-        Err(error) => Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, error.to_string()) }),
+        Ok(None) => {
+            Err(RejectedConnection { hung_up: true, ..RejectedConnection::new(address, "EOF") })
+        }
+        Err(error) => Err(RejectedConnection {
+            hung_up: true,
+            ..RejectedConnection::new(address, error.to_string())
+        }),
     }
 }
 
@@ -264,7 +309,9 @@ mod tests {
     #[test]
     fn a_stale_socket_file_is_replaced_but_no_other_file() {
         let directory = tempfile::tempdir().expect("a directory");
-        let url = |name: &str| Url::parse(&format!("unix://{}", directory.path().join(name).display())).expect("a URL");
+        let url = |name: &str| {
+            Url::parse(&format!("unix://{}", directory.path().join(name).display())).expect("a URL")
+        };
         let bind = |name: &str| Port::bind(&url(name), false);
         drop(bind("s").expect("it binds"));
         let port = bind("s").expect("it binds again");
@@ -280,7 +327,9 @@ mod tests {
     #[tokio::test]
     async fn both_kinds_of_ports_take_plain_connections() {
         let directory = tempfile::tempdir().expect("a directory");
-        for url in ["http://127.0.0.1:0".to_owned(), format!("unix://{}/s", directory.path().display())] {
+        for url in
+            ["http://127.0.0.1:0".to_owned(), format!("unix://{}/s", directory.path().display())]
+        {
             let port = Port::bind(&Url::parse(&url).expect("a URL"), false).expect("it binds");
             let near = if url.starts_with("http") { format!("http://{port}") } else { url };
             let listening = port.listen().expect("a runtime");
@@ -289,7 +338,10 @@ mod tests {
             let mut stream = listening.accept().await.open().await.expect("no handshake is needed");
             let mut read = [0; 5];
             stream.read_exact(&mut read).await.expect("it was written");
-            assert_eq!((&read, stream.is_tls(), stream.remote().certificate.is_none()), (b"hello", false, true));
+            assert_eq!(
+                (&read, stream.is_tls(), stream.remote().certificate.is_none()),
+                (b"hello", false, true)
+            );
         }
     }
 }

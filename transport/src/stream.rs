@@ -1,7 +1,7 @@
 //! A connection type that abstracts over TCP and Unix sockets, with or without TLS.
 
-use crate::tls::Certificate;
 use crate::go_errors;
+use crate::tls::Certificate;
 use socket2::SockRef;
 use std::fmt;
 use std::io;
@@ -84,7 +84,13 @@ pub struct RejectedConnection {
 
 impl RejectedConnection {
     pub(crate) fn new(remote: impl Into<RemotePeer>, error: impl Into<String>) -> Self {
-        Self { remote: remote.into(), server_name: String::new(), error: error.into(), explanation: String::new(), hung_up: false }
+        Self {
+            remote: remote.into(),
+            server_name: String::new(),
+            error: error.into(),
+            explanation: String::new(),
+            hung_up: false,
+        }
     }
 }
 
@@ -131,7 +137,9 @@ impl Stream {
     /// Sets `TCP_USER_TIMEOUT`: the kernel closes the connection when the remote host acknowledges
     /// nothing for `timeout`. A slow connection stays open.
     pub fn fail_when_stalled(&self, timeout: Duration) {
-        if let Some(Err(error)) = self.tcp().map(|stream| SockRef::from(stream).set_tcp_user_timeout(Some(timeout))) {
+        if let Some(Err(error)) =
+            self.tcp().map(|stream| SockRef::from(stream).set_tcp_user_timeout(Some(timeout)))
+        {
             tracing::debug!(%error, "failed to set socket options");
         }
     }
@@ -171,14 +179,22 @@ macro_rules! carried {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         // In TLS 1.3 a client learns only from a read that the server has rejected it.
         carried!(self, io => io.poll_read(cx, buffer)).map_err(go_errors::to_go_error)
     }
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         carried!(self, io => io.poll_write(cx, bytes))
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -187,7 +203,11 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         carried!(self, io => io.poll_shutdown(cx))
     }
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         carried!(self, io => io.poll_write_vectored(cx, pieces))
     }
     fn is_write_vectored(&self) -> bool {
@@ -215,13 +235,21 @@ macro_rules! socket {
 }
 
 impl AsyncRead for Socket {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         socket!(self, io => io.poll_read(cx, buffer))
     }
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         socket!(self, io => io.poll_write(cx, bytes))
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -230,7 +258,11 @@ impl AsyncWrite for Socket {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         socket!(self, io => io.poll_shutdown(cx))
     }
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         socket!(self, io => io.poll_write_vectored(cx, pieces))
     }
     fn is_write_vectored(&self) -> bool {

@@ -30,7 +30,10 @@ pub fn socket_file(text: &str) -> PathBuf {
 pub(crate) fn target(url: &str) -> Option<Target> {
     // Peers use plaintext on Unix sockets, as in etcd, whether the scheme is `unix` or `unixs`.
     if let Some(path) = url.strip_prefix("unix:").or_else(|| url.strip_prefix("unixs:")) {
-        return Some(Target { destination: Destination::Unix(socket_file(path.strip_prefix("//").unwrap_or(path))), tls: false });
+        return Some(Target {
+            destination: Destination::Unix(socket_file(path.strip_prefix("//").unwrap_or(path))),
+            tls: false,
+        });
     }
     // A stricter URL parser would reject hosts that etcd accepts, such as IPv6 addresses with a
     // zone.
@@ -46,7 +49,10 @@ pub(crate) fn target(url: &str) -> Option<Target> {
         "" => 80,
         port => port.parse().ok()?,
     };
-    let host = percent_encoding::percent_decode_str(host).decode_utf8().ok().filter(|host| !host.is_empty())?;
+    let host = percent_encoding::percent_decode_str(host)
+        .decode_utf8()
+        .ok()
+        .filter(|host| !host.is_empty())?;
     Some(Target { destination: Destination::Tcp(host.into(), port), tls })
 }
 
@@ -56,8 +62,11 @@ mod tests {
 
     #[test]
     fn a_url_is_parsed_to_a_host_or_a_socket_path() {
-        let tcp = |host: &str, port| Some(Target { destination: Destination::Tcp(host.into(), port), tls: false });
-        let unix = |path: &str| Some(Target { destination: Destination::Unix(path.into()), tls: false });
+        let tcp = |host: &str, port| {
+            Some(Target { destination: Destination::Tcp(host.into(), port), tls: false })
+        };
+        let unix =
+            |path: &str| Some(Target { destination: Destination::Unix(path.into()), tls: false });
         for (url, expected) in [
             ("http://a", tcp("a", 80)),
             ("http://a:", tcp("a", 80)),
@@ -72,8 +81,14 @@ mod tests {
             ("http://[fe80::1%25eth0]:2380", tcp("fe80::1%eth0", 2380)),
             ("http://user:a@b:2380?x#y", tcp("b", 2380)),
             ("a:2379", tcp("a", 2379)),
-            ("https://a:2380", Some(Target { destination: Destination::Tcp("a".into(), 2380), tls: true })),
-            ("https://a", Some(Target { destination: Destination::Tcp("a".into(), 443), tls: true })),
+            (
+                "https://a:2380",
+                Some(Target { destination: Destination::Tcp("a".into(), 2380), tls: true }),
+            ),
+            (
+                "https://a",
+                Some(Target { destination: Destination::Tcp("a".into(), 443), tls: true }),
+            ),
             ("unix://peer:1", unix("peer:1")),
             ("unix:peer", unix("peer")),
             ("unix:///run/peer", unix("/run/peer")),

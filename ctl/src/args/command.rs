@@ -1,6 +1,6 @@
 //! The command tree, and resolution of arguments to a command, as in cobra.
 
-use super::{Flag, Flags, Arg, text};
+use super::{Arg, Flag, Flags, text};
 use crate::Run;
 use rusd_gocompat::quote;
 
@@ -27,8 +27,17 @@ pub struct Command {
 const OPTIONS: &str = "options";
 
 /// Defaults for struct update syntax in command tables.
-pub const DEFAULT_COMMAND: Command =
-    Command { usage: "", about: "", details: "", examples: "", group: "", flags: &[], persistent_flags: &[], subcommands: &[], run: None };
+pub const DEFAULT_COMMAND: Command = Command {
+    usage: "",
+    about: "",
+    details: "",
+    examples: "",
+    group: "",
+    flags: &[],
+    persistent_flags: &[],
+    subcommands: &[],
+    run: None,
+};
 
 /// The `--help` flag of every command.
 static HELP: Flag = Flag::bool("help", "").short('h');
@@ -48,7 +57,8 @@ impl Command {
 
     /// Finds a subcommand by its name or an unambiguous prefix.
     fn next(&self, arg: &[u8]) -> Option<&'static Command> {
-        let mut matches = self.subcommands.iter().filter(|command| command.name().as_bytes().starts_with(arg));
+        let mut matches =
+            self.subcommands.iter().filter(|command| command.name().as_bytes().starts_with(arg));
         let exact = self.subcommands.iter().find(|command| command.name().as_bytes() == arg);
         exact.or_else(|| matches.next().filter(|_| matches.next().is_none()))
     }
@@ -87,7 +97,9 @@ pub fn find(program: &'static Command, args: &[Arg]) -> Result<(CommandPath, Vec
                 path.0.push(command);
                 args.remove(index);
             }
-            None if path.0.len() == 1 && !program.subcommands.is_empty() => return Err(unknown(program, &args[index])),
+            None if path.0.len() == 1 && !program.subcommands.is_empty() => {
+                return Err(unknown(program, &args[index]));
+            }
             None => break,
         }
     }
@@ -111,7 +123,9 @@ fn first_positional(args: &[Arg], flags: &Flags) -> Option<usize> {
 
 fn unknown(program: &Command, arg: &[u8]) -> String {
     let typed = text(arg).to_lowercase();
-    let is_similar = |name: &str| strsim::levenshtein(&typed, name) <= MAX_SUGGESTION_DISTANCE || name.starts_with(&typed);
+    let is_similar = |name: &str| {
+        strsim::levenshtein(&typed, name) <= MAX_SUGGESTION_DISTANCE || name.starts_with(&typed)
+    };
     let suggestions: Vec<String> = program
         .subcommands
         .iter()
@@ -119,6 +133,10 @@ fn unknown(program: &Command, arg: &[u8]) -> String {
         .filter(|name| *name != "help" && is_similar(name))
         .map(|name| format!("\t{name}\n"))
         .collect();
-    let advice = if suggestions.is_empty() { String::new() } else { format!("\n\nDid you mean this?\n{}", suggestions.concat()) };
+    let advice = if suggestions.is_empty() {
+        String::new()
+    } else {
+        format!("\n\nDid you mean this?\n{}", suggestions.concat())
+    };
     format!("unknown command {} for {}{advice}", quote(arg), quote(program.name().as_bytes()))
 }

@@ -1,7 +1,7 @@
 //! Shell completion. Each shell gets a short script that calls the hidden `__complete` command for
 //! candidates.
 
-use super::{Command, Arg, find};
+use super::{Arg, Command, find};
 
 /// Values of enumerated flags.
 const VALUES: [(&str, &[&str]); 5] = [
@@ -29,7 +29,8 @@ _etcdctl() {
 if [ "$funcstack[1]" = "_etcdctl" ]; then _etcdctl; else compdef _etcdctl etcdctl; fi
 "#;
 
-const FISH: &str = "complete -c etcdctl -a '(etcdctl __complete (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'\n";
+const FISH: &str = "complete -c etcdctl -a '(etcdctl __complete (commandline -opc)[2..] (commandline -ct) \
+     2>/dev/null)'\n";
 
 const POWERSHELL: &str = r#"Register-ArgumentCompleter -Native -CommandName 'etcdctl' -ScriptBlock {
     param($current, $line, $cursor)
@@ -56,16 +57,25 @@ pub fn complete(program: &'static Command, args: &[Arg]) -> String {
     let Some((current, before)) = args.split_last() else { return String::new() };
     let Ok((path, _)) = find(program, before) else { return String::new() };
     // Some shells pass `=` as a separate argument.
-    let flag = before.iter().rev().find(|arg| *arg != b"=").filter(|arg| path.flags().takes_next(arg));
+    let flag =
+        before.iter().rev().find(|arg| *arg != b"=").filter(|arg| path.flags().takes_next(arg));
     let candidates: Vec<String> = if let Some(flag) = flag {
         let name = super::text(flag.trim_ascii()).trim_start_matches('-').to_owned();
         let name = if name == "w" { "write-out".to_owned() } else { name };
-        VALUES.iter().filter(|(known, _)| *known == name).flat_map(|(_, values)| values.iter().map(ToString::to_string)).collect()
+        VALUES
+            .iter()
+            .filter(|(known, _)| *known == name)
+            .flat_map(|(_, values)| values.iter().map(ToString::to_string))
+            .collect()
     } else if current.starts_with(b"-") {
         path.flags().names().map(|name| format!("--{name}")).collect()
     } else {
         path.command().subcommands.iter().map(|command| command.name().to_owned()).collect()
     };
     let typed = super::text(current);
-    candidates.iter().filter(|candidate| candidate.starts_with(&typed) || typed == "=").map(|candidate| format!("{candidate}\n")).collect()
+    candidates
+        .iter()
+        .filter(|candidate| candidate.starts_with(&typed) || typed == "=")
+        .map(|candidate| format!("{candidate}\n"))
+        .collect()
 }

@@ -27,7 +27,12 @@ pub struct Flag {
 }
 
 impl Flag {
-    pub const fn new(name: &'static str, kind: FlagKind, default: &'static str, help: &'static str) -> Self {
+    pub const fn new(
+        name: &'static str,
+        kind: FlagKind,
+        default: &'static str,
+        help: &'static str,
+    ) -> Self {
         Self { name, shorthand: None, kind, default, help }
     }
 
@@ -73,9 +78,14 @@ pub struct Flags(Vec<FlagState>);
 
 impl Flags {
     /// Creates the flags with their defaults. `own` shadow inherited flags of the same name.
-    pub fn new(own: impl Iterator<Item = &'static Flag>, inherited: impl Iterator<Item = &'static Flag>) -> Self {
+    pub fn new(
+        own: impl Iterator<Item = &'static Flag>,
+        inherited: impl Iterator<Item = &'static Flag>,
+    ) -> Self {
         let mut flags = Self(Vec::new());
-        for (flag, is_inherited) in own.map(|flag| (flag, false)).chain(inherited.map(|flag| (flag, true))) {
+        for (flag, is_inherited) in
+            own.map(|flag| (flag, false)).chain(inherited.map(|flag| (flag, true)))
+        {
             if flags.index(flag.name).is_none() {
                 let value = match flag.kind {
                     FlagKind::Bool => Value::Bool(false),
@@ -104,10 +114,15 @@ impl Flags {
 
     /// Whether `arg` is a flag that consumes the next argument, judging by these flags.
     pub fn takes_next(&self, arg: &[u8]) -> bool {
-        let is_switch_at = |index: Option<usize>| index.is_some_and(|index| self.0[index].flag.is_switch());
+        let is_switch_at =
+            |index: Option<usize>| index.is_some_and(|index| self.0[index].flag.is_switch());
         match arg {
-            [b'-', b'-', name @ ..] => !arg.contains(&b'=') && !is_switch_at(self.index(&text(name))),
-            [b'-', shorthand] => *shorthand != b'=' && !is_switch_at(self.index_of_shorthand(*shorthand)),
+            [b'-', b'-', name @ ..] => {
+                !arg.contains(&b'=') && !is_switch_at(self.index(&text(name)))
+            }
+            [b'-', shorthand] => {
+                *shorthand != b'=' && !is_switch_at(self.index_of_shorthand(*shorthand))
+            }
             _ => false,
         }
     }
@@ -125,14 +140,20 @@ impl Flags {
                     break;
                 }
                 [b'-', b'-', long @ ..] => self.long(long, &mut args)?,
-                [b'-', shorthands @ ..] if !shorthands.is_empty() => self.shorthands(shorthands, &mut args)?,
+                [b'-', shorthands @ ..] if !shorthands.is_empty() => {
+                    self.shorthands(shorthands, &mut args)?
+                }
                 _ => rest.push(arg.clone()),
             }
         }
         Ok(rest)
     }
 
-    fn long<'a>(&mut self, long: &[u8], args: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
+    fn long<'a>(
+        &mut self,
+        long: &[u8],
+        args: &mut impl Iterator<Item = &'a Arg>,
+    ) -> Result<(), String> {
         if matches!(long[0], b'-' | b'=') {
             return Err(format!("bad flag syntax: --{}", text(long)));
         }
@@ -147,14 +168,29 @@ impl Flags {
         self.set(index, value)
     }
 
-    fn shorthands<'a>(&mut self, mut shorthands: &[u8], args: &mut impl Iterator<Item = &'a Arg>) -> Result<(), String> {
+    fn shorthands<'a>(
+        &mut self,
+        mut shorthands: &[u8],
+        args: &mut impl Iterator<Item = &'a Arg>,
+    ) -> Result<(), String> {
         while let Some((shorthand, rest)) = shorthands.split_first() {
-            let quoted = || format!("{} in -{}", rusd_gocompat::quote_char(char::from(*shorthand)), text(shorthands));
-            let index = self.index_of_shorthand(*shorthand).ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
+            let quoted = || {
+                format!(
+                    "{} in -{}",
+                    rusd_gocompat::quote_char(char::from(*shorthand)),
+                    text(shorthands)
+                )
+            };
+            let index = self
+                .index_of_shorthand(*shorthand)
+                .ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
             let (value, left): (&[u8], &[u8]) = match rest {
                 [b'=', value @ ..] if !value.is_empty() => (value, b""),
                 _ if self.0[index].flag.is_switch() => (b"true", rest),
-                [] => (args.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?, b""),
+                [] => (
+                    args.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?,
+                    b"",
+                ),
                 value => (value, b""),
             };
             self.set(index, value)?;
@@ -166,14 +202,23 @@ impl Flags {
     fn set(&mut self, index: usize, value: &[u8]) -> Result<(), String> {
         let row = &mut self.0[index];
         row.read(value).map_err(|cause| {
-            let shorthand = row.flag.shorthand.map(|shorthand| format!("-{shorthand}, ")).unwrap_or_default();
-            format!("invalid argument {} for \"{shorthand}--{}\" flag: {cause}", rusd_gocompat::quote(value), row.flag.name)
+            let shorthand =
+                row.flag.shorthand.map(|shorthand| format!("-{shorthand}, ")).unwrap_or_default();
+            format!(
+                "invalid argument {} for \"{shorthand}--{}\" flag: {cause}",
+                rusd_gocompat::quote(value),
+                row.flag.name
+            )
         })
     }
 
     /// The flags that the environment may set, each with whether the command line has set it.
     pub fn inherited(&self) -> Vec<(&'static str, bool)> {
-        self.0.iter().filter(|row| row.is_inherited).map(|row| (row.flag.name, row.is_set)).collect()
+        self.0
+            .iter()
+            .filter(|row| row.is_inherited)
+            .map(|row| (row.flag.name, row.is_set))
+            .collect()
     }
 
     /// Sets a flag from the environment. Like etcdctl, ignores a parse error and keeps the partial
@@ -210,7 +255,10 @@ impl Flags {
     }
 
     fn row(&self, name: &str) -> &FlagState {
-        self.0.iter().find(|row| row.flag.name == name).unwrap_or_else(|| panic!("the command has no flag --{name}"))
+        self.0
+            .iter()
+            .find(|row| row.flag.name == name)
+            .unwrap_or_else(|| panic!("the command has no flag --{name}"))
     }
 
     pub fn is_set(&self, name: &str) -> bool {
@@ -262,8 +310,17 @@ impl FlagState {
             FlagKind::Text => (Value::Text(arg.to_vec()), Ok(())),
             FlagKind::List => {
                 let new = string.lines().next().unwrap_or_default().split(',').map(str::to_owned);
-                let known = if let (true, Value::List(known)) = (self.is_set, &self.value) { known.clone() } else { Vec::new() };
-                (Value::List(known.into_iter().chain(new.filter(|_| !string.is_empty())).collect()), Ok(()))
+                let known = if let (true, Value::List(known)) = (self.is_set, &self.value) {
+                    known.clone()
+                } else {
+                    Vec::new()
+                };
+                (
+                    Value::List(
+                        known.into_iter().chain(new.filter(|_| !string.is_empty())).collect(),
+                    ),
+                    Ok(()),
+                )
             }
         };
         self.value = value;
@@ -273,7 +330,10 @@ impl FlagState {
     }
 }
 
-fn keep_partial<T>(read: Result<T, rusd_gocompat::NumError<T>>, value: fn(T) -> Value) -> (Value, Result<(), String>) {
+fn keep_partial<T>(
+    read: Result<T, rusd_gocompat::NumError<T>>,
+    value: fn(T) -> Value,
+) -> (Value, Result<(), String>) {
     match read {
         Ok(read) => (value(read), Ok(())),
         Err(error) => {

@@ -22,7 +22,11 @@ pub fn help(path: &CommandPath) -> String {
     let about = if command.details.is_empty() { command.about } else { command.details };
     let program = path.0[0];
     let options = match program.has_options() {
-        true => format!("Use \"{} options\" for a list of global command-line options (applies to all commands).\n", program.name()),
+        true => format!(
+            "Use \"{} options\" for a list of global command-line options (applies to all \
+             commands).\n",
+            program.name()
+        ),
         false => String::new(),
     };
     format!("{}\n\n{}{options}", about.trim_end(), usage(path))
@@ -49,24 +53,40 @@ pub fn usage(path: &CommandPath) -> String {
     let hidden = usize::from(path.0[0].has_options());
     if path.0.len() > hidden {
         let _ = write!(usage, "\n\nFlags:\n{}", table(&own, Some(command.name())).trim_end());
-        let inherited: Vec<&Flag> = path.0[hidden..path.0.len() - 1].iter().flat_map(|command| command.persistent_flags).collect();
+        let inherited: Vec<&Flag> = path.0[hidden..path.0.len() - 1]
+            .iter()
+            .flat_map(|command| command.persistent_flags)
+            .collect();
         if !inherited.is_empty() {
             let _ = write!(usage, "\n\nGlobal Flags:\n{}", table(&inherited, None).trim_end());
         }
     }
     if !command.subcommands.is_empty() {
-        let _ = write!(usage, "\n\nUse \"{name} [command] --help\" for more information about a command.");
+        let _ = write!(
+            usage,
+            "\n\nUse \"{name} [command] --help\" for more information about a command."
+        );
     }
     usage + "\n"
 }
 
 /// Lists the subcommands by group.
 fn list_subcommands(command: &Command, usage: &mut String) {
-    let groups = GROUPS.iter().filter(|group| command.subcommands.iter().any(|command| command.group == **group));
-    let width = command.subcommands.iter().map(|command| command.name().len()).max().unwrap_or_default().max(MIN_NAME_WIDTH);
+    let groups = GROUPS
+        .iter()
+        .filter(|group| command.subcommands.iter().any(|command| command.group == **group));
+    let width = command
+        .subcommands
+        .iter()
+        .map(|command| command.name().len())
+        .max()
+        .unwrap_or_default()
+        .max(MIN_NAME_WIDTH);
     for group in groups {
-        let _ = write!(usage, "\n\n{}", if group.is_empty() { "Available Commands:" } else { *group });
-        let mut listed: Vec<&Command> = command.subcommands.iter().filter(|command| command.group == *group).collect();
+        let _ =
+            write!(usage, "\n\n{}", if group.is_empty() { "Available Commands:" } else { *group });
+        let mut listed: Vec<&Command> =
+            command.subcommands.iter().filter(|command| command.group == *group).collect();
         listed.sort_by_key(|command| command.name());
         for command in listed {
             let _ = write!(usage, "\n  {:width$} {}", command.name(), command.about);
@@ -82,8 +102,11 @@ pub fn options(program: &'static Command) -> String {
 /// Lists flags by name, with their types and defaults. Includes `--help` if `command_name` is
 /// given.
 fn table(flags: &[&Flag], command_name: Option<&str>) -> String {
-    let mut rows: Vec<(&str, String, String)> = flags.iter().map(|flag| (flag.name, head(flag), described(flag))).collect();
-    rows.extend(command_name.map(|name| ("help", "  -h, --help".to_owned(), format!("help for {name}"))));
+    let mut rows: Vec<(&str, String, String)> =
+        flags.iter().map(|flag| (flag.name, head(flag), described(flag))).collect();
+    rows.extend(
+        command_name.map(|name| ("help", "  -h, --help".to_owned(), format!("help for {name}"))),
+    );
     rows.sort_by_key(|(name, ..)| *name);
     let width = rows.iter().map(|(_, head, _)| head.len()).max().unwrap_or_default();
     rows.iter().map(|(_, head, help)| format!("{head:width$}   {help}\n")).collect()
@@ -104,7 +127,9 @@ fn head(flag: &Flag) -> String {
 
 fn described(flag: &Flag) -> String {
     let default = match (flag.kind, flag.default) {
-        (_, "" | "0" | "false") if flag.kind != FlagKind::Text || flag.default.is_empty() => return flag.help.to_owned(),
+        (_, "" | "0" | "false") if flag.kind != FlagKind::Text || flag.default.is_empty() => {
+            return flag.help.to_owned();
+        }
         (FlagKind::Text, default) => quote(default.as_bytes()),
         (FlagKind::List, default) => format!("[{default}]"),
         (_, default) => default.to_owned(),

@@ -14,7 +14,7 @@ mod complete;
 mod flags;
 mod help;
 
-pub use command::{DEFAULT_COMMAND, Command, CommandPath, find};
+pub use command::{Command, CommandPath, DEFAULT_COMMAND, find};
 pub use complete::{complete, script};
 pub use flags::{Flag, FlagKind, Flags};
 pub use help::{ACCESS, CLUSTER, CONCURRENCY, KEYS, UTILITY, help, options, usage};

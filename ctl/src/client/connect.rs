@@ -47,7 +47,8 @@ impl Connection {
 
 /// Whether an RPC found its connection closed, so that no server can have seen it.
 pub(super) fn was_never_sent(status: &tonic::Status) -> bool {
-    std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<tonic::ConnectError>())
+    std::iter::successors(status.source(), |&error| error.source())
+        .any(|error| error.is::<tonic::ConnectError>())
 }
 
 /// Opens connections to endpoints, with or without TLS.
@@ -65,11 +66,17 @@ impl EndpointConnector {
     pub fn new(secure: &TlsSettings) -> Outcome<Self> {
         let (certificate, key) = (&secure.certificate, &secure.key);
         if certificate.is_empty() != key.is_empty() {
-            return fail(BAD_ARGS, format!("KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"));
+            return fail(
+                BAD_ARGS,
+                format!(
+                    "KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"
+                ),
+            );
         }
         let name = Some(secure.server_name.as_str()).filter(|name| !name.is_empty());
         let tls = Tls {
-            client_pair: (!key.is_empty()).then(|| PairFiles { certificate: certificate.into(), key: key.into() }),
+            client_pair: (!key.is_empty())
+                .then(|| PairFiles { certificate: certificate.into(), key: key.into() }),
             trusted_ca: (!secure.ca_file.is_empty()).then(|| secure.ca_file.as_str().into()),
             insecure_skip_verify: secure.skips_verification,
             ..Tls::default()
@@ -110,23 +117,43 @@ impl EndpointConnector {
         self.http_dialer.dial(&[self.url(endpoint)]).await
     }
 
-    async fn connect(&self, endpoint: &str, with_tls: bool, keep_alive: (Duration, Duration)) -> Result<Channel, String> {
+    async fn connect(
+        &self,
+        endpoint: &str,
+        with_tls: bool,
+        keep_alive: (Duration, Duration),
+    ) -> Result<Channel, String> {
         let place = address(endpoint);
         let (url, authority) = match &place {
-            Address::UnixSocket(file) => (format!("{}:{file}", if with_tls { "unixs" } else { "unix" }), "localhost"),
-            Address::Host(host) if has_port(host) => (format!("{}://{host}", if with_tls { "https" } else { "http" }), *host),
-            Address::Host(host) => return Err(dial_error(&format!("dial tcp: address {host}: missing port in address"))),
+            Address::UnixSocket(file) => {
+                (format!("{}:{file}", if with_tls { "unixs" } else { "unix" }), "localhost")
+            }
+            Address::Host(host) if has_port(host) => {
+                (format!("{}://{host}", if with_tls { "https" } else { "http" }), *host)
+            }
+            Address::Host(host) => {
+                return Err(dial_error(&format!(
+                    "dial tcp: address {host}: missing port in address"
+                )));
+            }
         };
-        let builder = Endpoint::from_shared(format!("http://{authority}")).map_err(|error| dial_error(&error.to_string()))?;
-        let mut builder = builder.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        let builder = Endpoint::from_shared(format!("http://{authority}"))
+            .map_err(|error| dial_error(&error.to_string()))?;
+        let mut builder = builder
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
         if !keep_alive.0.is_zero() {
-            builder = builder.http2_keep_alive_interval(keep_alive.0.max(MIN_KEEPALIVE_INTERVAL)).keep_alive_timeout(keep_alive.1);
+            builder = builder
+                .http2_keep_alive_interval(keep_alive.0.max(MIN_KEEPALIVE_INTERVAL))
+                .keep_alive_timeout(keep_alive.1);
         }
         let mut once = Some((self.dialer.clone(), url));
         let connector = service_fn(move |_: http::Uri| {
             let first = once.take();
             async move {
-                let (dialer, url) = first.ok_or_else(|| io::Error::new(io::ErrorKind::NotConnected, "the connection is closed"))?;
+                let (dialer, url) = first.ok_or_else(|| {
+                    io::Error::new(io::ErrorKind::NotConnected, "the connection is closed")
+                })?;
                 dialer.dial(&[url]).await.map(TokioIo::new)
             }
         });
@@ -144,7 +171,10 @@ impl ClientInner {
                 let ahead = (endpoint + count - failed.endpoint - 1) % count;
                 tokio::time::sleep(FAILOVER_STAGGER * ahead as u32).await;
             }
-            let channel = self.connector.connect(&self.endpoints[endpoint], with_tls, self.keep_alive).await?;
+            let channel = self
+                .connector
+                .connect(&self.endpoints[endpoint], with_tls, self.keep_alive)
+                .await?;
             Ok::<_, String>(Connection { channel, endpoint, is_abandoned: AtomicBool::new(false) })
         };
         let mut backoff = BACKOFF_RANGE.0;
@@ -203,8 +233,13 @@ fn cause(error: &tonic::transport::Error, authority: &str) -> String {
             let text = error.to_string();
             let text = text.split(" (os error").next().unwrap_or_default();
             return match error.raw_os_error() {
-                Some(_) => dial_error(&format!("dial tcp {authority}: connect: {}", text.to_lowercase())),
-                None => format!("connection error: desc = \"transport: authentication handshake failed: {text}\""),
+                Some(_) => {
+                    dial_error(&format!("dial tcp {authority}: connect: {}", text.to_lowercase()))
+                }
+                None => format!(
+                    "connection error: desc = \"transport: authentication handshake failed: \
+                     {text}\""
+                ),
             };
         }
     }

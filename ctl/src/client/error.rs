@@ -103,8 +103,10 @@ impl RpcError {
 impl From<Status> for RpcError {
     fn from(status: Status) -> Self {
         // A transport error has a source, and no status code from a server.
-        let was_dropped = status.code() == Code::Cancelled && status.message().starts_with("operation was canceled");
-        let is_broken = std::error::Error::source(&status).is_some() && (status.code() == Code::Unknown || was_dropped);
+        let was_dropped = status.code() == Code::Cancelled
+            && status.message().starts_with("operation was canceled");
+        let is_broken = std::error::Error::source(&status).is_some()
+            && (status.code() == Code::Unknown || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };
         Self { code, text: status.message().to_owned(), is_timeout: false }
     }
@@ -137,6 +139,9 @@ fn code(code: Code) -> String {
 #[test]
 fn only_known_errors_are_shown_without_a_code() {
     assert_eq!(RpcError::from(Status::out_of_range(COMPACTED)).to_string(), COMPACTED);
-    assert_eq!(RpcError::from(Status::cancelled("x")).to_string(), "rpc error: code = Canceled desc = x");
+    assert_eq!(
+        RpcError::from(Status::cancelled("x")).to_string(),
+        "rpc error: code = Canceled desc = x"
+    );
     assert_eq!(RpcError::timed_out("x".into()).to_string(), DEADLINE_EXCEEDED);
 }

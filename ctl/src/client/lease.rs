@@ -2,7 +2,8 @@
 
 use super::{Client, RpcError, method};
 use crate::pb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse,
 };
 use std::time::Duration;
 use tokio::sync::mpsc::{self, Receiver, Sender, error::TrySendError};
@@ -52,10 +53,16 @@ async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveRe
     while Instant::now() < deadline && !out.is_closed() {
         let (requests, sent) = mpsc::channel(1);
         let _ = requests.send(LeaseKeepAliveRequest { id }).await;
-        let opening = client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, ReceiverStream::new(sent), true);
+        let opening = client.stream::<_, LeaseKeepAliveResponse>(
+            method::LEASE_KEEP_ALIVE,
+            ReceiverStream::new(sent),
+            true,
+        );
         if let Ok(Ok(mut responses)) = timeout_at(deadline, opening).await {
             while let Ok(Ok(Some(response))) = timeout_at(deadline, responses.message()).await {
-                let Some(ttl_secs) = u64::try_from(response.ttl).ok().filter(|ttl| *ttl > 0) else { return };
+                let Some(ttl_secs) = u64::try_from(response.ttl).ok().filter(|ttl| *ttl > 0) else {
+                    return;
+                };
                 deadline = Instant::now() + Duration::from_secs(ttl_secs);
                 if let Err(TrySendError::Closed(_)) = out.try_send(response) {
                     return;

@@ -9,30 +9,33 @@
 //! | `http1.rs` | HTTP/1 requests, for metrics |
 //! | `error.rs` | errors |
 
-mod rpc;
 mod connect;
 mod error;
-mod lease;
 mod http1;
+mod lease;
+mod rpc;
 mod watch;
 
-pub use rpc::{method, prefix_end};
 pub use connect::EndpointConnector;
-pub use error::{COMPACTED, RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, TOO_LARGE, TOO_MANY_OPS};
-pub use lease::{Session, keep_alive};
+pub use error::{
+    COMPACTED, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED,
+    RpcError, TOO_LARGE, TOO_MANY_OPS,
+};
 pub use http1::{HttpResponse, http_get};
-pub use watch::{Watcher, WatchStream};
+pub use lease::{Session, keep_alive};
+pub use rpc::{method, prefix_end};
+pub use watch::{WatchStream, Watcher};
 
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::log::{self, Logger};
 use crate::pb::{AuthenticateRequest, AuthenticateResponse};
 use crate::settings::{Settings, User};
-use rpc::Method;
 use connect::Connection;
 use futures::{Stream, future};
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message;
+use rpc::Method;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -71,7 +74,11 @@ pub async fn client(settings: &Settings) -> Outcome<Client> {
 }
 
 /// Creates a client for specific endpoints.
-pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger) -> Outcome<Client> {
+pub async fn client_of(
+    settings: &Settings,
+    endpoints: &[String],
+    logger: Logger,
+) -> Outcome<Client> {
     let connector = EndpointConnector::new(&settings.secure)?;
     if endpoints.is_empty() {
         return fail(NO_CONNECTION, "etcdclient: no available endpoints");
@@ -88,7 +95,9 @@ pub async fn client_of(settings: &Settings, endpoints: &[String], logger: Logger
         last_error: Mutex::default(),
         logger,
     });
-    let deadline = Some(settings.dial_timeout).filter(|timeout| !timeout.is_zero()).map(|timeout| Instant::now() + timeout);
+    let deadline = Some(settings.dial_timeout)
+        .filter(|timeout| !timeout.is_zero())
+        .map(|timeout| Instant::now() + timeout);
     match client.authenticate(deadline).await {
         Ok(()) => Ok(client),
         Err(failure) => fail(NO_CONNECTION, failure),
@@ -101,7 +110,9 @@ impl ClientInner {
         let mut attempt = 0;
         loop {
             match self.try_authenticate(deadline, attempt, false).await {
-                Err(failure) if self.is_unavailable(&failure) && attempt + 1 < MAX_ATTEMPTS => sleep(RETRY_DELAY).await,
+                Err(failure) if self.is_unavailable(&failure) && attempt + 1 < MAX_ATTEMPTS => {
+                    sleep(RETRY_DELAY).await
+                }
                 outcome => return outcome,
             }
             attempt += 1;
@@ -109,12 +120,27 @@ impl ClientInner {
     }
 
     /// Requests an auth token from one endpoint. None is needed if authentication is disabled.
-    async fn try_authenticate(&self, deadline: Deadline, attempt: u32, needs_leader: bool) -> Result<(), RpcError> {
+    async fn try_authenticate(
+        &self,
+        deadline: Deadline,
+        attempt: u32,
+        needs_leader: bool,
+    ) -> Result<(), RpcError> {
         let token = match &self.user {
             User::Token(token) => Some(token.clone()),
             User::Password(name, password) if !name.is_empty() && !password.is_empty() => {
-                let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-                match self.try_call::<_, AuthenticateResponse>(method::AUTHENTICATE, &request, deadline, attempt, needs_leader).await {
+                let request =
+                    AuthenticateRequest { name: name.clone(), password: password.clone() };
+                match self
+                    .try_call::<_, AuthenticateResponse>(
+                        method::AUTHENTICATE,
+                        &request,
+                        deadline,
+                        attempt,
+                        needs_leader,
+                    )
+                    .await
+                {
                     Ok(response) => Some(response.token),
                     Err(failure) if failure.is("etcdserver: authentication is not enabled") => None,
                     Err(failure) => return Err(failure),
@@ -128,7 +154,12 @@ impl ClientInner {
 
     /// Sends a unary RPC. If the endpoint is unavailable, fails over, provided that the request was
     /// not sent yet or is idempotent.
-    pub async fn call<Q, A>(&self, method: Method, request: Q, deadline: Deadline) -> Result<A, RpcError>
+    pub async fn call<Q, A>(
+        &self,
+        method: Method,
+        request: Q,
+        deadline: Deadline,
+    ) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -147,7 +178,9 @@ impl ClientInner {
             }
             if self.is_token_stale(&failure) {
                 self.authenticate(deadline).await?;
-            } else if !(self.is_from_learner(&failure) || method.is_retryable && failure.code == Code::Unavailable) {
+            } else if !(self.is_from_learner(&failure)
+                || method.is_retryable && failure.code == Code::Unavailable)
+            {
                 return Err(failure);
             }
             last = Some(failure);
@@ -169,13 +202,22 @@ impl ClientInner {
         let has_password = matches!(&self.user, User::Password(..));
         match &failure.text[..] {
             "etcdserver: user name is empty" => has_password && self.token.lock().is_some(),
-            "etcdserver: invalid auth token" | "etcdserver: revision of auth store is old" => !matches!(self.user, User::Token(_)),
+            "etcdserver: invalid auth token" | "etcdserver: revision of auth store is old" => {
+                !matches!(self.user, User::Token(_))
+            }
             _ => false,
         }
     }
 
     /// Makes one attempt. If the endpoint is unavailable or times out, the next RPC fails over.
-    async fn try_call<Q, A>(&self, method: Method, request: &Q, deadline: Deadline, attempt: u32, needs_leader: bool) -> Result<A, RpcError>
+    async fn try_call<Q, A>(
+        &self,
+        method: Method,
+        request: &Q,
+        deadline: Deadline,
+        attempt: u32,
+        needs_leader: bool,
+    ) -> Result<A, RpcError>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -183,7 +225,11 @@ impl ClientInner {
         let (size, limit) = (request.encoded_len(), self.max_message_bytes.0);
         if size > limit {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
-            return Err(self.report(method, attempt, RpcError { code: Code::ResourceExhausted, text, is_timeout: false }));
+            return Err(self.report(
+                method,
+                attempt,
+                RpcError { code: Code::ResourceExhausted, text, is_timeout: false },
+            ));
         }
         let mut used = None;
         let calling = async {
@@ -194,9 +240,20 @@ impl ClientInner {
                     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
                 }
                 let grpc = tonic::client::Grpc::new(connection.channel.clone());
-                let mut grpc = grpc.max_decoding_message_size(self.max_message_bytes.1).max_encoding_message_size(usize::MAX);
-                grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-                match grpc.unary(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await {
+                let mut grpc = grpc
+                    .max_decoding_message_size(self.max_message_bytes.1)
+                    .max_encoding_message_size(usize::MAX);
+                grpc.ready()
+                    .await
+                    .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+                match grpc
+                    .unary(
+                        request,
+                        PathAndQuery::from_static(method.path),
+                        ProstCodec::<Q, A>::default(),
+                    )
+                    .await
+                {
                     Err(status) if connect::was_never_sent(&status) => connection.abandon(),
                     outcome => return outcome,
                 }
@@ -207,14 +264,22 @@ impl ClientInner {
         let failure = match outcome {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             // tonic enforces the deadline too.
-            Ok(Err(status)) if deadline.is_some_and(|deadline| Instant::now() + RETRY_DELAY >= deadline) => match RpcError::from(status) {
-                failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => RpcError::timed_out(self.waited_for()),
-                failure => failure,
-            },
+            Ok(Err(status))
+                if deadline.is_some_and(|deadline| Instant::now() + RETRY_DELAY >= deadline) =>
+            {
+                match RpcError::from(status) {
+                    failure if matches!(failure.code, Code::DeadlineExceeded | Code::Cancelled) => {
+                        RpcError::timed_out(self.waited_for())
+                    }
+                    failure => failure,
+                }
+            }
             Ok(Err(status)) => status.into(),
             Err(_) => RpcError::timed_out(self.waited_for()),
         };
-        if let Some(connection) = used.filter(|_| failure.is_timeout || self.is_unavailable(&failure)) {
+        if let Some(connection) =
+            used.filter(|_| failure.is_timeout || self.is_unavailable(&failure))
+        {
             connection.abandon();
         }
         Err(self.report(method, attempt, failure))
@@ -223,11 +288,16 @@ impl ClientInner {
     /// What an RPC was waiting for when its deadline expired.
     fn waited_for(&self) -> String {
         let last = self.last_error.lock().clone();
-        last.map_or_else(|| error::DEADLINE_EXCEEDED.to_owned(), |error| format!("latest balancer error: {error}"))
+        last.map_or_else(
+            || error::DEADLINE_EXCEEDED.to_owned(),
+            |error| format!("latest balancer error: {error}"),
+        )
     }
 
     fn report(&self, method: Method, attempt: u32, failure: RpcError) -> RpcError {
-        let target = self.endpoints[0].split_once("://").map_or(&self.endpoints[0][..], |(_, address)| address);
+        let target = self.endpoints[0]
+            .split_once("://")
+            .map_or(&self.endpoints[0][..], |(_, address)| address);
         let fields = [
             ("target", format!("etcd-endpoints:///{target}").into()),
             ("method", method.path.into()),
@@ -275,21 +345,31 @@ impl ClientInner {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let retryable = |failure: RpcError| match failure.is_timeout || self.is_unavailable(&failure) {
-            true => RpcError { code: Code::Unavailable, ..failure },
-            false => failure,
-        };
+        let retryable =
+            |failure: RpcError| match failure.is_timeout || self.is_unavailable(&failure) {
+                true => RpcError { code: Code::Unavailable, ..failure },
+                false => failure,
+            };
         // The token may have expired while the previous stream was open.
         let deadline = Instant::now() + self.dial_timeout.max(Duration::from_secs(1));
         self.try_authenticate(Some(deadline), 0, needs_leader).await.map_err(retryable)?;
         let connection = self.connection().await;
         let request = self.prepare(Request::new(requests), needs_leader);
-        let mut grpc = tonic::client::Grpc::new(connection.channel.clone()).max_decoding_message_size(self.max_message_bytes.1);
+        let mut grpc = tonic::client::Grpc::new(connection.channel.clone())
+            .max_decoding_message_size(self.max_message_bytes.1);
         let opened = match grpc.ready().await {
-            Ok(()) => grpc.streaming(request, PathAndQuery::from_static(method.path), ProstCodec::<Q, A>::default()).await,
+            Ok(()) => {
+                grpc.streaming(
+                    request,
+                    PathAndQuery::from_static(method.path),
+                    ProstCodec::<Q, A>::default(),
+                )
+                .await
+            }
             Err(error) => Err(tonic::Status::unavailable(error.to_string())),
         };
-        let opened = opened.map(tonic::Response::into_inner).map_err(|status| retryable(status.into()));
+        let opened =
+            opened.map(tonic::Response::into_inner).map_err(|status| retryable(status.into()));
         if opened.as_ref().is_err_and(|failure| failure.code == Code::Unavailable) {
             connection.abandon();
         }
@@ -298,7 +378,10 @@ impl ClientInner {
 }
 
 /// Runs a future with an optional deadline.
-pub async fn with_deadline<T>(deadline: Deadline, work: impl Future<Output = T>) -> Result<T, tokio::time::error::Elapsed> {
+pub async fn with_deadline<T>(
+    deadline: Deadline,
+    work: impl Future<Output = T>,
+) -> Result<T, tokio::time::error::Elapsed> {
     match deadline {
         Some(deadline) => timeout_at(deadline, work).await,
         None => future::FutureExt::map(work, Ok).await,

@@ -1,9 +1,9 @@
 //! The table of RPCs with their retry policy, and typed wrappers for the common ones.
 
-use super::{ClientInner, RpcError, Deadline};
+use super::{ClientInner, Deadline, RpcError};
 use crate::pb::{
-    DeleteRangeRequest, DeleteRangeResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse, TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, MemberListRequest, MemberListResponse, RangeRequest,
+    RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 
 /// An RPC method.
@@ -72,8 +72,10 @@ pub mod method {
     pub const ROLE_GET: Method = retryable("/etcdserverpb.Auth/RoleGet");
     pub const ROLE_LIST: Method = retryable("/etcdserverpb.Auth/RoleList");
     pub const ROLE_DELETE: Method = non_retryable("/etcdserverpb.Auth/RoleDelete");
-    pub const ROLE_GRANT_PERMISSION: Method = non_retryable("/etcdserverpb.Auth/RoleGrantPermission");
-    pub const ROLE_REVOKE_PERMISSION: Method = non_retryable("/etcdserverpb.Auth/RoleRevokePermission");
+    pub const ROLE_GRANT_PERMISSION: Method =
+        non_retryable("/etcdserverpb.Auth/RoleGrantPermission");
+    pub const ROLE_REVOKE_PERMISSION: Method =
+        non_retryable("/etcdserverpb.Auth/RoleRevokePermission");
     /// rusd's extensions.
     pub const PREFIXES: Method = retryable("/rusd.inspect.Inspect/Prefixes");
     pub const CLIENTS: Method = retryable("/rusd.inspect.Inspect/Clients");
@@ -83,18 +85,34 @@ pub mod method {
 }
 
 impl ClientInner {
-    pub async fn range(&self, request: RangeRequest, deadline: Deadline) -> Result<RangeResponse, RpcError> {
+    pub async fn range(
+        &self,
+        request: RangeRequest,
+        deadline: Deadline,
+    ) -> Result<RangeResponse, RpcError> {
         self.call(method::RANGE, request, deadline).await
     }
 
-    pub async fn delete(&self, request: DeleteRangeRequest, deadline: Deadline) -> Result<DeleteRangeResponse, RpcError> {
+    pub async fn delete(
+        &self,
+        request: DeleteRangeRequest,
+        deadline: Deadline,
+    ) -> Result<DeleteRangeResponse, RpcError> {
         self.call(method::DELETE_RANGE, request, deadline).await
     }
 
     /// Read-only txns are retried like other reads.
-    pub async fn txn(&self, request: TxnRequest, deadline: Deadline) -> Result<TxnResponse, RpcError> {
+    pub async fn txn(
+        &self,
+        request: TxnRequest,
+        deadline: Deadline,
+    ) -> Result<TxnResponse, RpcError> {
         use crate::pb::request_op::Request;
-        let reads = request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))));
+        let reads = request
+            .success
+            .iter()
+            .chain(&request.failure)
+            .all(|op| matches!(op.request, Some(Request::RequestRange(_))));
         self.call(Method { is_retryable: reads, ..method::TXN }, request, deadline).await
     }
 
@@ -102,7 +120,11 @@ impl ClientInner {
         self.call(method::STATUS, StatusRequest {}, deadline).await
     }
 
-    pub async fn members(&self, linearizable: bool, deadline: Deadline) -> Result<MemberListResponse, RpcError> {
+    pub async fn members(
+        &self,
+        linearizable: bool,
+        deadline: Deadline,
+    ) -> Result<MemberListResponse, RpcError> {
         self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, deadline).await
     }
 }

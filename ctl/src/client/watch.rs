@@ -1,10 +1,12 @@
 //! Resumable watches. All watches of a `Watcher` are multiplexed on one stream, and resume at their
 //! next revision after a reconnect.
 
-use super::error::{COMPACTED, RpcError, NO_LEADER};
+use super::error::{COMPACTED, NO_LEADER, RpcError};
 use super::{Client, method};
 use crate::pb::watch_request::RequestUnion;
-use crate::pb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use crate::pb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use crate::print::WatchUpdate;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -108,14 +110,25 @@ async fn run(client: Client, needs_leader: bool, mut commands: Receiver<WatchCom
                     }
                 }
                 WatchCommand::Progress => {
-                    let _ = requests.send(request(RequestUnion::ProgressRequest(WatchProgressRequest {}))).await;
+                    let _ = requests
+                        .send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})))
+                        .await;
                 }
             }
         };
-        let is_fatal = |failure: &RpcError| !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER);
+        let is_fatal = |failure: &RpcError| {
+            !matches!(failure.code, Code::Unavailable | Code::Internal) || failure.is(NO_LEADER)
+        };
         if let Some(failure) = failure.filter(is_fatal) {
             for watch in watches.drain(..) {
-                let _ = watch.responses.send(WatchUpdate { canceled: true, error: Some(failure.to_string()), ..WatchUpdate::default() }).await;
+                let _ = watch
+                    .responses
+                    .send(WatchUpdate {
+                        canceled: true,
+                        error: Some(failure.to_string()),
+                        ..WatchUpdate::default()
+                    })
+                    .await;
             }
         }
         tokio::time::sleep(RECONNECT_DELAY).await;
@@ -123,13 +136,18 @@ async fn run(client: Client, needs_leader: bool, mut commands: Receiver<WatchCom
 }
 
 /// Opens the stream in its own task, since a server responds only after the first request.
-fn open(client: Client, needs_leader: bool, requests: Receiver<WatchRequest>) -> Receiver<Result<WatchResponse, RpcError>> {
+fn open(
+    client: Client,
+    needs_leader: bool,
+    requests: Receiver<WatchRequest>,
+) -> Receiver<Result<WatchResponse, RpcError>> {
     let (responses, received) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut stream = match client.stream(method::WATCH, ReceiverStream::new(requests), needs_leader).await {
-            Ok(stream) => stream,
-            Err(failure) => return responses.send(Err(failure)).await.unwrap_or_default(),
-        };
+        let mut stream =
+            match client.stream(method::WATCH, ReceiverStream::new(requests), needs_leader).await {
+                Ok(stream) => stream,
+                Err(failure) => return responses.send(Err(failure)).await.unwrap_or_default(),
+            };
         while let Some(response) = stream.message().await.map_err(RpcError::from).transpose() {
             let is_last = response.is_err();
             if responses.send(response).await.is_err() || is_last {
@@ -151,12 +169,22 @@ async fn create_next(watches: &[Watch], requests: &Sender<WatchRequest>) {
     }
 }
 
-async fn dispatch(watches: &mut Vec<Watch>, response: WatchResponse, requests: &Sender<WatchRequest>) {
+async fn dispatch(
+    watches: &mut Vec<Watch>,
+    response: WatchResponse,
+    requests: &Sender<WatchRequest>,
+) {
     let revision = response.header.map_or(0, |header| header.revision);
     if response.created {
         if let Some(index) = watches.iter().position(|watch| watch.id.is_none()) {
-            if response.watch_id == NO_ID || (response.canceled && !response.cancel_reason.is_empty()) {
-                let refused = WatchUpdate { canceled: true, error: Some(response.cancel_reason), ..WatchUpdate::default() };
+            if response.watch_id == NO_ID
+                || (response.canceled && !response.cancel_reason.is_empty())
+            {
+                let refused = WatchUpdate {
+                    canceled: true,
+                    error: Some(response.cancel_reason),
+                    ..WatchUpdate::default()
+                };
                 let _ = watches.remove(index).responses.send(refused).await;
             } else {
                 let watch = &mut watches[index];
@@ -185,8 +213,10 @@ async fn dispatch(watches: &mut Vec<Watch>, response: WatchResponse, requests: &
             remaining.push(watch);
             continue;
         }
-        let last = update.events().last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-        watch.request.start_revision = last.unwrap_or(revision).max(watch.request.start_revision - 1) + 1;
+        let last =
+            update.events().last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+        watch.request.start_revision =
+            last.unwrap_or(revision).max(watch.request.start_revision - 1) + 1;
         let is_read = is_silent || watch.responses.send(update.clone()).await.is_ok();
         if !is_read {
             let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id });
@@ -204,13 +234,19 @@ impl WatchUpdate {
         match &self.error {
             Some(error) => error.clone(),
             None if self.compact_revision != 0 => COMPACTED.into(),
-            None if !self.cancel_reason.is_empty() => format!("rpc error: code = FailedPrecondition desc = {}", self.cancel_reason),
+            None if !self.cancel_reason.is_empty() => {
+                format!("rpc error: code = FailedPrecondition desc = {}", self.cancel_reason)
+            }
             None => "etcdserver: mvcc: required revision is a future revision".into(),
         }
     }
 
     /// Whether this is a progress notification.
     pub fn is_progress(&self) -> bool {
-        self.events().is_empty() && !self.canceled && !self.created && self.compact_revision == 0 && self.header.revision != 0
+        self.events().is_empty()
+            && !self.canceled
+            && !self.created
+            && self.compact_revision == 0
+            && self.header.revision != 0
     }
 }

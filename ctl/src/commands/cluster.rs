@@ -8,12 +8,14 @@ use crate::log;
 use crate::pb::alarm_request::AlarmAction;
 use crate::pb::downgrade_request::DowngradeAction;
 use crate::pb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, DowngradeResponse,
+    MoveLeaderRequest, MoveLeaderResponse,
 };
-use crate::print::{Fields, Printer, OutputBuffer};
+use crate::print::{Fields, OutputBuffer, Printer};
 
 fn alarm_name(alarm: &AlarmMember) -> String {
-    AlarmType::try_from(alarm.alarm).map_or_else(|_| alarm.alarm.to_string(), |known| known.as_str_name().to_owned())
+    AlarmType::try_from(alarm.alarm)
+        .map_or_else(|_| alarm.alarm.to_string(), |known| known.as_str_name().to_owned())
 }
 
 fn print_alarms(printer: Printer, response: &AlarmResponse) -> Outcome {
@@ -44,11 +46,16 @@ pub async fn alarms(mut call: Invocation) -> Outcome {
 pub async fn disarm(mut call: Invocation) -> Outcome {
     call.expect_args(0, "alarm disarm command accepts no arguments")?;
     let (client, printer, deadline) = call.connect().await?;
-    let raised: AlarmResponse = client.call(method::ALARM, AlarmRequest::default(), deadline).await?;
+    let raised: AlarmResponse =
+        client.call(method::ALARM, AlarmRequest::default(), deadline).await?;
     // The printed response merges several, so it has no header.
     let mut disarmed = AlarmResponse::default();
     for alarm in raised.alarms {
-        let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id: alarm.member_id, alarm: alarm.alarm };
+        let request = AlarmRequest {
+            action: AlarmAction::Deactivate.into(),
+            member_id: alarm.member_id,
+            alarm: alarm.alarm,
+        };
         let response: AlarmResponse = client.call(method::ALARM, request, deadline).await?;
         disarmed.alarms.extend(response.alarms);
     }
@@ -60,22 +67,33 @@ pub async fn move_leader(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     // Authenticate before looking for the leader.
     let (any_client, deadline) = (client(&settings).await?, settings.deadline());
-    let target_id = resolve_member(&any_client, &call.arg(0), deadline).await.map_err(|message| Exit::Error(BAD_ARGS, message))?;
+    let target_id = resolve_member(&any_client, &call.arg(0), deadline)
+        .await
+        .map_err(|message| Exit::Error(BAD_ARGS, message))?;
     for endpoint in &settings.endpoints {
         let client = client_of(&settings, std::slice::from_ref(endpoint), log::CLIENT).await?;
         let status = client.status(deadline).await?;
         if status.header.is_some_and(|header| header.member_id == status.leader) {
-            let moved: MoveLeaderResponse = client.call(method::MOVE_LEADER, MoveLeaderRequest { target_id }, deadline).await?;
-            let simple = format!("Leadership transferred from {:x} to {target_id:x}", status.leader);
+            let moved: MoveLeaderResponse =
+                client.call(method::MOVE_LEADER, MoveLeaderRequest { target_id }, deadline).await?;
+            let simple =
+                format!("Leadership transferred from {:x} to {target_id:x}", status.leader);
             return settings.printer.show_without_fields(&moved, |text| text.line(simple));
         }
     }
     fail(BAD_ARGS, format!("no leader endpoint given at [{}]", settings.endpoints.join(" ")))
 }
 
-async fn downgrade(mut call: Invocation, action: DowngradeAction, version: String, name: &str) -> Outcome {
+async fn downgrade(
+    mut call: Invocation,
+    action: DowngradeAction,
+    version: String,
+    name: &str,
+) -> Outcome {
     let (client, printer, deadline) = call.connect().await?;
-    let response: DowngradeResponse = client.call(method::DOWNGRADE, DowngradeRequest { action: action.into(), version }, deadline).await?;
+    let response: DowngradeResponse = client
+        .call(method::DOWNGRADE, DowngradeRequest { action: action.into(), version }, deadline)
+        .await?;
     let simple = format!("Downgrade {name} success, cluster version {}", response.version);
     printer.show_without_fields(&response, |text| text.line(simple))
 }

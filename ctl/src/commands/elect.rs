@@ -8,7 +8,10 @@ use crate::client::{Client, Session, Watcher, method, prefix_end};
 use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
-use crate::pb::{DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
+use crate::pb::{
+    DeleteRangeRequest, KeyValue, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
+    TxnResponse, WatchCreateRequest,
+};
 use crate::print::{PrintKv, Printer};
 
 /// Session TTL: how long the key outlives a dead leader.
@@ -18,7 +21,12 @@ pub async fn elect(mut call: Invocation) -> Outcome {
     let listen = call.flags.bool("listen");
     match call.args.len() {
         1 | 2 => {}
-        _ => return fail(BAD_ARGS, "elect takes one election name argument and an optional proposal argument"),
+        _ => {
+            return fail(
+                BAD_ARGS,
+                "elect takes one election name argument and an optional proposal argument",
+            );
+        }
     }
     let (client, printer, _) = call.connect().await?;
     let prefix = [&call.args[0][..], b"/"].concat();
@@ -56,7 +64,11 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
 async fn resign(client: &Client, own: &LockKey) -> Outcome {
     let delete = DeleteRangeRequest { key: own.key.clone(), ..DeleteRangeRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
-    let request = TxnRequest { compare: vec![is_created_at(&own.key, own.revision)], success, failure: Vec::new() };
+    let request = TxnRequest {
+        compare: vec![is_created_at(&own.key, own.revision)],
+        success,
+        failure: Vec::new(),
+    };
     client.call::<_, TxnResponse>(method::TXN.idempotent(), request, None).await?;
     Ok(())
 }
@@ -64,8 +76,9 @@ async fn resign(client: &Client, own: &LockKey) -> Outcome {
 /// Prints each new leader or proposal.
 async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
     let lost = || fail(FAILED, "elect: observer lost");
-    let print =
-        |header: Option<ResponseHeader>, kv: KeyValue| RangeResponse { header, kvs: vec![kv], ..RangeResponse::default() }.print(printer);
+    let print = |header: Option<ResponseHeader>, kv: KeyValue| {
+        RangeResponse { header, kvs: vec![kv], ..RangeResponse::default() }.print(printer)
+    };
     let watcher = Watcher::new(client, false);
     loop {
         let Ok(found) = client.range(oldest(prefix), None).await else { return lost() };
@@ -78,13 +91,28 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
             // There is no leader, so the first candidate becomes it.
             None => {
                 let (key, range_end) = (prefix.to_vec(), prefix_end(prefix));
-                let request = WatchCreateRequest { key, range_end, start_revision: revision, ..WatchCreateRequest::default() };
+                let request = WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision: revision,
+                    ..WatchCreateRequest::default()
+                };
                 let mut watching = watcher.watch(request).await;
                 let (header, leader) = loop {
-                    let Some(update) = watching.next().await.filter(|update| !update.canceled) else { return lost() };
-                    let first = update.events().iter().find(|event| event.r#type() == EventType::Put).and_then(|event| event.kv.clone());
+                    let Some(update) = watching.next().await.filter(|update| !update.canceled)
+                    else {
+                        return lost();
+                    };
+                    let first = update
+                        .events()
+                        .iter()
+                        .find(|event| event.r#type() == EventType::Put)
+                        .and_then(|event| event.kv.clone());
                     if let Some(leader) = first {
-                        break (ResponseHeader { revision: leader.mod_revision, ..update.header }, leader);
+                        break (
+                            ResponseHeader { revision: leader.mod_revision, ..update.header },
+                            leader,
+                        );
                     }
                 };
                 revision = header.revision;
@@ -92,7 +120,11 @@ async fn observe(client: &Client, printer: Printer, prefix: &[u8]) -> Outcome {
                 leader
             }
         };
-        let request = WatchCreateRequest { key: leader.key, start_revision: revision + 1, ..WatchCreateRequest::default() };
+        let request = WatchCreateRequest {
+            key: leader.key,
+            start_revision: revision + 1,
+            ..WatchCreateRequest::default()
+        };
         let mut watching = watcher.watch(request).await;
         'leads: loop {
             let Some(update) = watching.next().await else { return lost() };

@@ -1,18 +1,18 @@
 //! Per-endpoint commands: `endpoint health`, `endpoint status`, `endpoint hashkv`, `defrag`.
 
 use crate::Invocation;
-use crate::client::{Client, RpcError, PERMISSION_DENIED, client, client_of, method};
+use crate::client::{Client, PERMISSION_DENIED, RpcError, client, client_of, method};
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, RangeRequest,
-    StatusResponse,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest,
+    HashKvResponse, RangeRequest, StatusResponse,
 };
-use crate::print::{Fields, Format, Printer, OutputBuffer, stdout, table, stderr_line};
+use crate::print::{Fields, Format, OutputBuffer, Printer, stderr_line, stdout, table};
 use crate::settings::Settings;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use rusd_gocompat::{format_duration, format_size};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -24,8 +24,17 @@ pub async fn endpoints(call: &Invocation, settings: &Settings) -> Outcome<Vec<St
     if !call.flags.bool("cluster") {
         return Ok(settings.endpoints.clone());
     }
-    let failed = |error: String| Exit::Error(FAILED, format!("failed to fetch endpoints from etcd cluster member list: {error}"));
-    let members = client(settings).await?.members(true, settings.deadline()).await.map_err(|failure| failed(failure.to_string()))?;
+    let failed = |error: String| {
+        Exit::Error(
+            FAILED,
+            format!("failed to fetch endpoints from etcd cluster member list: {error}"),
+        )
+    };
+    let members = client(settings)
+        .await?
+        .members(true, settings.deadline())
+        .await
+        .map_err(|failure| failed(failure.to_string()))?;
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
@@ -55,7 +64,12 @@ fn print<T: Serialize>(
         }
     };
     let fields = |written: &mut Fields| found.iter().for_each(|one| fields(written, one));
-    printer.print(&(!found.is_empty()).then_some(found), || Format::Protobuf.unsupported(), list, Some(fields))
+    printer.print(
+        &(!found.is_empty()).then_some(found),
+        || Format::Protobuf.unsupported(),
+        list,
+        Some(fields),
+    )
 }
 
 #[derive(Serialize)]
@@ -70,16 +84,26 @@ struct Health {
 pub async fn health(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let endpoints = endpoints(&call, &settings).await?;
-    let checks: FuturesUnordered<_> = endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
-    let found: Vec<Health> = checks.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
+    let checks: FuturesUnordered<_> =
+        endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
+    let found: Vec<Health> =
+        checks.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
     let simple = |text: &mut OutputBuffer, one: &Health| {
         if one.error.is_empty() {
-            text.line(format!("{} is healthy: successfully committed proposal: took = {}", one.endpoint, one.took));
+            text.line(format!(
+                "{} is healthy: successfully committed proposal: took = {}",
+                one.endpoint, one.took
+            ));
         } else {
-            stderr_line(format_args!("{} is unhealthy: failed to commit proposal: {}", one.endpoint, one.error));
+            stderr_line(format_args!(
+                "{} is unhealthy: failed to commit proposal: {}",
+                one.endpoint, one.error
+            ));
         }
     };
-    let row = |one: &Health| vec![one.endpoint.clone(), one.health.to_string(), one.took.clone(), one.error.clone()];
+    let row = |one: &Health| {
+        vec![one.endpoint.clone(), one.health.to_string(), one.took.clone(), one.error.clone()]
+    };
     let fields = |fields: &mut Fields, one: &Health| {
         fields.quoted("Endpoint", &one.endpoint);
         fields.field("Health", one.health);
@@ -87,25 +111,46 @@ pub async fn health(mut call: Invocation) -> Outcome {
         fields.field("Error", &one.error);
         fields.gap();
     };
-    print(settings.printer, &found, &["endpoint", "health", "took", "error"], row, fields, Some(&simple))?;
-    if found.iter().any(|one| !one.error.is_empty()) { fail(FAILED, "unhealthy cluster") } else { Ok(()) }
+    print(
+        settings.printer,
+        &found,
+        &["endpoint", "health", "took", "error"],
+        row,
+        fields,
+        Some(&simple),
+    )?;
+    if found.iter().any(|one| !one.error.is_empty()) {
+        fail(FAILED, "unhealthy cluster")
+    } else {
+        Ok(())
+    }
 }
 
 /// A member is healthy if it serves a linearizable read and there is no alarm.
 async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
-    let unhealthy = |error: String| Health { endpoint: endpoint.to_owned(), health: false, took: String::new(), error };
+    let unhealthy = |error: String| Health {
+        endpoint: endpoint.to_owned(),
+        health: false,
+        took: String::new(),
+        error,
+    };
     let client = match client_of(settings, &[endpoint.to_owned()], log::ENDPOINT_CLIENT).await {
         Ok(client) => client,
         Err(Exit::Error(crate::exit::NO_CONNECTION, error)) => return Ok(unhealthy(error)),
         Err(other) => return Err(other),
     };
     let (start, deadline) = (Instant::now(), settings.deadline());
-    let read = client.range(RangeRequest { key: HEALTH_KEY.to_vec(), ..RangeRequest::default() }, deadline).await;
+    let read = client
+        .range(RangeRequest { key: HEALTH_KEY.to_vec(), ..RangeRequest::default() }, deadline)
+        .await;
     let took = format_duration(start.elapsed());
     let error = match read {
         Err(failure) if !failure.is(PERMISSION_DENIED) => failure.to_string(),
         // "Permission denied" also proves that the read went through consensus.
-        _ => match client.call::<_, AlarmResponse>(method::ALARM, AlarmRequest::default(), deadline).await {
+        _ => match client
+            .call::<_, AlarmResponse>(method::ALARM, AlarmRequest::default(), deadline)
+            .await
+        {
             Ok(response) if response.alarms.is_empty() => String::new(),
             Ok(response) => {
                 let names = response.alarms.iter().map(|alarm| match alarm.alarm() {
@@ -136,7 +181,9 @@ pub async fn status(mut call: Invocation) -> Outcome {
         match one(&settings, &endpoint).await?.status(settings.deadline()).await {
             Ok(status) => found.push(Status { endpoint, status }),
             Err(failure) => {
-                stderr_line(format_args!("Failed to get the status of endpoint {endpoint} ({failure})"));
+                stderr_line(format_args!(
+                    "Failed to get the status of endpoint {endpoint} ({failure})"
+                ));
                 all_succeeded = false;
             }
         }
@@ -178,7 +225,10 @@ fn status_row(Status { endpoint, status }: &Status) -> Vec<String> {
         status.storage_version.clone(),
         size(status.db_size),
         size(status.db_size_in_use),
-        format!("{}%", 100 - (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100)),
+        format!(
+            "{}%",
+            100 - (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100)
+        ),
         size(status.db_size_quota),
         (status.leader == member).to_string(),
         status.is_learner.to_string(),
@@ -223,15 +273,23 @@ pub async fn hash_kv(mut call: Invocation) -> Outcome {
     let (mut found, mut last) = (Vec::new(), None);
     let request = HashKvRequest { revision: call.flags.int("rev") };
     for endpoint in endpoints(&call, &settings).await? {
-        match one(&settings, &endpoint).await?.call(method::HASH_KV, request, settings.deadline()).await {
+        match one(&settings, &endpoint)
+            .await?
+            .call(method::HASH_KV, request, settings.deadline())
+            .await
+        {
             Ok(hash) => found.push(Hash { endpoint, hash }),
             Err(failure) => {
-                stderr_line(format_args!("Failed to get the hash of endpoint {endpoint} ({failure})"));
+                stderr_line(format_args!(
+                    "Failed to get the hash of endpoint {endpoint} ({failure})"
+                ));
                 last = Some(failure);
             }
         }
     }
-    let row = |Hash { endpoint, hash }: &Hash| vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()];
+    let row = |Hash { endpoint, hash }: &Hash| {
+        vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
+    };
     let fields = |fields: &mut Fields, Hash { endpoint, hash }: &Hash| {
         fields.header(hash.header.as_ref());
         fields.quoted("Endpoint", endpoint);
@@ -249,12 +307,22 @@ pub async fn defrag(mut call: Invocation) -> Outcome {
     for endpoint in endpoints(&call, &settings).await? {
         let client = one(&settings, &endpoint).await?;
         let start = Instant::now();
-        let done = client.call::<_, DefragmentResponse>(method::DEFRAGMENT, DefragmentRequest {}, settings.deadline()).await;
+        let done = client
+            .call::<_, DefragmentResponse>(
+                method::DEFRAGMENT,
+                DefragmentRequest {},
+                settings.deadline(),
+            )
+            .await;
         let took = format_duration(start.elapsed());
         match done {
-            Ok(_) => stdout(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
+            Ok(_) => stdout(
+                format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes(),
+            ),
             Err(failure) => {
-                stderr_line(format_args!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})"));
+                stderr_line(format_args!(
+                    "Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})"
+                ));
                 all_succeeded = false;
             }
         }

@@ -2,15 +2,16 @@
 
 use super::is_serializable;
 use crate::Invocation;
+use crate::args::{Arg, Flags, text};
 use crate::client::{COMPACTED, Client, RpcError, method, prefix_end, with_deadline};
-use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
-use rusd_gocompat::{parse_int, quote};
-use crate::args::{Flags, Arg, text};
+use crate::exit::{BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse,
 };
 use crate::print::{Format, PrintKv, stderr_line};
+use rusd_gocompat::{parse_int, quote};
 use std::io::Read;
 use std::time::Duration;
 
@@ -21,7 +22,9 @@ pub async fn get(mut call: Invocation) -> Outcome {
     let request = range_request(&call.flags, &call.args)?;
     let (client, mut printer, deadline) = call.connect().await?;
     let response = if call.flags.bool("stream") {
-        with_deadline(deadline, stream(&client, request)).await.unwrap_or_else(|_| Err(RpcError::timed_out(String::new())))?
+        with_deadline(deadline, stream(&client, request))
+            .await
+            .unwrap_or_else(|_| Err(RpcError::timed_out(String::new())))?
     } else {
         client.range(request, deadline).await?
     };
@@ -39,7 +42,13 @@ pub async fn get(mut call: Invocation) -> Outcome {
 
 /// Fetches a range in chunks, so that neither side has to hold it in a single message.
 async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, RpcError> {
-    let mut chunks = client.stream::<_, RangeStreamResponse>(method::RANGE_STREAM, futures::stream::iter([request]), false).await?;
+    let mut chunks = client
+        .stream::<_, RangeStreamResponse>(
+            method::RANGE_STREAM,
+            futures::stream::iter([request]),
+            false,
+        )
+        .await?;
     let mut merged = RangeResponse::default();
     while let Some(chunk) = chunks.message().await?.and_then(|chunk| chunk.range_response) {
         merged.kvs.extend(chunk.kvs);
@@ -58,13 +67,22 @@ const UNBOUNDED_END: &[u8] = b"\0";
 /// Builds the request of `get`, on the command line or in a txn.
 pub fn range_request(flags: &Flags, args: &[Arg]) -> Outcome<RangeRequest> {
     let Some(key) = args.first() else {
-        return fail(BAD_ARGS, "get command needs one argument as key and an optional argument as range_end");
+        return fail(
+            BAD_ARGS,
+            "get command needs one argument as key and an optional argument as range_end",
+        );
     };
     if flags.bool("prefix") && flags.bool("from-key") {
-        return fail(BAD_ARGS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
+        return fail(
+            BAD_ARGS,
+            "`--prefix` and `--from-key` cannot be set at the same time, choose one",
+        );
     }
     if flags.bool("keys-only") && flags.bool("count-only") {
-        return fail(BAD_ARGS, "`--keys-only` and `--count-only` cannot be set at the same time, choose one");
+        return fail(
+            BAD_ARGS,
+            "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
+        );
     }
     let serializable = is_serializable(&flags.text("consistency"), &flags.text("consistency"))?;
     let (key, range_end) = range(flags, key, args.get(1))?;
@@ -86,9 +104,14 @@ pub fn range_request(flags: &Flags, args: &[Arg]) -> Outcome<RangeRequest> {
     let between = |what: &str, min: &str, max: &str| {
         let (min, max) = (flags.int(min).max(0), flags.int(max).max(0));
         let is_empty = max > 0 && min > max;
-        if is_empty { fail(BAD_VALUE, format!("getMin{what}Rev(={min}) > getMax{what}Rev(={max})")) } else { Ok((min, max)) }
+        if is_empty {
+            fail(BAD_VALUE, format!("getMin{what}Rev(={min}) > getMax{what}Rev(={max})"))
+        } else {
+            Ok((min, max))
+        }
     };
-    let (min_create_revision, max_create_revision) = between("Create", "min-create-rev", "max-create-rev")?;
+    let (min_create_revision, max_create_revision) =
+        between("Create", "min-create-rev", "max-create-rev")?;
     let (min_mod_revision, max_mod_revision) = between("Mod", "min-mod-rev", "max-mod-rev")?;
     // This is the natural order, and requesting it explicitly makes servers read all keys first.
     let is_usual = (sort_order, sort_target) == (SortOrder::Ascend, SortTarget::Key);
@@ -114,10 +137,16 @@ fn range(flags: &Flags, key: &Arg, end: Option<&Arg>) -> Outcome<(Arg, Arg)> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     Ok(match end {
         Some(_) if prefix || from_key => {
-            return fail(BAD_ARGS, "too many arguments, only accept one argument when `--prefix` or `--from-key` is set");
+            return fail(
+                BAD_ARGS,
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` \
+                 is set",
+            );
         }
         Some(end) => (key.clone(), end.clone()),
-        None if (prefix || from_key) && key.is_empty() => (UNBOUNDED_END.to_vec(), UNBOUNDED_END.to_vec()),
+        None if (prefix || from_key) && key.is_empty() => {
+            (UNBOUNDED_END.to_vec(), UNBOUNDED_END.to_vec())
+        }
         None if prefix => (key.clone(), prefix_end(key)),
         None if from_key => (key.clone(), UNBOUNDED_END.to_vec()),
         None => (key.clone(), Arg::new()),
@@ -133,9 +162,13 @@ pub async fn put(mut call: Invocation) -> Outcome {
 
 /// Builds the request of `put`. Without a value argument, the value is read from stdin.
 pub fn put_request(flags: &Flags, args: &[Arg]) -> Outcome<PutRequest> {
-    let (Some(key), ignore_value) = (args.first(), flags.bool("ignore-value")) else { return fail(BAD_ARGS, MISSING_VALUE) };
+    let (Some(key), ignore_value) = (args.first(), flags.bool("ignore-value")) else {
+        return fail(BAD_ARGS, MISSING_VALUE);
+    };
     let value = match args.get(1) {
-        Some(_) if ignore_value => return fail(BAD_ARGS, "put command needs only 1 argument when 'ignore-value' is set"),
+        Some(_) if ignore_value => {
+            return fail(BAD_ARGS, "put command needs only 1 argument when 'ignore-value' is set");
+        }
         Some(value) => value.clone(),
         None if ignore_value => Arg::new(),
         None => {
@@ -146,8 +179,9 @@ pub fn put_request(flags: &Flags, args: &[Arg]) -> Outcome<PutRequest> {
             value
         }
     };
-    let lease = parse_int(&flags.text("lease"), 16)
-        .or_else(|message| fail(BAD_ARGS, format!("bad lease ID ({message}), expecting ID in Hex")))?;
+    let lease = parse_int(&flags.text("lease"), 16).or_else(|message| {
+        fail(BAD_ARGS, format!("bad lease ID ({message}), expecting ID in Hex"))
+    })?;
     let (prev_kv, ignore_lease) = (flags.bool("prev-kv"), flags.bool("ignore-lease"));
     Ok(PutRequest { key: key.clone(), value, lease, prev_kv, ignore_value, ignore_lease })
 }
@@ -161,16 +195,22 @@ pub async fn del(mut call: Invocation) -> Outcome {
 /// Builds the request of `del`. An explicit range without `--range` prints a warning and waits.
 pub fn delete_request(flags: &Flags, args: &[Arg]) -> Outcome<DeleteRangeRequest> {
     let ([key] | [key, _]) = args else {
-        return fail(BAD_ARGS, "del command needs one argument as key and an optional argument as range_end");
+        return fail(
+            BAD_ARGS,
+            "del command needs one argument as key and an optional argument as range_end",
+        );
     };
     if flags.bool("prefix") && flags.bool("from-key") {
-        return fail(BAD_ARGS, "`--prefix` and `--from-key` cannot be set at the same time, choose one");
+        return fail(
+            BAD_ARGS,
+            "`--prefix` and `--from-key` cannot be set at the same time, choose one",
+        );
     }
     let (key, range_end) = range(flags, key, args.get(1))?;
     if let (Some(end), false) = (args.get(1), flags.bool("range")) {
         stderr_line(format_args!(
-            "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. \
-             You can provide `--range` flag to avoid the delay.",
+            "Warning: Keys between {} and {} will be deleted. Please interrupt the command \
+             within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay.",
             quote(&key),
             quote(end)
         ));
@@ -189,7 +229,20 @@ pub async fn compaction(mut call: Invocation) -> Outcome {
     let requested = requested.map_err(|error| Exit::Error(FAILED, error.to_string()))?;
     let (client, _, deadline) = call.connect().await?;
     let revision = match is_now {
-        true => client.range(RangeRequest { key: vec![0], limit: 1, count_only: true, ..RangeRequest::default() }, deadline).await?.header,
+        true => {
+            client
+                .range(
+                    RangeRequest {
+                        key: vec![0],
+                        limit: 1,
+                        count_only: true,
+                        ..RangeRequest::default()
+                    },
+                    deadline,
+                )
+                .await?
+                .header
+        }
         false => None,
     };
     let revision = revision.map_or(requested, |header| header.revision);

@@ -4,17 +4,17 @@
 use super::stop::StopSignal;
 use super::watch::exec_error;
 use crate::Invocation;
+use crate::args::Arg;
 use crate::client::{Client, RpcError, Session, Watcher, method};
 use crate::exit::{BAD_ARGS, Exit, FAILED, Outcome, fail};
-use crate::args::Arg;
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
 use crate::pb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
-    TxnResponse, WatchCreateRequest,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use crate::print::PrintKv;
 use std::ffi::OsString;
@@ -33,12 +33,18 @@ pub struct LockKey {
 
 impl LockKey {
     /// Creates the key unless it exists. Returns it with the txn response.
-    pub async fn create(client: &Client, prefix: &[u8], session: &Session, value: Arg) -> Result<(Self, TxnResponse), RpcError> {
+    pub async fn create(
+        client: &Client,
+        prefix: &[u8],
+        session: &Session,
+        value: Arg,
+    ) -> Result<(Self, TxnResponse), RpcError> {
         let id = session.lease;
         let id = if id < 0 { format!("-{:x}", id.unsigned_abs()) } else { format!("{id:x}") };
         let key = [prefix, id.as_bytes()].concat();
         let op = |request| RequestOp { request: Some(request) };
-        let put = PutRequest { key: key.clone(), value, lease: session.lease, ..PutRequest::default() };
+        let put =
+            PutRequest { key: key.clone(), value, lease: session.lease, ..PutRequest::default() };
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let owner = || op(Request::RequestRange(oldest(prefix)));
         let request = TxnRequest {
@@ -47,24 +53,42 @@ impl LockKey {
             failure: vec![op(Request::RequestRange(get)), owner()],
         };
         let response = client.txn(request, None).await?;
-        let found = found(&response.responses, 0).and_then(|found| found.kvs.first()).map(|kv| kv.create_revision);
-        let revision = if response.succeeded { response.header.map(|header| header.revision) } else { found };
+        let found = found(&response.responses, 0)
+            .and_then(|found| found.kvs.first())
+            .map(|kv| kv.create_revision);
+        let revision =
+            if response.succeeded { response.header.map(|header| header.revision) } else { found };
         Ok((Self { key, revision: revision.unwrap_or_default() }, response))
     }
 
     /// Waits until no older key is left.
     pub async fn wait(&self, client: &Client, prefix: &[u8]) -> Result<(), Exit> {
         loop {
-            let request = RangeRequest { sort_order: SortOrder::Descend.into(), max_create_revision: self.revision - 1, ..oldest(prefix) };
+            let request = RangeRequest {
+                sort_order: SortOrder::Descend.into(),
+                max_create_revision: self.revision - 1,
+                ..oldest(prefix)
+            };
             let older = client.range(request, None).await?;
             let Some(kv) = older.kvs.first() else { return Ok(()) };
             let start_revision = older.header.map_or(0, |header| header.revision);
-            let request = WatchCreateRequest { key: kv.key.clone(), start_revision, ..WatchCreateRequest::default() };
+            let request = WatchCreateRequest {
+                key: kv.key.clone(),
+                start_revision,
+                ..WatchCreateRequest::default()
+            };
             let mut watching = Watcher::new(client, false).watch(request).await;
             loop {
                 match watching.next().await {
                     Some(update) if update.canceled => return fail(FAILED, update.reason()),
-                    Some(update) if update.events().iter().any(|event| event.r#type() == EventType::Delete) => break,
+                    Some(update)
+                        if update
+                            .events()
+                            .iter()
+                            .any(|event| event.r#type() == EventType::Delete) =>
+                    {
+                        break;
+                    }
                     Some(_) => {}
                     None => return fail(FAILED, "lost watcher waiting for delete"),
                 }
@@ -80,7 +104,10 @@ impl LockKey {
     /// Deletes the key. No other client creates it, so the request is idempotent.
     pub async fn delete(&self, client: &Client) -> Result<(), RpcError> {
         let request = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
-        client.call::<_, DeleteRangeResponse>(method::DELETE_RANGE.idempotent(), request, None).await.map(drop)
+        client
+            .call::<_, DeleteRangeResponse>(method::DELETE_RANGE.idempotent(), request, None)
+            .await
+            .map(drop)
     }
 }
 
@@ -115,7 +142,10 @@ fn found(responses: &[ResponseOp], index: usize) -> Option<&RangeResponse> {
 
 pub async fn lock(mut call: Invocation) -> Outcome {
     if call.args.is_empty() {
-        return fail(BAD_ARGS, "lock takes a lock name argument and an optional command to execute");
+        return fail(
+            BAD_ARGS,
+            "lock takes a lock name argument and an optional command to execute",
+        );
     }
     let (client, printer, _) = call.connect().await?;
     let ttl = Some(call.flags.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(TTL_SECS);
@@ -130,7 +160,9 @@ pub async fn lock(mut call: Invocation) -> Outcome {
     if call.args.len() > 1 {
         return run(&client, &lock_key, revision, &call.args[1..], stop).await;
     }
-    let current = run_or_revoke(&mut stop, &client, &session, async { Ok(lock_key.get(&client).await?) }).await?;
+    let current =
+        run_or_revoke(&mut stop, &client, &session, async { Ok(lock_key.get(&client).await?) })
+            .await?;
     if current.kvs.is_empty() {
         return fail(FAILED, "lock lost on init");
     }
@@ -143,7 +175,12 @@ pub async fn lock(mut call: Invocation) -> Outcome {
 
 /// Waits until the key from the `created` response holds the lock. Returns the revision at that
 /// point.
-async fn wait_for_lock(client: &Client, lock_key: &LockKey, prefix: &[u8], created: &TxnResponse) -> Result<i64, Exit> {
+async fn wait_for_lock(
+    client: &Client,
+    lock_key: &LockKey,
+    prefix: &[u8],
+    created: &TxnResponse,
+) -> Result<i64, Exit> {
     let owner = found(&created.responses, 1).and_then(|owner| owner.kvs.first());
     if owner.is_none_or(|owner| owner.create_revision == lock_key.revision) {
         return Ok(created.header.map_or(0, |header| header.revision));
@@ -158,7 +195,12 @@ async fn wait_for_lock(client: &Client, lock_key: &LockKey, prefix: &[u8], creat
 
 /// Runs one step of acquiring a lock. On an error or a signal, revokes the session, so that other
 /// contenders need not wait for its lease to expire.
-pub async fn run_or_revoke<T>(stop: &mut StopSignal, client: &Client, session: &Session, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub async fn run_or_revoke<T>(
+    stop: &mut StopSignal,
+    client: &Client,
+    session: &Session,
+    work: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
     let outcome = stop.run_cancellable(work).await;
     if outcome.is_err() {
         // Report the original error, not this one.
@@ -169,11 +211,19 @@ pub async fn run_or_revoke<T>(stop: &mut StopSignal, client: &Client, session: &
 
 /// Runs a command with the lock in its environment, and exits with its status. Signals are left to
 /// the command, so that the lock is released only after it exits.
-async fn run(client: &Client, lock_key: &LockKey, revision: i64, args: &[Arg], mut stop: StopSignal) -> Outcome {
+async fn run(
+    client: &Client,
+    lock_key: &LockKey,
+    revision: i64,
+    args: &[Arg],
+    mut stop: StopSignal,
+) -> Outcome {
     let args: Vec<OsString> = args.iter().cloned().map(OsString::from_vec).collect();
     let mut command = tokio::process::Command::new(&args[0]);
     command.args(&args[1..]).stdin(Stdio::null());
-    command.env("ETCD_LOCK_KEY", OsString::from_vec(lock_key.key.clone())).env("ETCD_LOCK_REV", revision.to_string());
+    command
+        .env("ETCD_LOCK_KEY", OsString::from_vec(lock_key.key.clone()))
+        .env("ETCD_LOCK_REV", revision.to_string());
     let ended = command.status().await;
     let unlocked = stop.clean_up(lock_key.delete(client)).await;
     match exec_error(&args[0], ended) {

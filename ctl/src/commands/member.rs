@@ -2,17 +2,18 @@
 
 use super::is_serializable;
 use crate::Invocation;
+use crate::args::text;
 use crate::client::{ClientInner, Deadline, method};
 use crate::exit::{BAD_ARGS, FAILED, Outcome, fail};
-use rusd_gocompat::{parse_uint, quote};
-use crate::args::text;
 use crate::pb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
-    MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    Member, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, ResponseHeader,
 };
 use crate::print::json::HexMembers;
-use crate::print::{Fields, Format, Printer, OutputBuffer, json, stdout, table};
+use crate::print::{Fields, Format, OutputBuffer, Printer, json, stdout, table};
 use prost::Message;
+use rusd_gocompat::{parse_uint, quote};
 use serde::Serialize;
 
 const HEADER: [&str; 6] = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
@@ -20,7 +21,14 @@ const HEADER: [&str; 6] = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs",
 fn row(member: &Member) -> Vec<String> {
     let status = if member.name.is_empty() { "unstarted" } else { "started" };
     let (peers, clients) = (member.peer_ur_ls.join(","), member.client_ur_ls.join(","));
-    vec![format!("{:x}", member.id), status.into(), member.name.clone(), peers, clients, member.is_learner.to_string()]
+    vec![
+        format!("{:x}", member.id),
+        status.into(),
+        member.name.clone(),
+        peers,
+        clients,
+        member.is_learner.to_string(),
+    ]
 }
 
 pub async fn list(mut call: Invocation) -> Outcome {
@@ -42,7 +50,9 @@ pub async fn list(mut call: Invocation) -> Outcome {
             fields.gap();
         }
     };
-    let simple = |text: &mut OutputBuffer| response.members.iter().for_each(|member| text.line(row(member).join(", ")));
+    let simple = |text: &mut OutputBuffer| {
+        response.members.iter().for_each(|member| text.line(row(member).join(", ")))
+    };
     let hex = HexMembers::new(response.header.as_ref(), None, &response.members);
     show(printer, &response, &hex, simple, Some(fields))
 }
@@ -71,22 +81,37 @@ fn changed<M: Message + Serialize>(
     (header, member, members): (Option<&ResponseHeader>, Option<&Member>, &[Member]),
     message: &str,
 ) -> Outcome {
-    let simple = |text: &mut OutputBuffer| text.line(format!("{message} cluster {:16x}", header.map_or(0, |header| header.cluster_id)));
-    show(printer, response, &HexMembers::new(header, member, members), simple, None::<fn(&mut Fields)>)
+    let simple = |text: &mut OutputBuffer| {
+        text.line(format!("{message} cluster {:16x}", header.map_or(0, |header| header.cluster_id)))
+    };
+    show(
+        printer,
+        response,
+        &HexMembers::new(header, member, members),
+        simple,
+        None::<fn(&mut Fields)>,
+    )
 }
 
 /// Resolves an argument to a member ID: a hex ID as in etcdctl, or else a name or peer URL. If
 /// nothing matches, returns the result of parsing it as an ID.
-pub async fn resolve_member(client: &ClientInner, arg: &str, deadline: Deadline) -> Result<u64, String> {
+pub async fn resolve_member(
+    client: &ClientInner,
+    arg: &str,
+    deadline: Deadline,
+) -> Result<u64, String> {
     // A serializable read, so that this also works without quorum.
-    let members = client.members(false, deadline).await.map(|response| response.members).unwrap_or_default();
+    let members =
+        client.members(false, deadline).await.map(|response| response.members).unwrap_or_default();
     let id = parse_uint(arg, 16).map_err(|error| error.to_string());
     if let Ok(id) = id
         && members.iter().any(|member| member.id == id)
     {
         return Ok(id);
     }
-    let is_match = |member: &&Member| !arg.is_empty() && (member.name == arg || member.peer_ur_ls.iter().any(|url| url == arg));
+    let is_match = |member: &&Member| {
+        !arg.is_empty() && (member.name == arg || member.peer_ur_ls.iter().any(|url| url == arg))
+    };
     match members.iter().filter(is_match).collect::<Vec<_>>()[..] {
         [member] => Ok(member.id),
         _ => id,
@@ -95,7 +120,9 @@ pub async fn resolve_member(client: &ClientInner, arg: &str, deadline: Deadline)
 
 async fn id(call: &Invocation, client: &ClientInner, deadline: Deadline) -> Outcome<u64> {
     let meant = resolve_member(client, &call.arg(0), deadline).await;
-    meant.or_else(|message| fail(BAD_ARGS, format!("bad member ID arg ({message}), expecting ID in Hex")))
+    meant.or_else(|message| {
+        fail(BAD_ARGS, format!("bad member ID arg ({message}), expecting ID in Hex"))
+    })
 }
 
 pub async fn add(mut call: Invocation) -> Outcome {
@@ -103,12 +130,17 @@ pub async fn add(mut call: Invocation) -> Outcome {
         [] => return fail(BAD_ARGS, "member name not provided"),
         [_] => {}
         args => {
-            let urls = args.iter().map(|arg| text(arg)).filter(|arg| arg.to_lowercase().starts_with("http"));
-            let advice: String = urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
+            let urls = args
+                .iter()
+                .map(|arg| text(arg))
+                .filter(|arg| arg.to_lowercase().starts_with("http"));
+            let advice: String =
+                urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
             return fail(BAD_ARGS, format!("too many arguments{advice}"));
         }
     }
-    let (name, urls, is_learner) = (call.arg(0), call.flags.text("peer-urls"), call.flags.bool("learner"));
+    let (name, urls, is_learner) =
+        (call.arg(0), call.flags.text("peer-urls"), call.flags.bool("learner"));
     if urls.is_empty() {
         return fail(BAD_ARGS, "member peer urls not provided");
     }
@@ -118,7 +150,12 @@ pub async fn add(mut call: Invocation) -> Outcome {
     let member = response.member.clone().unwrap_or_default();
     let kind = if member.is_learner { " as learner " } else { " " };
     let message = format!("Member {:16x} added{kind}to", member.id);
-    changed(printer, &response, (response.header.as_ref(), response.member.as_ref(), &response.members), &message)?;
+    changed(
+        printer,
+        &response,
+        (response.header.as_ref(), response.member.as_ref(), &response.members),
+        &message,
+    )?;
     if printer.format != Format::Simple {
         return Ok(());
     }
@@ -153,7 +190,8 @@ pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
         let error = match scheme {
             "http" | "https" => {
                 let address = rest.trim_start_matches('/');
-                let (host, path) = address.split_once('/').map_or((address, false), |(host, _)| (host, true));
+                let (host, path) =
+                    address.split_once('/').map_or((address, false), |(host, _)| (host, true));
                 match () {
                     () if !host.rsplit(']').next().is_some_and(|end| end.contains(':')) => {
                         "URL address does not have the form \"host:port\""
@@ -163,7 +201,12 @@ pub fn peer_urls(urls: &str) -> Outcome<Vec<String>> {
                 }
             }
             "unix" | "unixs" => continue,
-            "" if url.starts_with(':') => return fail(FAILED, format!("parse {}: missing protocol scheme", quote(url.as_bytes()))),
+            "" if url.starts_with(':') => {
+                return fail(
+                    FAILED,
+                    format!("parse {}: missing protocol scheme", quote(url.as_bytes())),
+                );
+            }
             scheme if !scheme.is_empty() && !is_scheme(scheme) => {
                 let why = "first path segment in URL cannot contain colon";
                 return fail(FAILED, format!("parse {}: {why}", quote(url.as_bytes())));
@@ -179,8 +222,14 @@ pub async fn remove(mut call: Invocation) -> Outcome {
     call.expect_args(1, "member ID is not provided")?;
     let (client, printer, deadline) = call.connect().await?;
     let id = id(&call, &client, deadline).await?;
-    let response: MemberRemoveResponse = client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, deadline).await?;
-    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} removed from"))
+    let response: MemberRemoveResponse =
+        client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, deadline).await?;
+    changed(
+        printer,
+        &response,
+        (response.header.as_ref(), None, &response.members),
+        &format!("Member {id:16x} removed from"),
+    )
 }
 
 pub async fn update(mut call: Invocation) -> Outcome {
@@ -192,14 +241,26 @@ pub async fn update(mut call: Invocation) -> Outcome {
     let (client, printer, deadline) = call.connect().await?;
     let id = id(&call, &client, deadline).await?;
     let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(&urls)? };
-    let response: MemberUpdateResponse = client.call(method::MEMBER_UPDATE, request, deadline).await?;
-    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} updated in"))
+    let response: MemberUpdateResponse =
+        client.call(method::MEMBER_UPDATE, request, deadline).await?;
+    changed(
+        printer,
+        &response,
+        (response.header.as_ref(), None, &response.members),
+        &format!("Member {id:16x} updated in"),
+    )
 }
 
 pub async fn promote(mut call: Invocation) -> Outcome {
     call.expect_args(1, "member ID is not provided")?;
     let (client, printer, deadline) = call.connect().await?;
     let id = id(&call, &client, deadline).await?;
-    let response: MemberPromoteResponse = client.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }, deadline).await?;
-    changed(printer, &response, (response.header.as_ref(), None, &response.members), &format!("Member {id:16x} promoted in"))
+    let response: MemberPromoteResponse =
+        client.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }, deadline).await?;
+    changed(
+        printer,
+        &response,
+        (response.header.as_ref(), None, &response.members),
+        &format!("Member {id:16x} promoted in"),
+    )
 }

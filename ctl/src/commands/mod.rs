@@ -18,12 +18,12 @@ pub mod txn;
 pub mod watch;
 
 use crate::Invocation;
+use crate::args::{Arg, text};
 use crate::client::{Client, Deadline, client};
 use crate::exit::{BAD_ARGS, Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::{Arg, text};
 use crate::print::Printer;
 use crate::settings::Settings;
+use rusd_gocompat::quote;
 use tokio::time::Instant;
 
 impl Settings {
@@ -57,7 +57,10 @@ fn is_serializable(arg: &str, named: &str) -> Outcome<bool> {
     match arg {
         "s" => Ok(true),
         "l" => Ok(false),
-        _ => fail(crate::exit::BAD_VALUE, format!("unknown consistency flag {}", quote(named.as_bytes()))),
+        _ => fail(
+            crate::exit::BAD_VALUE,
+            format!("unknown consistency flag {}", quote(named.as_bytes())),
+        ),
     }
 }
 

@@ -3,11 +3,11 @@
 use crate::Invocation;
 use crate::client::{RpcError, client_of, method, with_deadline};
 use crate::exit::{Exit, INTERRUPTED, NO_CONNECTION, Outcome, fail};
-use rusd_gocompat::{format_size, format_duration};
 use crate::log;
 use crate::pb::{SnapshotRequest, SnapshotResponse};
 use crate::print::stdout;
 use crate::settings::Settings;
+use rusd_gocompat::{format_duration, format_size};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -29,13 +29,15 @@ pub async fn save(mut call: Invocation) -> Outcome {
     let deadline = if call.flags.is_set("command-timeout") { settings.deadline() } else { None };
     let mut part = path.clone();
     part.push(".part");
-    let saved = with_deadline(deadline, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
+    let saved =
+        with_deadline(deadline, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
     if !matches!(saved, Ok(Ok(_))) {
         let _ = std::fs::remove_file(&part);
     }
     match saved {
         Ok(Ok(version)) => {
-            let version = if version.is_empty() { version } else { format!("Server version {version}\n") };
+            let version =
+                if version.is_empty() { version } else { format!("Server version {version}\n") };
             stdout(format!("Snapshot saved at {shown}\n{version}").as_bytes());
             Ok(())
         }
@@ -46,19 +48,28 @@ pub async fn save(mut call: Invocation) -> Outcome {
 
 fn failed(what: &str, error: &io::Error) -> Exit {
     let error = error.to_string();
-    Exit::Error(INTERRUPTED, format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()))
+    Exit::Error(
+        INTERRUPTED,
+        format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()),
+    )
 }
 
 /// Downloads to `part` and renames it to `path` once complete. Returns the snapshot's version.
 async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Outcome<String> {
     let [endpoint] = &settings.endpoints[..] else {
         let endpoints = settings.endpoints.join(" ");
-        return fail(INTERRUPTED, format!("snapshot must be requested to one selected node, not multiple [{endpoints}]"));
+        return fail(
+            INTERRUPTED,
+            format!("snapshot must be requested to one selected node, not multiple [{endpoints}]"),
+        );
     };
-    let client = client_of(settings, &settings.endpoints, log::ENDPOINT_CLIENT).await.map_err(|exit| match exit {
-        Exit::Error(NO_CONNECTION, message) => Exit::Error(INTERRUPTED, message),
-        other => other,
-    })?;
+    let client =
+        client_of(settings, &settings.endpoints, log::ENDPOINT_CLIENT).await.map_err(|exit| {
+            match exit {
+                Exit::Error(NO_CONNECTION, message) => Exit::Error(INTERRUPTED, message),
+                other => other,
+            }
+        })?;
     // Readable by the owner only.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
     let mut file = opened.map_err(|error| {
@@ -68,7 +79,11 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     })?;
     log::info(None, "created temporary db file", &[("path", format!("{shown}.part").into())]);
     let (start, stream_failed) = (Instant::now(), |failure: RpcError| {
-        log::warn(log::ENDPOINT_CLIENT, "failed to receive from snapshot stream; closing", &[("error", failure.status().into())]);
+        log::warn(
+            log::ENDPOINT_CLIENT,
+            "failed to receive from snapshot stream; closing",
+            &[("error", failure.status().into())],
+        );
         Exit::Error(INTERRUPTED, failure.status())
     });
     let request = futures::stream::iter([SnapshotRequest {}]);
@@ -97,10 +112,16 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         ("etcd-version", version.as_str().into()),
     ];
     log::info(None, "fetched snapshot", &fields);
-    std::fs::rename(part, path).map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
+    std::fs::rename(part, path)
+        .map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
     // Sync the directory, so that the rename survives a power loss.
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| failed("could not fsync snapshot", &error))?;
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    File::open(directory)
+        .and_then(|directory| directory.sync_all())
+        .map_err(|error| failed("could not fsync snapshot", &error))?;
     log::info(None, "saved", &[("path", shown.into())]);
     Ok(version)
 }

@@ -21,12 +21,17 @@ impl StopSignal {
     /// because a future would install them only when first polled, and a signal before that would
     /// leave a lock behind.
     pub fn listen() -> Self {
-        Self { signals: signal(SignalKind::interrupt()).ok().zip(signal(SignalKind::terminate()).ok()), is_received: false }
+        Self {
+            signals: signal(SignalKind::interrupt()).ok().zip(signal(SignalKind::terminate()).ok()),
+            is_received: false,
+        }
     }
 
     /// Waits for a signal. Returns immediately if one was already received.
     pub async fn received(&mut self) {
-        let Some((interrupt, terminate)) = &mut self.signals else { return std::future::pending().await };
+        let Some((interrupt, terminate)) = &mut self.signals else {
+            return std::future::pending().await;
+        };
         if !self.is_received {
             tokio::select! {
                 _ = interrupt.recv() => {}
@@ -37,7 +42,10 @@ impl StopSignal {
     }
 
     /// Runs work that a signal cancels immediately.
-    pub async fn run_cancellable<T, E: Into<Exit>>(&mut self, work: impl Future<Output = Result<T, E>>) -> Outcome<T> {
+    pub async fn run_cancellable<T, E: Into<Exit>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Outcome<T> {
         tokio::select! {
             biased;
             () = self.received() => fail(FAILED, CANCELED),
@@ -48,7 +56,10 @@ impl StopSignal {
     /// Runs work that must continue after a signal, with a timeout since the cluster may be
     /// unreachable. A second signal does not cancel it, because wrappers such as `timeout` send
     /// theirs twice.
-    pub async fn clean_up<T, E: Into<Exit>>(&mut self, work: impl Future<Output = Result<T, E>>) -> Outcome<T> {
+    pub async fn clean_up<T, E: Into<Exit>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Outcome<T> {
         let cleanup_timeout = async {
             self.received().await;
             tokio::time::sleep(CLEANUP_TIMEOUT).await;
@@ -71,7 +82,10 @@ mod tests {
             Ok::<_, Exit>(())
         };
         let mut stop = StopSignal::listen();
-        assert!(stop.run_cancellable(work(CLEANUP_TIMEOUT * 2)).await.is_ok() && stop.clean_up(work(CLEANUP_TIMEOUT * 2)).await.is_ok());
+        assert!(
+            stop.run_cancellable(work(CLEANUP_TIMEOUT * 2)).await.is_ok()
+                && stop.clean_up(work(CLEANUP_TIMEOUT * 2)).await.is_ok()
+        );
         stop.is_received = true;
         assert!(stop.run_cancellable(work(Duration::ZERO)).await.is_err());
         assert!(stop.clean_up(work(CLEANUP_TIMEOUT / 2)).await.is_ok());

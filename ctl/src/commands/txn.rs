@@ -3,13 +3,13 @@
 use super::keys::{MISSING_VALUE, delete_request, put_request, range_request};
 use super::split;
 use crate::Invocation;
-use crate::exit::{BAD_ARGS, Exit, INVALID_INPUT, Outcome, fail};
-use rusd_gocompat::{parse_int, quote, scan_quoted};
 use crate::args::{Command, find, text, usage};
+use crate::exit::{BAD_ARGS, Exit, INVALID_INPUT, Outcome, fail};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::{Compare, RequestOp, TxnRequest};
-use crate::print::{PrintKv, stdout, stderr_line};
+use crate::print::{PrintKv, stderr_line, stdout};
+use rusd_gocompat::{parse_int, quote, scan_quoted};
 use std::io::BufRead;
 
 /// `grammar` is the command tree that operations are parsed with: `get`, `put` and `del`.
@@ -65,7 +65,9 @@ fn operations(grammar: &'static Command) -> Outcome<Vec<RequestOp>> {
 
 /// Parses a `get`, `put` or `del` with its arguments and flags.
 fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
-    let invalid = |what: &str| Exit::Error(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)));
+    let invalid = |what: &str| {
+        Exit::Error(INVALID_INPUT, format!("invalid txn {what}request: {}", text(line)))
+    };
     let args = split(line)?;
     if args.len() < 2 {
         return Err(invalid("compare "));
@@ -89,8 +91,10 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
 /// Parses a comparison such as `mod("key") > "0"`.
 fn comparison(line: &[u8]) -> Outcome<Compare> {
     let shown = text(line);
-    let malformed = |why: String| Exit::Error(INVALID_INPUT, format!("malformed comparison: {shown}{why}"));
-    let bracket = line.iter().position(|byte| *byte == b'(').ok_or_else(|| malformed(String::new()))?;
+    let malformed =
+        |why: String| Exit::Error(INVALID_INPUT, format!("malformed comparison: {shown}{why}"));
+    let bracket =
+        line.iter().position(|byte| *byte == b'(').ok_or_else(|| malformed(String::new()))?;
     let (target, rest) = (text(&line[..bracket]), &line[bracket + 1..]);
     let (key, operator, value) = match parts(rest) {
         (Some(key), Some(operator), Some(value)) => (key, operator, value),
@@ -100,7 +104,10 @@ fn comparison(line: &[u8]) -> Outcome<Compare> {
             return Err(malformed(format!("; got {target}({key}) {operator} {value}")));
         }
     };
-    let number = |base| parse_int(&text(&value), base).or_else(|_| fail(INVALID_INPUT, format!("invalid txn compare request: {shown}")));
+    let number = |base| {
+        parse_int(&text(&value), base)
+            .or_else(|_| fail(INVALID_INPUT, format!("invalid txn compare request: {shown}")))
+    };
     let (target, union) = match &target[..] {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
@@ -114,9 +121,20 @@ fn comparison(line: &[u8]) -> Outcome<Compare> {
         b"!=" => CompareResult::NotEqual,
         b">" => CompareResult::Greater,
         b"<" => CompareResult::Less,
-        _ => return fail(BAD_ARGS, format!("malformed comparison: {shown} (unknown operator {})", text(&operator))),
+        _ => {
+            return fail(
+                BAD_ARGS,
+                format!("malformed comparison: {shown} (unknown operator {})", text(&operator)),
+            );
+        }
     };
-    Ok(Compare { result: result.into(), target: target.into(), key, target_union: Some(union), ..Compare::default() })
+    Ok(Compare {
+        result: result.into(),
+        target: target.into(),
+        key,
+        target_union: Some(union),
+        ..Compare::default()
+    })
 }
 
 /// Key, operator and value, as far as they could be parsed.
@@ -126,7 +144,11 @@ type Parts = (Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
 fn parts(rest: &[u8]) -> Parts {
     let Some((key, rest)) = scan_quoted(rest) else { return (None, None, None) };
     let is_blank = |byte: &u8| byte.is_ascii_whitespace();
-    let Some(rest) = rest.strip_prefix(b")").filter(|rest| rest.first().is_none_or(is_blank)).map(<[u8]>::trim_ascii_start) else {
+    let Some(rest) = rest
+        .strip_prefix(b")")
+        .filter(|rest| rest.first().is_none_or(is_blank))
+        .map(<[u8]>::trim_ascii_start)
+    else {
         return (Some(key), None, None);
     };
     let end = rest.iter().position(is_blank).unwrap_or(rest.len());
@@ -148,6 +170,9 @@ fn comparisons_are_read() {
         (r#"mod("a") = "x""#, r#"invalid txn compare request: mod("a") = "x""#),
         ("mod", "malformed comparison: mod"),
     ] {
-        assert!(matches!(comparison(line.as_bytes()), Err(Exit::Error(INVALID_INPUT, message)) if message == why), "{line}");
+        assert!(
+            matches!(comparison(line.as_bytes()), Err(Exit::Error(INVALID_INPUT, message)) if message == why),
+            "{line}"
+        );
     }
 }

@@ -2,12 +2,12 @@
 
 use super::split;
 use crate::Invocation;
-use crate::client::{Watcher, WatchStream, client, prefix_end};
+use crate::args::{Arg, Flags, text};
+use crate::client::{WatchStream, Watcher, client, prefix_end};
 use crate::exit::{BAD_ARGS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::{Flags, Arg, text};
 use crate::pb::WatchCreateRequest;
-use crate::print::{Printer, WatchUpdate, event_type, stdout, stderr_line};
+use crate::print::{Printer, WatchUpdate, event_type, stderr_line, stdout};
+use rusd_gocompat::quote;
 use std::ffi::{OsStr, OsString};
 use std::io::BufRead;
 use std::os::unix::ffi::OsStringExt;
@@ -44,7 +44,11 @@ pub async fn watch(mut call: Invocation) -> Outcome {
 
 /// Splits the arguments into keys and the command after `--`. `raw_args` still include flags and
 /// the separator; `from_env` are the keys from the environment.
-fn split_command(args: &[Arg], raw_args: &[Arg], from_env: &[Arg]) -> Outcome<(Vec<Arg>, Vec<Arg>)> {
+fn split_command(
+    args: &[Arg],
+    raw_args: &[Arg],
+    from_env: &[Arg],
+) -> Outcome<(Vec<Arg>, Vec<Arg>)> {
     let separator = raw_args.iter().position(|arg| arg == b"--");
     let command = separator.map(|index| raw_args[index + 1..].to_vec()).unwrap_or_default();
     if separator.is_some() && command.is_empty() {
@@ -62,7 +66,9 @@ fn split_command(args: &[Arg], raw_args: &[Arg], from_env: &[Arg]) -> Outcome<(V
 fn request(flags: &Flags, keys: &[Arg]) -> Result<WatchCreateRequest, String> {
     let (key, is_prefix) = (keys[0].clone(), flags.bool("prefix"));
     let (key, range_end) = match keys {
-        [_, _] if is_prefix => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
+        [_, _] if is_prefix => {
+            return Err("`range_end` and `--prefix` are mutually exclusive".into());
+        }
         [_, end] => (key, end.clone()),
         _ if is_prefix && key.is_empty() => (vec![0], vec![0]),
         _ if is_prefix => (key.clone(), prefix_end(&key)),
@@ -93,17 +99,24 @@ async fn interactive(mut call: Invocation, from_env: &[Arg]) -> Outcome {
                 continue;
             }
         };
-        let Some(line) = line else { return fail(INVALID_INPUT, "error reading watch request line: EOF") };
+        let Some(line) = line else {
+            return fail(INVALID_INPUT, "error reading watch request line: EOF");
+        };
         let (args, shown) = (split(&line)?, text(&line));
         match args.first().map(|arg| &arg[..]) {
-            None => stderr_line(format_args!("Invalid command: {shown} (watch and progress supported)")),
+            None => {
+                stderr_line(format_args!("Invalid command: {shown} (watch and progress supported)"))
+            }
             Some(b"progress") => watcher.progress().await,
             Some(b"watch") if args.len() < 2 && from_env.is_empty() => {
-                stderr_line(format_args!("Invalid command {shown} (command type or key is not provided)"));
+                stderr_line(format_args!(
+                    "Invalid command {shown} (command type or key is not provided)"
+                ));
             }
             Some(b"watch") => {
                 let mut flags = Flags::new(call.path.command().flags.iter(), std::iter::empty());
-                let rest = flags.parse(&args[1..]).map_err(|message| Exit::Error(BAD_ARGS, message))?;
+                let rest =
+                    flags.parse(&args[1..]).map_err(|message| Exit::Error(BAD_ARGS, message))?;
                 let (keys, command) = split_command(&rest, &args[1..], from_env)?;
                 match request(&flags, &keys) {
                     Ok(request) => {
@@ -123,7 +136,9 @@ fn lines() -> mpsc::Receiver<Arg> {
     let (lines, received) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut line = Arg::new();
-        while std::io::stdin().lock().read_until(b'\n', &mut line).is_ok() && line.pop() == Some(b'\n') {
+        while std::io::stdin().lock().read_until(b'\n', &mut line).is_ok()
+            && line.pop() == Some(b'\n')
+        {
             if lines.blocking_send(std::mem::take(&mut line)).is_err() {
                 return;
             }
@@ -154,7 +169,10 @@ async fn run(update: &WatchUpdate, command: &[Arg]) -> Outcome {
     for event in update.events() {
         let kv = event.kv.clone().unwrap_or_default();
         let mut child = tokio::process::Command::new(&args[0]);
-        child.args(&args[1..]).stdin(Stdio::null()).env("ETCD_WATCH_REVISION", update.header.revision.to_string());
+        child
+            .args(&args[1..])
+            .stdin(Stdio::null())
+            .env("ETCD_WATCH_REVISION", update.header.revision.to_string());
         child.env("ETCD_WATCH_EVENT_TYPE", quote(event_type(event).as_bytes()));
         child.env("ETCD_WATCH_KEY", quote(&kv.key)).env("ETCD_WATCH_VALUE", quote(&kv.value));
         if let Some((_, why)) = exec_error(&args[0], child.status().await) {
@@ -171,14 +189,19 @@ pub fn exec_error(name: &OsStr, outcome: std::io::Result<ExitStatus>) -> Option<
     match outcome {
         Ok(status) if status.success() => None,
         Ok(status) => Some(match (status.code(), status.signal()) {
-            (Some(code), _) => (u8::try_from(code).unwrap_or(FAILED), format!("exit status {code}")),
+            (Some(code), _) => {
+                (u8::try_from(code).unwrap_or(FAILED), format!("exit status {code}"))
+            }
             // Go reports -1 for a process killed by a signal, which becomes 255.
-            (None, signal) => (u8::MAX, format!("signal: {}", signal.map_or("unknown", signal_name))),
+            (None, signal) => {
+                (u8::MAX, format!("signal: {}", signal.map_or("unknown", signal_name)))
+            }
         }),
         Err(error) => {
             let name = quote(name.to_string_lossy().as_bytes());
             let is_missing = error.kind() == std::io::ErrorKind::NotFound && !name.contains('/');
-            let why = error.to_string().split(" (os error").next().unwrap_or_default().to_lowercase();
+            let why =
+                error.to_string().split(" (os error").next().unwrap_or_default().to_lowercase();
             Some((
                 FAILED,
                 if is_missing {

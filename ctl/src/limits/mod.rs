@@ -5,26 +5,42 @@ mod show;
 mod values;
 
 use crate::Invocation;
+use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind};
 use crate::client::{RpcError, client, method};
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg};
 use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
 use crate::print::OutputBuffer;
+use rusd_gocompat::quote;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tonic::Code;
 
-const CLIENT: Flag = Flag::new("client", FlagKind::Text, "", "IP address of the client that the limit applies to");
-const LOGIN: Flag = Flag::new("login", FlagKind::Text, "", "username[:password] for authentication, when --user names the limited user");
+const CLIENT: Flag =
+    Flag::new("client", FlagKind::Text, "", "IP address of the client that the limit applies to");
+const LOGIN: Flag = Flag::new(
+    "login",
+    FlagKind::Text,
+    "",
+    "username[:password] for authentication, when --user names the limited user",
+);
 
 static SET: Command = Command {
     usage: "set [PREFIX]",
     flags: &[
-        Flag::new("size", FlagKind::Text, "", "Maximum total size of the keys and values, such as 1GiB"),
+        Flag::new(
+            "size",
+            FlagKind::Text,
+            "",
+            "Maximum total size of the keys and values, such as 1GiB",
+        ),
         Flag::new("writes", FlagKind::Text, "", "Maximum write rate per member, such as 200/s"),
-        Flag::new("in-flight", FlagKind::Uint, "0", "Maximum number of concurrent requests per member"),
+        Flag::new(
+            "in-flight",
+            FlagKind::Uint,
+            "0",
+            "Maximum number of concurrent requests per member",
+        ),
         CLIENT,
         LOGIN,
     ],
@@ -42,8 +58,11 @@ static REMOVE: Command = Command {
     ..DEFAULT_COMMAND
 };
 
-static LIST: Command =
-    Command { usage: "list", flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN], ..DEFAULT_COMMAND };
+static LIST: Command = Command {
+    usage: "list",
+    flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN],
+    ..DEFAULT_COMMAND
+};
 
 /// The flags of `rusd limit set`.
 pub fn set_flags() -> impl Iterator<Item = FlagInfo> {
@@ -93,15 +112,29 @@ impl Subject {
     fn of(call: &mut Invocation) -> Outcome<Self> {
         let (client, user) = (call.flags.text("client"), call.flags.text("user"));
         let subject = match &call.args[..] {
-            [_, second, ..] => return fail(USAGE_ERROR, format!("unexpected argument {}: a limit takes one prefix", quote(second))),
-            [_] if !client.is_empty() => return fail(USAGE_ERROR, "PREFIX and --client are mutually exclusive"),
+            [_, second, ..] => {
+                return fail(
+                    USAGE_ERROR,
+                    format!("unexpected argument {}: a limit takes one prefix", quote(second)),
+                );
+            }
+            [_] if !client.is_empty() => {
+                return fail(USAGE_ERROR, "PREFIX and --client are mutually exclusive");
+            }
             [prefix] => Self::Keys(prefix.clone()),
             [] if !client.is_empty() => Self::Requests(Kind::Client, client),
             [] if user.is_empty() => {
-                return fail(USAGE_ERROR, "missing subject of the limit: give a PREFIX, --user or --client");
+                return fail(
+                    USAGE_ERROR,
+                    "missing subject of the limit: give a PREFIX, --user or --client",
+                );
             }
             [] if user.contains(':') => {
-                return fail(USAGE_ERROR, "--user names the limited user here; authenticate with --login=username:password");
+                return fail(
+                    USAGE_ERROR,
+                    "--user names the limited user here; authenticate with \
+                     --login=username:password",
+                );
             }
             [] => {
                 call.flags.reset("user");
@@ -118,7 +151,9 @@ fn apply_login(call: &mut Invocation) -> Outcome {
     let login = call.flags.bytes("login");
     match () {
         () if login.is_empty() => Ok(()),
-        () if call.flags.is_set("user") => fail(USAGE_ERROR, "conflicting credentials: both --login and --user are set"),
+        () if call.flags.is_set("user") => {
+            fail(USAGE_ERROR, "conflicting credentials: both --login and --user are set")
+        }
         () => {
             call.flags.set_from_env("user", &login);
             Ok(())
@@ -132,23 +167,43 @@ async fn run_set(mut call: Invocation) -> Outcome {
     let (size, writes) = (given("size"), given("writes"));
     let in_flight = call.flags.is_set("in-flight").then(|| call.flags.uint("in-flight"));
     let limits = match (subject, in_flight) {
-        (Subject::Keys(_), Some(_)) => return fail(USAGE_ERROR, "--in-flight is for a user (--user) or a client (--client)"),
-        (Subject::Keys(_), None) if size.is_none() && writes.is_none() => return fail(USAGE_ERROR, "--size or --writes is missing"),
+        (Subject::Keys(_), Some(_)) => {
+            return fail(USAGE_ERROR, "--in-flight is for a user (--user) or a client (--client)");
+        }
+        (Subject::Keys(_), None) if size.is_none() && writes.is_none() => {
+            return fail(USAGE_ERROR, "--size or --writes is missing");
+        }
         (Subject::Keys(prefix), None) => {
-            let limit = |kind: Kind, most| Limit { kind: kind as i32, prefix: prefix.clone(), name: String::new(), most };
-            let size = size.map(|size| values::size(&size)).transpose()?.map(|most| limit(Kind::Size, most));
-            let writes = writes.map(|rate| values::rate(&rate)).transpose()?.map(|most| limit(Kind::Writes, most));
+            let limit = |kind: Kind, most| Limit {
+                kind: kind as i32,
+                prefix: prefix.clone(),
+                name: String::new(),
+                most,
+            };
+            let size = size
+                .map(|size| values::size(&size))
+                .transpose()?
+                .map(|most| limit(Kind::Size, most));
+            let writes = writes
+                .map(|rate| values::rate(&rate))
+                .transpose()?
+                .map(|most| limit(Kind::Writes, most));
             size.into_iter().chain(writes).collect()
         }
         (Subject::Requests(..), _) if size.is_some() || writes.is_some() => {
             return fail(USAGE_ERROR, "--size and --writes require a PREFIX");
         }
         (Subject::Requests(..), None) => return fail(USAGE_ERROR, "--in-flight is missing"),
-        (Subject::Requests(kind, name), Some(most)) => vec![Limit { kind: kind as i32, prefix: Arg::new(), name, most }],
+        (Subject::Requests(kind, name), Some(most)) => {
+            vec![Limit { kind: kind as i32, prefix: Arg::new(), name, most }]
+        }
     };
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    client.call::<_, SetResponse>(method::LIMITS_SET, SetRequest { limits }, settings.deadline()).await.or_else(request_failed)?;
+    client
+        .call::<_, SetResponse>(method::LIMITS_SET, SetRequest { limits }, settings.deadline())
+        .await
+        .or_else(request_failed)?;
     done()
 }
 
@@ -158,14 +213,30 @@ async fn run_remove(mut call: Invocation) -> Outcome {
     let limits = match subject {
         Subject::Keys(prefix) => {
             let all = only.iter().all(|(_, is_named)| !is_named);
-            let limit = |kind: Kind| Limit { kind: kind as i32, prefix: prefix.clone(), ..Limit::default() };
-            only.into_iter().filter(|(_, is_named)| all || *is_named).map(|(kind, _)| limit(kind)).collect()
+            let limit = |kind: Kind| Limit {
+                kind: kind as i32,
+                prefix: prefix.clone(),
+                ..Limit::default()
+            };
+            only.into_iter()
+                .filter(|(_, is_named)| all || *is_named)
+                .map(|(kind, _)| limit(kind))
+                .collect()
         }
-        Subject::Requests(kind, name) => vec![Limit { kind: kind as i32, name, ..Limit::default() }],
+        Subject::Requests(kind, name) => {
+            vec![Limit { kind: kind as i32, name, ..Limit::default() }]
+        }
     };
     let settings = call.settings().await?;
     let client = client(&settings).await?;
-    client.call::<_, RemoveResponse>(method::LIMITS_REMOVE, RemoveRequest { limits }, settings.deadline()).await.or_else(request_failed)?;
+    client
+        .call::<_, RemoveResponse>(
+            method::LIMITS_REMOVE,
+            RemoveRequest { limits },
+            settings.deadline(),
+        )
+        .await
+        .or_else(request_failed)?;
     done()
 }
 
@@ -182,8 +253,13 @@ fn request_failed<T>(failure: RpcError) -> Outcome<T> {
 }
 
 fn describe(failure: RpcError) -> String {
-    let is_unknown = failure.code == Code::Unimplemented || failure.text.contains("unknown service");
-    if is_unknown { "limits are not supported by etcd members or by the first releases of rusd".into() } else { failure.text }
+    let is_unknown =
+        failure.code == Code::Unimplemented || failure.text.contains("unknown service");
+    if is_unknown {
+        "limits are not supported by etcd members or by the first releases of rusd".into()
+    } else {
+        failure.text
+    }
 }
 
 #[cfg(test)]
@@ -195,8 +271,11 @@ mod tests {
     fn subject(args: &[&str]) -> Result<(Subject, String), String> {
         let path = CommandPath(vec![&PROGRAM, &SET]);
         let mut flags = path.flags();
-        let args = flags.parse(&args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>()).expect("known flags");
-        let mut call = Invocation { path, flags, args, raw_args: Vec::new(), environment: Vec::new() };
+        let args = flags
+            .parse(&args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>())
+            .expect("known flags");
+        let mut call =
+            Invocation { path, flags, args, raw_args: Vec::new(), environment: Vec::new() };
         match Subject::of(&mut call) {
             Ok(subject) => Ok((subject, call.flags.text("user"))),
             Err(Exit::Error(USAGE_ERROR, message)) => Err(message),
@@ -217,7 +296,13 @@ mod tests {
         ] {
             assert_eq!(subject(args), Ok((expected, login.to_owned())), "{args:?}");
         }
-        for args in [&[][..], &["a", "b"], &["a", "--client=::1"], &["--user=root:pw"], &["a", "--user=root:pw", "--login=root:pw"]] {
+        for args in [
+            &[][..],
+            &["a", "b"],
+            &["a", "--client=::1"],
+            &["--user=root:pw"],
+            &["a", "--user=root:pw", "--login=root:pw"],
+        ] {
             assert!(subject(args).is_err(), "{args:?}");
         }
     }

@@ -5,13 +5,13 @@ use crate::Invocation;
 use crate::client::{client_of, method};
 use crate::commands::endpoint;
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use rusd_gocompat::{escape_unprintable, quote};
 use crate::log;
 use crate::native::USAGE_ERROR;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
-use crate::print::{Format, OutputBuffer, iec_bytes, json, table, stderr_line};
+use crate::print::{Format, OutputBuffer, iec_bytes, json, stderr_line, table};
 use crate::settings::Settings;
 use futures::future::join_all;
+use rusd_gocompat::{escape_unprintable, quote};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -47,7 +47,10 @@ pub async fn list(mut call: Invocation) -> Outcome {
     }
     let endpoints = endpoint::endpoints(&call, &settings).await?;
     let (mut responses, mut failures) = (Vec::new(), Vec::new());
-    for (endpoint, response) in endpoints.iter().zip(join_all(endpoints.iter().map(|endpoint| fetch(&settings, endpoint))).await) {
+    for (endpoint, response) in endpoints
+        .iter()
+        .zip(join_all(endpoints.iter().map(|endpoint| fetch(&settings, endpoint))).await)
+    {
         match response {
             Ok(response) => responses.push(response),
             Err(why) => failures.push(format!("{endpoint}: {why}")),
@@ -62,10 +65,12 @@ pub async fn list(mut call: Invocation) -> Outcome {
 }
 
 async fn fetch(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
-    let client = client_of(settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| match exit {
-        Exit::Error(_, why) | Exit::Usage(why) => why,
-        Exit::Reported(_) => "unreachable".into(),
-    })?;
+    let client = client_of(settings, &[endpoint.to_owned()], log::SILENT).await.map_err(
+        |exit| match exit {
+            Exit::Error(_, why) | Exit::Usage(why) => why,
+            Exit::Reported(_) => "unreachable".into(),
+        },
+    )?;
     client.call(method::LIMITS_LIST, ListRequest {}, settings.deadline()).await.map_err(describe)
 }
 
@@ -83,7 +88,13 @@ fn rows(responses: Vec<ListResponse>) -> Vec<Row> {
             Ok(Kind::None) | Err(_) => continue,
         };
         let quoted = quote(&name);
-        let row = Row { kind, name: quoted[1..quoted.len() - 1].to_owned(), limit: most, used: 0, refused: 0 };
+        let row = Row {
+            kind,
+            name: quoted[1..quoted.len() - 1].to_owned(),
+            limit: most,
+            used: 0,
+            refused: 0,
+        };
         let row = rows.entry((shown, name)).or_insert(row);
         (row.used, row.refused) = (row.used.max(reported.used), row.refused + reported.refused);
     }
@@ -110,12 +121,18 @@ fn show(limits: Vec<Row>, format: Format) {
                 let [name, used, limit] = columns(row);
                 vec![row.kind.to_owned(), name, used, limit, row.refused.to_string()]
             };
-            return table(&["kind", "name", "used", "limit", "refused"], &limits.iter().map(cells).collect::<Vec<_>>());
+            return table(
+                &["kind", "name", "used", "limit", "refused"],
+                &limits.iter().map(cells).collect::<Vec<_>>(),
+            );
         }
         _ => {
             for row in &limits {
                 let [name, used, limit] = columns(row);
-                text.line(format!("{} {name}: {used} of {limit}, {} refused", row.kind, row.refused));
+                text.line(format!(
+                    "{} {name}: {used} of {limit}, {} refused",
+                    row.kind, row.refused
+                ));
             }
         }
     }
@@ -127,7 +144,12 @@ fn rejections_are_summed_across_members() {
     use crate::pb::limits::Use;
     let reported = |used, refused| ListResponse {
         limits: vec![Use {
-            limit: Some(Limit { kind: Kind::Writes as i32, prefix: b"/a\n/".to_vec(), name: String::new(), most: 9 }),
+            limit: Some(Limit {
+                kind: Kind::Writes as i32,
+                prefix: b"/a\n/".to_vec(),
+                name: String::new(),
+                most: 9,
+            }),
             used,
             refused,
         }],

@@ -4,7 +4,9 @@
 
 use crate::client::{Client, RpcError, method};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::{Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse};
+use crate::pb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
+};
 use crate::print::stderr_line;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -41,16 +43,38 @@ pub struct Added {
 pub async fn remove(client: &Client, id: u64) -> Outcome {
     let send = async || {
         let request = MemberRemoveRequest { id };
-        client.call::<_, MemberRemoveResponse>(method::MEMBER_REMOVE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
+        client
+            .call::<_, MemberRemoveResponse>(
+                method::MEMBER_REMOVE,
+                request,
+                Some(Instant::now() + REQUEST_TIMEOUT),
+            )
+            .await
+            .map(drop)
     };
-    retry_until_listed("remove the member", client, send, |members| members.iter().all(|member| member.id != id).then_some(())).await
+    retry_until_listed("remove the member", client, send, |members| {
+        members.iter().all(|member| member.id != id).then_some(())
+    })
+    .await
 }
 
 /// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
-pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before: &[u64]) -> Outcome<Added> {
+pub async fn add(
+    client: &Client,
+    peer_urls: &[String],
+    is_learner: bool,
+    before: &[u64],
+) -> Outcome<Added> {
     let send = async || {
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
-        client.call::<_, MemberAddResponse>(method::MEMBER_ADD, request, Some(Instant::now() + REQUEST_TIMEOUT)).await.map(drop)
+        client
+            .call::<_, MemberAddResponse>(
+                method::MEMBER_ADD,
+                request,
+                Some(Instant::now() + REQUEST_TIMEOUT),
+            )
+            .await
+            .map(drop)
     };
     retry_until_listed("add the member", client, send, |members| {
         let added = find_new_member(members, peer_urls, before)?;
@@ -61,8 +85,14 @@ pub async fn add(client: &Client, peer_urls: &[String], is_learner: bool, before
 
 /// Finds the new member with these URLs. An existing member does not count: it may be the very
 /// reason that the add was rejected.
-fn find_new_member<'m>(members: &'m [Member], peer_urls: &[String], before: &[u64]) -> Option<&'m Member> {
-    members.iter().find(|member| !before.contains(&member.id) && are_same(&member.peer_ur_ls, peer_urls))
+fn find_new_member<'m>(
+    members: &'m [Member],
+    peer_urls: &[String],
+    before: &[u64],
+) -> Option<&'m Member> {
+    members
+        .iter()
+        .find(|member| !before.contains(&member.id) && are_same(&member.peer_ur_ls, peer_urls))
 }
 
 /// Whether two lists have a URL in common.
@@ -102,7 +132,13 @@ async fn retry_until_listed<T>(
         let failure = match (result, listed) {
             (Err(failure), _) | (Ok(()), Err(failure)) => failure,
             (Ok(()), Ok(_)) => {
-                return fail(FAILED, format!("the request to {what} succeeded, but the member list does not show the change"));
+                return fail(
+                    FAILED,
+                    format!(
+                        "the request to {what} succeeded, but the member list does not show the \
+                         change"
+                    ),
+                );
             }
         };
         if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
@@ -118,7 +154,9 @@ async fn retry_until_listed<T>(
 
 /// Whether a retry may succeed.
 pub fn is_transient(failure: &RpcError) -> bool {
-    failure.is_timeout || failure.code == Code::Unavailable || TRANSIENT_ERRORS.contains(&&failure.text[..])
+    failure.is_timeout
+        || failure.code == Code::Unavailable
+        || TRANSIENT_ERRORS.contains(&&failure.text[..])
 }
 
 #[test]
@@ -134,7 +172,8 @@ fn urls_are_compared_as_members_compare_them() {
 fn existing_member_is_not_taken_for_the_new_one() {
     let urls = ["http://b:1".to_owned()];
     let member = |id| Member { id, peer_ur_ls: urls.to_vec(), ..Member::default() };
-    let found = |members: &[Member]| find_new_member(members, &urls, &[1, 2]).map(|member| member.id);
+    let found =
+        |members: &[Member]| find_new_member(members, &urls, &[1, 2]).map(|member| member.id);
     assert_eq!(found(&[member(2)]), None);
     assert_eq!(found(&[member(2), member(3)]), Some(3));
 }
@@ -144,6 +183,9 @@ fn only_transient_errors_are_retried() {
     let failure = |code, text: &str| RpcError { code, text: text.into(), is_timeout: false };
     assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
     assert!(is_transient(&RpcError::timed_out("it hangs".into())));
-    assert!(!is_transient(&failure(Code::FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members")));
+    assert!(!is_transient(&failure(
+        Code::FailedPrecondition,
+        "etcdserver: re-configuration failed due to not enough started members"
+    )));
     assert!(!is_transient(&failure(Code::PermissionDenied, "etcdserver: permission denied")));
 }

@@ -15,23 +15,28 @@ mod preflight;
 mod wait;
 
 use crate::Invocation;
+use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
 use crate::client::{Client, client_of};
 use crate::commands::member::{peer_urls, settings};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, Arg, text};
 use crate::log::SILENT;
 use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::print::{Format, OutputBuffer, stderr_line};
-use crate::status::{Cluster, Inspector, Member, PROBE_TIMEOUT, ConnectionArgs, connection_args};
+use crate::status::{Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args};
 use change::Added;
-use preflight::{Preflight, MemberSpec};
+use preflight::{MemberSpec, Preflight};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wait::CatchUpWaiter;
 
-const WAIT: Flag = Flag::new("wait", FlagKind::Bool, "true", "Wait until the member has caught up and is a voter. Ctrl-C stops only the wait");
+const WAIT: Flag = Flag::new(
+    "wait",
+    FlagKind::Bool,
+    "true",
+    "Wait until the member has caught up and is a voter. Ctrl-C stops only the wait",
+);
 
 static ADD: Command = Command {
     usage: "add NAME",
@@ -46,9 +51,22 @@ static ADD: Command = Command {
 static REPLACE: Command = Command {
     usage: "replace MEMBER",
     flags: &[
-        Flag::new("peer-urls", FlagKind::Text, "", "Peer URLs of the replacement (default: unchanged)"),
-        Flag::new("also-down", FlagKind::Text, "", "Names of other members that are known to be down"),
-        Flag::bool("is-down", "Confirm that the member is down. Needed only if no other member can verify it"),
+        Flag::new(
+            "peer-urls",
+            FlagKind::Text,
+            "",
+            "Peer URLs of the replacement (default: unchanged)",
+        ),
+        Flag::new(
+            "also-down",
+            FlagKind::Text,
+            "",
+            "Names of other members that are known to be down",
+        ),
+        Flag::bool(
+            "is-down",
+            "Confirm that the member is down. Needed only if no other member can verify it",
+        ),
         WAIT,
     ],
     ..DEFAULT_COMMAND
@@ -82,10 +100,14 @@ const FAILURE_DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 async fn run_add(mut call: Invocation) -> Outcome {
-    let name = single_arg(&call.args, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
+    let name =
+        single_arg(&call.args, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
     let urls = call.flags.text("peer-urls");
     if urls.is_empty() {
-        return fail(USAGE_ERROR, format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"));
+        return fail(
+            USAGE_ERROR,
+            format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"),
+        );
     }
     let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner"));
     let admin = ClusterAdmin::open(&mut call).await?;
@@ -94,7 +116,10 @@ async fn run_add(mut call: Invocation) -> Outcome {
     let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner };
     let waits = call.flags.bool("wait");
     if let Some(existing) = preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
-        stderr_line(format_args!("{} has already been added as member {:x}.", wanted.name, existing.id));
+        stderr_line(format_args!(
+            "{} has already been added as member {:x}.",
+            wanted.name, existing.id
+        ));
         return admin.wait_if_requested(&wanted, existing.id, waits).await;
     }
     let added = admin.add(&cluster, &wanted).await?;
@@ -103,22 +128,38 @@ async fn run_add(mut call: Invocation) -> Outcome {
 }
 
 async fn run_replace(mut call: Invocation) -> Outcome {
-    let arg = single_arg(&call.args, "expected the name or ID of the member to replace: rusd replace NAME")?;
+    let arg = single_arg(
+        &call.args,
+        "expected the name or ID of the member to replace: rusd replace NAME",
+    )?;
     let flags = &call.flags;
-    let given = Some(flags.text("peer-urls")).filter(|urls| !urls.is_empty()).map(|urls| peer_urls(&urls)).transpose()?;
-    let down: Vec<String> = flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
+    let given = Some(flags.text("peer-urls"))
+        .filter(|urls| !urls.is_empty())
+        .map(|urls| peer_urls(&urls))
+        .transpose()?;
+    let down: Vec<String> =
+        flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
     let (is_down, waits) = (flags.bool("is-down"), flags.bool("wait"));
     let admin = ClusterAdmin::open(&mut call).await?;
     let (cluster, former) = admin.confirm_dead(&arg, &down, is_down).await?;
     let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    let wanted = MemberSpec { peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()), ..former.clone() };
-    preflight.check_urls_unused(&wanted.peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
+    let wanted = MemberSpec {
+        peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()),
+        ..former.clone()
+    };
+    preflight
+        .check_urls_unused(&wanted.peer_urls, Some(&former))
+        .or_else(|why| fail(FAILED, why))?;
     change::remove(&admin.client, former.id).await?;
     // The cluster is now a member short, so print how to finish if this command is interrupted.
     let learner = if wanted.is_learner { " --learner" } else { "" };
-    let add_command = admin.connection.rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(","))).command;
+    let add_command = admin
+        .connection
+        .rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(",")))
+        .command;
     stderr_line(format_args!(
-        "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: `{add_command}`",
+        "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: \
+         `{add_command}`",
         former.name,
         former.id,
         former.peer_urls.join(",")
@@ -126,11 +167,20 @@ async fn run_replace(mut call: Invocation) -> Outcome {
     let added = match admin.add(&cluster, &wanted).await {
         Ok(added) => added,
         Err(exit) => {
-            stderr_line(format_args!("{} was removed but not added again. Fix the error below, then run: `{add_command}`", wanted.name));
+            stderr_line(format_args!(
+                "{} was removed but not added again. Fix the error below, then run: \
+                 `{add_command}`",
+                wanted.name
+            ));
             return Err(exit);
         }
     };
-    admin.show(&wanted, &added, &format!("Removed {:x} and added", former.id), preflight.is_all_rusd());
+    admin.show(
+        &wanted,
+        &added,
+        &format!("Removed {:x} and added", former.id),
+        preflight.is_all_rusd(),
+    );
     admin.wait_if_requested(&wanted, added.id, waits).await
 }
 
@@ -138,7 +188,9 @@ async fn run_replace(mut call: Invocation) -> Outcome {
 fn single_arg(args: &[Arg], message: &str) -> Outcome<String> {
     match args {
         [arg] if !arg.is_empty() => Ok(text(arg)),
-        [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {:?}; {message}", text(second))),
+        [_, second, ..] => {
+            fail(USAGE_ERROR, format!("unexpected argument {:?}; {message}", text(second)))
+        }
         _ => fail(USAGE_ERROR, message),
     }
 }
@@ -168,7 +220,8 @@ impl ClusterAdmin {
         let began = Instant::now();
         loop {
             let cluster = Cluster::inspect(&self.inspector).await?;
-            let may_elect = Preflight { cluster: &cluster, connection: &self.connection }.may_elect();
+            let may_elect =
+                Preflight { cluster: &cluster, connection: &self.connection }.may_elect();
             if cluster.has_quorum || !may_elect || began.elapsed() > FAILURE_DETECTION_TIMEOUT {
                 return Ok(cluster);
             }
@@ -178,7 +231,12 @@ impl ClusterAdmin {
     }
 
     /// Returns the member to replace, once its peers have also lost their connections to it.
-    async fn confirm_dead(&self, arg: &str, down: &[String], is_down: bool) -> Outcome<(Cluster, MemberSpec)> {
+    async fn confirm_dead(
+        &self,
+        arg: &str,
+        down: &[String],
+        is_down: bool,
+    ) -> Outcome<(Cluster, MemberSpec)> {
         let began = Instant::now();
         loop {
             let cluster = self.inspect().await?;
@@ -188,13 +246,18 @@ impl ClusterAdmin {
                 peers if peers.is_empty() => return Ok((cluster, former)),
                 peers if began.elapsed() > FAILURE_DETECTION_TIMEOUT => {
                     let message = format!(
-                        "{} is still running: unreachable from here, but connected to {}. Stop it before replacing it",
+                        "{} is still running: unreachable from here, but connected to {}. Stop \
+                         it before replacing it",
                         former.name,
                         peers.join(" and ")
                     );
                     return fail(FAILED, message);
                 }
-                peers => stderr_line(format_args!("{} is unreachable; waiting for {} to detect it too", former.name, peers.join(" and "))),
+                peers => stderr_line(format_args!(
+                    "{} is unreachable; waiting for {} to detect it too",
+                    former.name,
+                    peers.join(" and ")
+                )),
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -202,8 +265,10 @@ impl ClusterAdmin {
 
     async fn add(&self, cluster: &Cluster, wanted: &MemberSpec) -> Outcome<Added> {
         let auto_promotes = Preflight { cluster, connection: &self.connection }.is_all_rusd();
-        let before: Vec<u64> = cluster.members.iter().map(|member| member_spec(member).id).collect();
-        change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !auto_promotes, &before).await
+        let before: Vec<u64> =
+            cluster.members.iter().map(|member| member_spec(member).id).collect();
+        change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !auto_promotes, &before)
+            .await
     }
 
     /// Prints what was done, and what the operator must do on the member's host.
@@ -222,20 +287,31 @@ impl ClusterAdmin {
         } else {
             text.line("with these settings:\n");
         }
-        settings(name, &peer_urls.join(","), added.id, &added.members).iter().for_each(|line| text.line(format!("    {line}")));
+        settings(name, &peer_urls.join(","), added.id, &added.members)
+            .iter()
+            .for_each(|line| text.line(format!("    {line}")));
         text.line("");
         text.print();
     }
 
     /// Waits until the member has caught up and has its role, unless `--wait=false`.
     async fn wait_if_requested(&self, wanted: &MemberSpec, id: u64, waits: bool) -> Outcome {
-        let waiter = CatchUpWaiter { inspector: &self.inspector, client: &self.client, name: &wanted.name, id, is_learner: wanted.is_learner };
+        let waiter = CatchUpWaiter {
+            inspector: &self.inspector,
+            client: &self.client,
+            name: &wanted.name,
+            id,
+            is_learner: wanted.is_learner,
+        };
         if waits {
             return waiter.wait().await;
         }
         if !wanted.is_learner && waiter.is_learner_now().await {
             let promote = self.connection.ctl(&format!("member promote {id:x}")).command;
-            stderr_line(format_args!("When {} has caught up, promote it: `{promote}`", wanted.name));
+            stderr_line(format_args!(
+                "When {} has caught up, promote it: `{promote}`",
+                wanted.name
+            ));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 
 use super::change::{are_same, overlap};
 use super::member_spec;
-use crate::status::{Cluster, Member, Role, ConnectionArgs};
+use crate::status::{Cluster, ConnectionArgs, Member, Role};
 
 /// A member's identity and configuration, current or desired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,8 @@ impl Preflight<'_> {
 
     /// Whether all reachable members are rusd, which promotes a pending voter automatically.
     pub fn is_all_rusd(&self) -> bool {
-        let mut reachable = self.cluster.members.iter().filter(|member| member.is_reachable()).peekable();
+        let mut reachable =
+            self.cluster.members.iter().filter(|member| member.is_reachable()).peekable();
         reachable.peek().is_some() && reachable.all(|member| member.program == Some("rusd"))
     }
 
@@ -41,7 +42,9 @@ impl Preflight<'_> {
         self.check_quorum()?;
         let members = &self.cluster.members;
         let is_target = |member: &&Member| {
-            member.name == target || member.id.eq_ignore_ascii_case(target) || member.peer_urls.iter().any(|url| url == target)
+            member.name == target
+                || member.id.eq_ignore_ascii_case(target)
+                || member.peer_urls.iter().any(|url| url == target)
         };
         let member = match members.iter().filter(is_target).collect::<Vec<_>>()[..] {
             [member] => member,
@@ -49,22 +52,32 @@ impl Preflight<'_> {
                 let names: Vec<&str> = members.iter().map(|member| &member.name[..]).collect();
                 let add = self.connection.rusd("add NAME --peer-urls=URL").command;
                 return Err(format!(
-                    "member {target:?} not found; the members are {}. If it was already removed, add it again: `{add}`",
+                    "member {target:?} not found; the members are {}. If it was already \
+                     removed, add it again: `{add}`",
                     names.join(", ")
                 ));
             }
             [..] => {
-                return Err(format!("ambiguous member name {target:?}; use the ID from `rusd ctl member list`"));
+                return Err(format!(
+                    "ambiguous member name {target:?}; use the ID from `rusd ctl member list`"
+                ));
             }
         };
         if member.role == Role::Unstarted {
-            return Err(format!("{} was added but never started; just start it with an empty data dir", member.name));
+            return Err(format!(
+                "{} was added but never started; just start it with an empty data dir",
+                member.name
+            ));
         }
         if member.is_reachable() {
             return Err(format!(
                 "{} is still running{}. Stop it before replacing it",
                 member.name,
-                member.endpoint.as_ref().map(|endpoint| format!(" at {endpoint}")).unwrap_or_default()
+                member
+                    .endpoint
+                    .as_ref()
+                    .map(|endpoint| format!(" at {endpoint}"))
+                    .unwrap_or_default()
             ));
         }
         self.check_others_up(member, down)?;
@@ -78,15 +91,19 @@ impl Preflight<'_> {
     pub fn check_add(&self, wanted: &MemberSpec) -> Result<Option<MemberSpec>, String> {
         self.check_quorum()?;
         let is_same = |member: &&Member| {
-            are_same(&member.peer_urls, &wanted.peer_urls) && (member.role == Role::Unstarted || member.name == wanted.name)
+            are_same(&member.peer_urls, &wanted.peer_urls)
+                && (member.role == Role::Unstarted || member.name == wanted.name)
         };
         if let Some(existing) = self.cluster.members.iter().find(is_same) {
             return Ok(Some(member_spec(existing)));
         }
-        if let Some(existing) = self.cluster.members.iter().find(|member| member.name == wanted.name) {
+        if let Some(existing) =
+            self.cluster.members.iter().find(|member| member.name == wanted.name)
+        {
             let replace = self.connection.rusd(&format!("replace {}", wanted.name)).command;
             return Err(format!(
-                "member {} already exists at {}. Choose another name, or if that member is dead: `{replace}`",
+                "member {} already exists at {}. Choose another name, or if that member is \
+                 dead: `{replace}`",
                 existing.name,
                 existing.peer_urls.join(",")
             ));
@@ -99,65 +116,106 @@ impl Preflight<'_> {
 
     /// Checks that no member except `leaving` uses these URLs. The cluster checks this too, but
     /// only after the old member has been removed.
-    pub fn check_urls_unused(&self, peer_urls: &[String], leaving: Option<&MemberSpec>) -> Result<(), String> {
+    pub fn check_urls_unused(
+        &self,
+        peer_urls: &[String],
+        leaving: Option<&MemberSpec>,
+    ) -> Result<(), String> {
         let leaving = leaving.map(|leaving| format!("{:x}", leaving.id));
-        let mut staying = self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
+        let mut staying =
+            self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
         match staying.find(|member| overlap(&member.peer_urls, peer_urls)) {
             None => Ok(()),
-            Some(existing) => Err(format!("peer URL conflict: {} already uses {}; give the new member different URLs", existing.name, existing.peer_urls.join(","))),
+            Some(existing) => Err(format!(
+                "peer URL conflict: {} already uses {}; give the new member different URLs",
+                existing.name,
+                existing.peer_urls.join(",")
+            )),
         }
     }
 
     /// Returns the members connected to `former`. Only their metrics show this, and with
     /// `--listen-client-http-urls` the client port serves none. If no member does, the operator
     /// must confirm with `is_down`.
-    pub fn connected_with(&self, former: &MemberSpec, is_down: bool) -> Result<Vec<String>, String> {
-        let reachable: Vec<&Member> = self.cluster.members.iter().filter(|member| member.is_reachable()).collect();
+    pub fn connected_with(
+        &self,
+        former: &MemberSpec,
+        is_down: bool,
+    ) -> Result<Vec<String>, String> {
+        let reachable: Vec<&Member> =
+            self.cluster.members.iter().filter(|member| member.is_reachable()).collect();
         if !is_down && reachable.iter().all(|member| member.program.is_none()) {
             return Err(format!(
-                "cannot verify that {0} is down: it is unreachable from here, but no other member serves /metrics at its client URL to show whether {0} is connected. If you know that it is down, repeat the command with --is-down",
+                "cannot verify that {0} is down: it is unreachable from here, but no other \
+                 member serves /metrics at its client URL to show whether {0} is connected. If \
+                 you know that it is down, repeat the command with --is-down",
                 former.name
             ));
         }
         let id = format!("{:x}", former.id);
-        Ok(reachable.iter().filter(|member| member.connected.contains(&id)).map(|member| member.name.clone()).collect())
+        Ok(reachable
+            .iter()
+            .filter(|member| member.connected.contains(&id))
+            .map(|member| member.name.clone())
+            .collect())
     }
 
     /// Whether enough voters are reachable to elect a leader.
     pub fn may_elect(&self) -> bool {
-        self.cluster.is_listed && self.voters().filter(|member| member.is_reachable()).count() > self.voters().count() / 2
+        self.cluster.is_listed
+            && self.voters().filter(|member| member.is_reachable()).count()
+                > self.voters().count() / 2
     }
 
     fn check_quorum(&self) -> Result<(), String> {
         let status = self.connection.rusd("status").command;
         if !self.cluster.is_listed {
-            return Err(format!("no endpoint returned the member list; run `{status}` for details"));
+            return Err(format!(
+                "no endpoint returned the member list; run `{status}` for details"
+            ));
         }
         if self.cluster.has_quorum {
             return Ok(());
         }
         if self.may_elect() {
-            return Err(format!("members are reachable but cannot reach consensus, so membership cannot change; run `{status}` for details"));
+            return Err(format!(
+                "members are reachable but cannot reach consensus, so membership cannot change; \
+                 run `{status}` for details"
+            ));
         }
-        let (up, all) = (self.voters().filter(|member| member.is_reachable()).count(), self.voters().count());
+        let (up, all) =
+            (self.voters().filter(|member| member.is_reachable()).count(), self.voters().count());
         Err(format!(
-            "quorum lost: {up} of {all} voters reachable, {} needed, so membership cannot change. Start the members that are down; `{status}` lists them. Only if they are permanently lost, start one survivor with --force-new-cluster, once",
+            "quorum lost: {up} of {all} voters reachable, {} needed, so membership cannot \
+             change. Start the members that are down; `{status}` lists them. Only if they are \
+             permanently lost, start one survivor with --force-new-cluster, once",
             all / 2 + 1
         ))
     }
 
     /// Members are replaced one at a time. Others that are down may only need a restart.
     fn check_others_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
-        let others = self.cluster.members.iter().filter(|member| member.role == Role::Down && member.id != dead.id);
-        let others: Vec<&str> = others.map(|member| &member.name[..]).filter(|name| !down.iter().any(|known| known == name)).collect();
+        let others = self
+            .cluster
+            .members
+            .iter()
+            .filter(|member| member.role == Role::Down && member.id != dead.id);
+        let others: Vec<&str> = others
+            .map(|member| &member.name[..])
+            .filter(|name| !down.iter().any(|known| known == name))
+            .collect();
         if others.is_empty() {
             return Ok(());
         }
         let (names, dead) = (others.join(" and "), &dead.name);
         let are = if others.len() == 1 { "is" } else { "are" };
-        let replace = self.connection.rusd(&format!("replace {dead} --also-down={}", others.join(","))).command;
+        let replace = self
+            .connection
+            .rusd(&format!("replace {dead} --also-down={}", others.join(",")))
+            .command;
         Err(format!(
-            "{names} {are} also down, so the cause may be the network or power rather than {dead}. Start {names} first; if that is impossible: `{replace}`"
+            "{names} {are} also down, so the cause may be the network or power rather than \
+             {dead}. Start {names} first; if that is impossible: `{replace}`"
         ))
     }
 
@@ -169,9 +227,16 @@ impl Preflight<'_> {
         if up >= needed {
             return Ok(());
         }
-        let down: Vec<&str> = self.voters().filter(|member| !member.is_reachable()).map(|member| &member.name[..]).collect();
+        let down: Vec<&str> = self
+            .voters()
+            .filter(|member| !member.is_reachable())
+            .map(|member| &member.name[..])
+            .collect();
         let down = down.join(" and ");
-        Err(format!("not enough voters to add {name}: {up} reachable, {needed} needed. Start or replace {down} first"))
+        Err(format!(
+            "not enough voters to add {name}: {up} reachable, {needed} needed. Start or replace \
+             {down} first"
+        ))
     }
 
     /// etcd allows one learner at a time, and a new member starts as one there.
@@ -181,8 +246,13 @@ impl Preflight<'_> {
         match other.filter(|_| !self.is_all_rusd()) {
             None => Ok(()),
             Some(learner) => {
-                let promote = self.connection.ctl(&format!("member promote {}", learner.id)).command;
-                Err(format!("too many learners: {} is one, and only one is allowed. Promote it first: `{promote}`", learner.name))
+                let promote =
+                    self.connection.ctl(&format!("member promote {}", learner.id)).command;
+                Err(format!(
+                    "too many learners: {} is one, and only one is allowed. Promote it first: \
+                     `{promote}`",
+                    learner.name
+                ))
             }
         }
     }
@@ -210,19 +280,33 @@ mod tests {
     /// A cluster of `count` members, of which those in `down` are unreachable.
     fn cluster(count: usize, down: &[&str]) -> Cluster {
         let role = |name: &str| if down.contains(&name) { Role::Down } else { Role::Follower };
-        let members: Vec<Member> = NAMES[..count].iter().map(|name| member(name, role(name))).collect();
-        Cluster { has_quorum: (count - down.len()) > count / 2, is_listed: true, members, notes: Vec::new() }
+        let members: Vec<Member> =
+            NAMES[..count].iter().map(|name| member(name, role(name))).collect();
+        Cluster {
+            has_quorum: (count - down.len()) > count / 2,
+            is_listed: true,
+            members,
+            notes: Vec::new(),
+        }
     }
 
     fn check_replace(cluster: &Cluster, target: &str, down: &[&str]) -> Result<String, String> {
-        let connection = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
+        let connection = ConnectionArgs {
+            endpoints: " --endpoints=http://a:2379".into(),
+            ..ConnectionArgs::default()
+        };
         let down: Vec<String> = down.iter().map(ToString::to_string).collect();
-        Preflight { cluster, connection: &connection }.check_replace(target, &down).map(|seat| seat.name)
+        Preflight { cluster, connection: &connection }
+            .check_replace(target, &down)
+            .map(|seat| seat.name)
     }
 
     fn check_add(cluster: &Cluster, name: &str, url: &str) -> Result<Option<u64>, String> {
-        let wanted = MemberSpec { name: name.into(), peer_urls: vec![url.into()], ..MemberSpec::default() };
-        Preflight { cluster, connection: &ConnectionArgs::default() }.check_add(&wanted).map(|existing| existing.map(|existing| existing.id))
+        let wanted =
+            MemberSpec { name: name.into(), peer_urls: vec![url.into()], ..MemberSpec::default() };
+        Preflight { cluster, connection: &ConnectionArgs::default() }
+            .check_add(&wanted)
+            .map(|existing| existing.map(|existing| existing.id))
     }
 
     #[test]
@@ -234,13 +318,27 @@ mod tests {
 
     #[test]
     fn each_error_names_a_remedy() {
-        let refused = |cluster: &Cluster, target: &str| check_replace(cluster, target, &[]).expect_err("it is refused");
+        let refused = |cluster: &Cluster, target: &str| {
+            check_replace(cluster, target, &[]).expect_err("it is refused")
+        };
         for (cluster, target, part) in [
             (cluster(3, &[]), "c", "c is still running at http://c:2379. Stop it before"),
             (cluster(3, &["b", "c"]), "c", "1 of 3 voters reachable, 2 needed"),
-            (cluster(3, &["c"]), "x", "the members are a, b, c. If it was already removed, add it again: `rusd add NAME"),
-            (cluster(5, &["c", "d"]), "c", "`rusd replace c --also-down=d --endpoints=http://a:2379`"),
-            (Cluster { is_listed: false, ..cluster(3, &["c"]) }, "c", "no endpoint returned the member list"),
+            (
+                cluster(3, &["c"]),
+                "x",
+                "the members are a, b, c. If it was already removed, add it again: `rusd add NAME",
+            ),
+            (
+                cluster(5, &["c", "d"]),
+                "c",
+                "`rusd replace c --also-down=d --endpoints=http://a:2379`",
+            ),
+            (
+                Cluster { is_listed: false, ..cluster(3, &["c"]) },
+                "c",
+                "no endpoint returned the member list",
+            ),
         ] {
             let message = refused(&cluster, target);
             assert!(message.contains(part), "{message}");
@@ -255,11 +353,18 @@ mod tests {
         let former = preflight.check_replace("c", &[]).expect("it is dead");
         let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         for taken in ["http://b:2380", "http://new:2380,http://b:2380/"] {
-            let message = preflight.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
+            let message =
+                preflight.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
             assert!(message.contains("b already uses http://b:2380"), "{message}");
         }
-        assert_eq!(preflight.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)), Ok(()));
-        assert!(check_add(&cluster, "d", "http://c:2380/").is_err_and(|message| message.contains("c already uses http://c:2380")));
+        assert_eq!(
+            preflight.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)),
+            Ok(())
+        );
+        assert!(
+            check_add(&cluster, "d", "http://c:2380/")
+                .is_err_and(|message| message.contains("c already uses http://c:2380"))
+        );
     }
 
     #[test]
@@ -267,7 +372,10 @@ mod tests {
         let mut cluster = cluster(3, &["c"]);
         cluster.members[0].connected.push("c1".into());
         let former = member_spec(&cluster.members[2]);
-        let connected = |cluster: &Cluster, is_down| Preflight { cluster, connection: &ConnectionArgs::default() }.connected_with(&former, is_down);
+        let connected = |cluster: &Cluster, is_down| {
+            Preflight { cluster, connection: &ConnectionArgs::default() }
+                .connected_with(&former, is_down)
+        };
         // A connected member is alive, even with `--is-down`.
         assert_eq!(connected(&cluster, true), Ok(vec!["a".to_owned()]));
         cluster.members[0].connected.clear();
@@ -295,15 +403,24 @@ mod tests {
         cluster.members.push(member("d", Role::Learner));
         assert_eq!(check_replace(&cluster, "c", &[]), Ok("c".into()));
         cluster.members.iter_mut().for_each(|member| member.program = Some("etcd"));
-        assert!(check_replace(&cluster, "c", &[]).is_err_and(|message| message.contains("member promote d1")));
+        assert!(
+            check_replace(&cluster, "c", &[])
+                .is_err_and(|message| message.contains("member promote d1"))
+        );
     }
 
     #[test]
     fn add_is_idempotent() {
         let mut cluster = cluster(3, &[]);
         assert_eq!(check_add(&cluster, "d", "http://d:2380"), Ok(None));
-        assert!(check_add(&cluster, "d", "http://c:2380").is_err_and(|message| message.contains("c already uses http://c:2380")));
-        assert!(check_add(&cluster, "c", "http://d:2380").is_err_and(|message| message.contains("`rusd replace c`")));
+        assert!(
+            check_add(&cluster, "d", "http://c:2380")
+                .is_err_and(|message| message.contains("c already uses http://c:2380"))
+        );
+        assert!(
+            check_add(&cluster, "c", "http://d:2380")
+                .is_err_and(|message| message.contains("`rusd replace c`"))
+        );
         cluster.members.push(member("d", Role::Unstarted));
         assert_eq!(check_add(&cluster, "new", "http://d:2380"), Ok(Some(0xd1)));
     }

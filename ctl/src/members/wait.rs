@@ -1,10 +1,10 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::POLL_INTERVAL;
-use crate::client::{Client, method, http_get};
+use crate::client::{Client, http_get, method};
 use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
-use crate::print::{stdout, stderr_line};
+use crate::print::{stderr_line, stdout};
 use crate::status::Inspector;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -17,7 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is printed. With `POLL_INTERVAL` added, this stays below five seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Errors for a promotion that is premature, or repeated.
-const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
+const NOT_READY: &str =
+    "etcdserver: can only promote a learner member which is in sync with leader";
 const ALREADY_VOTER: &str = "etcdserver: can only promote a learner member";
 
 /// Waits for one member.
@@ -57,7 +58,8 @@ struct Progress {
 impl CatchUpWaiter<'_> {
     /// Waits without a timeout.
     pub async fn wait(&self) -> Outcome {
-        let (mut waits_for, mut next, mut target_index) = ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
+        let (mut waits_for, mut next, mut target_index) =
+            ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
         loop {
             let result = {
                 let mut poll = pin!(self.inspect(&mut target_index));
@@ -77,7 +79,11 @@ impl CatchUpWaiter<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let end = if self.is_learner { "has caught up and is a learner" } else { "has caught up and is a voter" };
+        let end = if self.is_learner {
+            "has caught up and is a learner"
+        } else {
+            "has caught up and is a voter"
+        };
         stdout(format!("{} {end}.\n", self.name).as_bytes());
         Ok(())
     }
@@ -96,7 +102,10 @@ impl CatchUpWaiter<'_> {
             Err(why) => return Ok(Some(format!("cluster unavailable: {why}"))),
         };
         let Some(member) = members.iter().find(|member| member.id == self.id) else {
-            return fail(FAILED, format!("{} ({:x}) was removed in the meantime", self.name, self.id));
+            return fail(
+                FAILED,
+                format!("{} ({:x}) was removed in the meantime", self.name, self.id),
+            );
         };
         let vars = self.vars(&member.client_ur_ls).await;
         if member.client_ur_ls.is_empty() {
@@ -107,7 +116,12 @@ impl CatchUpWaiter<'_> {
         }
         let seen = match self.inspector.inspect(&member.client_ur_ls).await {
             Ok(seen) => seen,
-            Err(unreachable) => return Ok(Some(format!("started, but unreachable at {}: {}", unreachable.endpoint, unreachable.why))),
+            Err(unreachable) => {
+                return Ok(Some(format!(
+                    "started, but unreachable at {}: {}",
+                    unreachable.endpoint, unreachable.why
+                )));
+            }
         };
         if target_index.is_none() {
             *target_index = self.committed(&members).await;
@@ -128,16 +142,25 @@ impl CatchUpWaiter<'_> {
     }
 
     async fn members(&self) -> Result<Vec<Member>, String> {
-        let response = self.client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())?;
+        let response = self
+            .client
+            .members(true, Some(Instant::now() + REQUEST_TIMEOUT))
+            .await
+            .map_err(|failure| failure.to_string())?;
         Ok(response.members)
     }
 
     /// The highest commit index among the other members; `None` if none reports one.
     async fn committed(&self, members: &[Member]) -> Option<u64> {
-        let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-        let probes = members.iter().filter(|member| member.id != self.id).map(|member| self.inspector.inspect(&member.client_ur_ls));
+        let urls: Vec<String> =
+            members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
+        let probes = members
+            .iter()
+            .filter(|member| member.id != self.id)
+            .map(|member| self.inspector.inspect(&member.client_ur_ls));
         // Advertised URLs may not be reachable from here.
-        let (listed, others) = futures::join!(futures::future::join_all(probes), self.inspector.inspect_others(&urls));
+        let (listed, others) =
+            futures::join!(futures::future::join_all(probes), self.inspector.inspect_others(&urls));
         let seen = listed.iter().flatten().chain(&others).filter(|seen| seen.id() != Some(self.id));
         seen.filter_map(|seen| seen.status.as_ref().ok()).map(|status| status.raft_index).max()
     }
@@ -145,20 +168,35 @@ impl CatchUpWaiter<'_> {
     /// Promotes the member if it is ready.
     async fn promote(&self) -> Outcome<Option<String>> {
         let request = MemberPromoteRequest { id: self.id };
-        let result = self.client.call::<_, MemberPromoteResponse>(method::MEMBER_PROMOTE, request, Some(Instant::now() + REQUEST_TIMEOUT)).await;
+        let result = self
+            .client
+            .call::<_, MemberPromoteResponse>(
+                method::MEMBER_PROMOTE,
+                request,
+                Some(Instant::now() + REQUEST_TIMEOUT),
+            )
+            .await;
         match result {
             Ok(_) => Ok(None),
             Err(failure) if failure.is(ALREADY_VOTER) => Ok(None),
-            Err(failure) if failure.is(NOT_READY) => Ok(Some("started, but must catch up before promotion".into())),
+            Err(failure) if failure.is(NOT_READY) => {
+                Ok(Some("started, but must catch up before promotion".into()))
+            }
             // The request may have been applied anyway, or the rejection may be temporary.
-            Err(failure) if super::change::is_transient(&failure) => Ok(Some(format!("not promoted yet: {failure}"))),
+            Err(failure) if super::change::is_transient(&failure) => {
+                Ok(Some(format!("not promoted yet: {failure}")))
+            }
             Err(failure) => fail(FAILED, format!("failed to promote {}: {failure}", self.name)),
         }
     }
 
     /// Its replication lag in entries, if a leader reports it.
     fn lag(&self, raft: &Raft) -> Option<u64> {
-        let matched = raft.progress.get(&format!("{:x}", self.id)).map(|progress| progress.matched).filter(|matched| *matched > 0)?;
+        let matched = raft
+            .progress
+            .get(&format!("{:x}", self.id))
+            .map(|progress| progress.matched)
+            .filter(|matched| *matched > 0)?;
         Some(raft.commit.saturating_sub(matched))
     }
 
@@ -167,7 +205,8 @@ impl CatchUpWaiter<'_> {
     async fn vars(&self, urls: &[String]) -> Vec<Raft> {
         let requests = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
             let (_, mut stream) = self.inspector.dial(endpoint).await.ok()?;
-            let page = timeout(REQUEST_TIMEOUT, http_get(&mut stream, "/debug/vars")).await.ok()?.ok()?;
+            let page =
+                timeout(REQUEST_TIMEOUT, http_get(&mut stream, "/debug/vars")).await.ok()?.ok()?;
             serde_json::from_str::<Vars>(&page.text).ok().map(|vars| vars.raft)
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
@@ -187,7 +226,10 @@ fn votes(id: u64, is_rusd: bool, vars: &[Raft]) -> bool {
 
 #[test]
 fn rusd_voter_counts_once_a_member_reports_it() {
-    let reported = |voters: &[&str]| Raft { voters: Some(voters.iter().map(ToString::to_string).collect()), ..Raft::default() };
+    let reported = |voters: &[&str]| Raft {
+        voters: Some(voters.iter().map(ToString::to_string).collect()),
+        ..Raft::default()
+    };
     assert!(!votes(0xc, true, &[]), "no member has responded");
     assert!(!votes(0xc, true, &[reported(&["a", "b"])]));
     assert!(votes(0xc, true, &[reported(&["a", "b"]), reported(&["a", "b", "c"])]));
@@ -197,9 +239,16 @@ fn rusd_voter_counts_once_a_member_reports_it() {
 #[test]
 fn parses_raft_status_from_debug_vars() {
     let read = |text: &str| serde_json::from_str::<Vars>(text).expect("it is JSON").raft;
-    let rusd = read(r#"{"cmdline": [], "raft.status": {"commit": 9, "progress": {"a": {"match": 7}}, "voters": ["b"]}}"#);
-    assert_eq!((rusd.commit, rusd.progress["a"].matched, rusd.voters.as_deref()), (9, 7, Some(&["b".to_owned()][..])));
-    let etcd = read(r#"{"raft.status": {"id": "a", "commit": 9, "progress": {"a": {"match": 7, "next": 8, "state": "StateReplicate"}}}}"#);
+    let rusd = read(
+        r#"{"cmdline": [], "raft.status": {"commit": 9, "progress": {"a": {"match": 7}}, "voters": ["b"]}}"#,
+    );
+    assert_eq!(
+        (rusd.commit, rusd.progress["a"].matched, rusd.voters.as_deref()),
+        (9, 7, Some(&["b".to_owned()][..]))
+    );
+    let etcd = read(
+        r#"{"raft.status": {"id": "a", "commit": 9, "progress": {"a": {"match": 7, "next": 8, "state": "StateReplicate"}}}}"#,
+    );
     assert_eq!((etcd.voters, etcd.progress["a"].matched), (None, 7));
     assert_eq!(read("{}").voters, None);
 }

@@ -1,8 +1,8 @@
 //! The `fields` output format: one `"Name" : value` pair per line.
 
 use super::OutputBuffer;
-use rusd_gocompat::quote;
 use crate::pb::{KeyValue, ResponseHeader};
+use rusd_gocompat::quote;
 use std::fmt::Display;
 
 /// Formats a lease ID in hex. IDs are signed, and Go prints the sign.

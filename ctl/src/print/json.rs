@@ -31,10 +31,18 @@ impl Serialize for ResponseOp {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 let mut map = serializer.serialize_map(None)?;
                 match self.0 {
-                    Some(Response::ResponseRange(response)) => map.serialize_entry("response_range", response)?,
-                    Some(Response::ResponsePut(response)) => map.serialize_entry("response_put", response)?,
-                    Some(Response::ResponseDeleteRange(response)) => map.serialize_entry("response_delete_range", response)?,
-                    Some(Response::ResponseTxn(response)) => map.serialize_entry("response_txn", response)?,
+                    Some(Response::ResponseRange(response)) => {
+                        map.serialize_entry("response_range", response)?
+                    }
+                    Some(Response::ResponsePut(response)) => {
+                        map.serialize_entry("response_put", response)?
+                    }
+                    Some(Response::ResponseDeleteRange(response)) => {
+                        map.serialize_entry("response_delete_range", response)?
+                    }
+                    Some(Response::ResponseTxn(response)) => {
+                        map.serialize_entry("response_txn", response)?
+                    }
                     None => {}
                 }
                 map.end()
@@ -80,7 +88,11 @@ struct HexMember {
 }
 
 impl HexMembers {
-    pub fn new(header: Option<&ResponseHeader>, member: Option<&Member>, members: &[Member]) -> Self {
+    pub fn new(
+        header: Option<&ResponseHeader>,
+        member: Option<&Member>,
+        members: &[Member],
+    ) -> Self {
         let hex = |member: &Member| HexMember {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
@@ -102,14 +114,20 @@ impl HexMembers {
 pub fn text(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, GoFormatter);
-    value.serialize(&mut serializer).expect("map keys are strings, and writing to a Vec cannot fail");
+    value
+        .serialize(&mut serializer)
+        .expect("map keys are strings, and writing to a Vec cannot fail");
     text
 }
 
 struct GoFormatter;
 
 impl Formatter for GoFormatter {
-    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
+    fn write_string_fragment<W: ?Sized + io::Write>(
+        &mut self,
+        writer: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
         for char in fragment.split_inclusive(['<', '>', '&', '\u{2028}', '\u{2029}']) {
             let Some((at, last)) = char.char_indices().next_back() else { continue };
             if matches!(last, '<' | '>' | '&' | '\u{2028}' | '\u{2029}') {
@@ -124,5 +142,8 @@ impl Formatter for GoFormatter {
 
 #[test]
 fn strings_are_escaped_as_in_go() {
-    assert_eq!(text(&"a<b>&\u{2028}\"\n\u{1}ü"), "\"a\\u003cb\\u003e\\u0026\\u2028\\\"\\n\\u0001ü\"".as_bytes());
+    assert_eq!(
+        text(&"a<b>&\u{2028}\"\n\u{1}ü"),
+        "\"a\\u003cb\\u003e\\u0026\\u2028\\\"\\n\\u0001ü\"".as_bytes()
+    );
 }

@@ -1,11 +1,14 @@
 //! Prints KV and watch responses. A txn response nests the other KV responses, so they share this
 //! code.
 
-use super::{Fields, Format, Printer, OutputBuffer};
+use super::{Fields, Format, OutputBuffer, Printer};
 use crate::exit::Outcome;
 use crate::pb::event::EventType;
 use crate::pb::response_op::Response;
-use crate::pb::{DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchResponse};
+use crate::pb::{
+    DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
+    WatchResponse,
+};
 use prost::Message;
 use std::fmt::Write as _;
 
@@ -26,7 +29,11 @@ fn kv(printer: Printer, kv: &KeyValue, text: &mut OutputBuffer) {
             let _ = write!(hex, "\\x{byte:02x}");
             hex
         };
-        if printer.hex { bytes.iter().fold(String::new(), hex).into_bytes() } else { bytes.to_vec() }
+        if printer.hex {
+            bytes.iter().fold(String::new(), hex).into_bytes()
+        } else {
+            bytes.to_vec()
+        }
     };
     if !printer.value_only {
         text.line(shown(&kv.key));
@@ -160,7 +167,10 @@ pub fn event_type(event: &Event) -> &'static str {
 
 #[test]
 fn watch_update_serializes_as_in_go() {
-    let update = WatchUpdate { header: ResponseHeader { revision: 3, ..ResponseHeader::default() }, ..WatchUpdate::default() };
+    let update = WatchUpdate {
+        header: ResponseHeader { revision: 3, ..ResponseHeader::default() },
+        ..WatchUpdate::default()
+    };
     let expected = r#"{"Header":{"revision":3},"Events":null,"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#;
     assert_eq!(String::from_utf8_lossy(&super::json::text(&update)), expected);
 }

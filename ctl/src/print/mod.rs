@@ -36,8 +36,13 @@ pub enum Format {
 }
 
 impl Format {
-    const NAMES: [(&str, Self); 5] =
-        [("simple", Self::Simple), ("fields", Self::Fields), ("json", Self::Json), ("protobuf", Self::Protobuf), ("table", Self::Table)];
+    const NAMES: [(&str, Self); 5] = [
+        ("simple", Self::Simple),
+        ("fields", Self::Fields),
+        ("json", Self::Json),
+        ("protobuf", Self::Protobuf),
+        ("table", Self::Table),
+    ];
 
     pub fn named(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, format)| *format)
@@ -45,7 +50,10 @@ impl Format {
 
     /// Fails a command that does not support this format.
     pub fn unsupported<T>(self) -> Outcome<T> {
-        let (name, _) = Self::NAMES.iter().find(|(_, format)| *format == self).expect("every format has a name");
+        let (name, _) = Self::NAMES
+            .iter()
+            .find(|(_, format)| *format == self)
+            .expect("every format has a name");
         fail(BAD_VALUE, format!("{name} not supported as output format"))
     }
 }
@@ -90,12 +98,21 @@ pub struct Printer {
 
 impl Printer {
     /// Prints a response.
-    pub fn show<M: Message + Serialize>(self, response: &M, simple: impl FnOnce(&mut OutputBuffer), fields: impl FnOnce(&mut Fields)) -> Outcome {
+    pub fn show<M: Message + Serialize>(
+        self,
+        response: &M,
+        simple: impl FnOnce(&mut OutputBuffer),
+        fields: impl FnOnce(&mut Fields),
+    ) -> Outcome {
         self.print(response, || Ok(response.encode_to_vec()), simple, Some(fields))
     }
 
     /// Prints a response that has no `fields` format in etcdctl.
-    pub fn show_without_fields<M: Message + Serialize>(self, response: &M, simple: impl FnOnce(&mut OutputBuffer)) -> Outcome {
+    pub fn show_without_fields<M: Message + Serialize>(
+        self,
+        response: &M,
+        simple: impl FnOnce(&mut OutputBuffer),
+    ) -> Outcome {
         self.print(response, || Ok(response.encode_to_vec()), simple, None::<fn(&mut Fields)>)
     }
 
@@ -108,7 +125,12 @@ impl Printer {
         simple: impl FnOnce(&mut OutputBuffer),
         fields: impl FnOnce(&mut Fields),
     ) -> Outcome {
-        self.print(json, || Ok(header.map(Message::encode_to_vec).unwrap_or_default()), simple, Some(fields))
+        self.print(
+            json,
+            || Ok(header.map(Message::encode_to_vec).unwrap_or_default()),
+            simple,
+            Some(fields),
+        )
     }
 
     /// Prints a value in the selected format.

@@ -4,7 +4,8 @@ use super::OutputBuffer;
 
 /// Prints a table with centered headers and right-aligned cells.
 pub fn table(header: &[&str], rows: &[Vec<String>]) {
-    let header: Vec<String> = header.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
+    let header: Vec<String> =
+        header.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
     let width = |column: usize| {
         let cells = rows.iter().map(|row| &row[column]).chain([&header[column]]);
         cells.map(|cell| cell.chars().count()).max().unwrap_or_default()
@@ -17,12 +18,16 @@ pub fn table(header: &[&str], rows: &[Vec<String>]) {
     let line = |cells: Vec<String>| format!("│ {} │", cells.join(" │ "));
     let mut text = OutputBuffer::default();
     text.line(rule("┌", "┬", "┐"));
-    text.line(line(header.iter().zip(&widths).map(|(name, width)| format!("{name:^width$}")).collect()));
+    text.line(line(
+        header.iter().zip(&widths).map(|(name, width)| format!("{name:^width$}")).collect(),
+    ));
     if !rows.is_empty() {
         text.line(rule("├", "┼", "┤"));
     }
     for row in rows {
-        text.line(line(row.iter().zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect()));
+        text.line(line(
+            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect(),
+        ));
     }
     text.line(rule("└", "┴", "┘"));
     super::stdout(&text.0);

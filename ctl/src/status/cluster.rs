@@ -2,7 +2,7 @@
 //! concurrently, and compares their progress and KV hashes.
 
 use super::inspector::{Inspector, ProbeResult, Unreachable};
-use super::member::{Recheck, Member};
+use super::member::{Member, Recheck};
 use crate::client::{Client, DEADLINE_EXCEEDED, method};
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
@@ -45,7 +45,10 @@ impl Cluster {
         let is_listed = listed.is_some();
         // Without a member list, treat each endpoint as an unnamed member.
         let mut members = listed.unwrap_or_else(|| {
-            let unnamed = |endpoint: &String| pb::Member { client_ur_ls: vec![endpoint.clone()], ..pb::Member::default() };
+            let unnamed = |endpoint: &String| pb::Member {
+                client_ur_ls: vec![endpoint.clone()],
+                ..pb::Member::default()
+            };
             inspector.endpoints().iter().map(unnamed).collect()
         });
         let (mut cluster, agreed) = Self::of(inspector, &members).await;
@@ -62,18 +65,22 @@ impl Cluster {
 
     /// Probes `members`. Also returns the linearizable member list, if there is a quorum.
     async fn of(inspector: &Inspector, members: &[pb::Member]) -> (Self, Option<Vec<pb::Member>>) {
-        let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-        let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
+        let urls: Vec<String> =
+            members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
+        let inspected =
+            join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
         let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
         let mut cluster = Self::default();
         let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
         for (member, look) in members.iter().zip(inspected) {
-            let place = others.iter().position(|other| look.is_err() && other.id() == Some(member.id));
+            let place =
+                others.iter().position(|other| look.is_err() && other.id() == Some(member.id));
             seen.push(match (place, look) {
                 (Some(place), Err(silent)) => {
                     let other = others.swap_remove(place);
                     cluster.notes.push(format!(
-                        "{} is reachable at {}, but not from here at its advertised client URLs ({}): {}.",
+                        "{} is reachable at {}, but not from here at its advertised client URLs \
+                         ({}): {}.",
                         member.name,
                         other.endpoint,
                         member.client_ur_ls.join(", "),
@@ -84,9 +91,15 @@ impl Cluster {
                 (_, look) => look,
             });
         }
-        let (rechecks, agreed) = futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
+        let (rechecks, agreed) =
+            futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
         cluster.has_quorum = agreed.is_some();
-        cluster.members = members.iter().zip(&seen).zip(rechecks).map(|((member, seen), rechecks)| Member::new(member, seen, rechecks)).collect();
+        cluster.members = members
+            .iter()
+            .zip(&seen)
+            .zip(rechecks)
+            .map(|((member, seen), rechecks)| Member::new(member, seen, rechecks))
+            .collect();
         cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
         (cluster, agreed)
     }
@@ -98,7 +111,10 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
         let request = async {
             inspector.dial(endpoint).await.map_err(|silent| silent.why)?;
             let client = inspector.client(endpoint).await?;
-            client.members(false, Some(Instant::now() + REQUEST_TIMEOUT)).await.map_err(|failure| failure.to_string())
+            client
+                .members(false, Some(Instant::now() + REQUEST_TIMEOUT))
+                .await
+                .map_err(|failure| failure.to_string())
         };
         timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.into()))
     });
@@ -112,7 +128,9 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
         }
     }
     match error {
-        Some(why) if why == AUTH_ERRORS[0] => fail(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER")),
+        Some(why) if why == AUTH_ERRORS[0] => {
+            fail(NO_CONNECTION, format!("{why}; set --user=NAME or ETCDCTL_USER"))
+        }
         Some(why) => fail(NO_CONNECTION, why),
         None => Ok(None),
     }
@@ -120,10 +138,17 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
 
 /// Requests a linearizable member list. Skips members without a leader, where it would only time
 /// out.
-async fn linearizable_members(seen: &[Result<ProbeResult, Unreachable>]) -> Option<Vec<pb::Member>> {
-    let with_leader = seen.iter().flatten().filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
+async fn linearizable_members(
+    seen: &[Result<ProbeResult, Unreachable>],
+) -> Option<Vec<pb::Member>> {
+    let with_leader = seen
+        .iter()
+        .flatten()
+        .filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let requests = with_leader.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
-        let response = timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT))).await;
+        let response =
+            timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)))
+                .await;
         Some(response.ok()?.ok()?.members)
     });
     let responses: FuturesUnordered<_> = requests.collect();
@@ -132,7 +157,10 @@ async fn linearizable_members(seen: &[Result<ProbeResult, Unreachable>]) -> Opti
 
 /// Queries each reachable member again, once it should have applied what was committed at the first
 /// probe, and fetches its KV hash.
-async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<String>) -> Vec<Recheck> {
+async fn compare(
+    seen: &[Result<ProbeResult, Unreachable>],
+    notes: &mut Vec<String>,
+) -> Vec<Recheck> {
     let reachable = |seen: &Result<ProbeResult, Unreachable>| {
         let seen = seen.as_ref().ok()?;
         Some((seen.client.clone()?, seen.status.as_ref().ok()?.clone()))
@@ -140,11 +168,19 @@ async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<Stri
     let members: Vec<Option<(Client, StatusResponse)>> = seen.iter().map(reachable).collect();
     let responses = || members.iter().flatten().map(|(_, status)| status);
     let committed = responses().map(|status| status.raft_index).max().unwrap_or_default();
-    let revision = responses().filter_map(|status| status.header).map(|header| header.revision).min().unwrap_or_default();
+    let revision = responses()
+        .filter_map(|status| status.header)
+        .map(|header| header.revision)
+        .min()
+        .unwrap_or_default();
     let size = responses().map(|status| status.db_size_in_use).max().unwrap_or_default();
     let is_hashed = responses().count() > 1 && revision > 0 && size <= MAX_HASHED_BYTES;
     if responses().count() > 1 && size > MAX_HASHED_BYTES {
-        notes.push("KV hashes not compared: the database is too large. Run: rusd ctl endpoint hashkv --cluster".into());
+        notes.push(
+            "KV hashes not compared: the database is too large. Run: rusd ctl endpoint hashkv \
+             --cluster"
+                .into(),
+        );
     }
     let requests = members.iter().map(|member| async move {
         let Some((client, _)) = member else { return (Recheck::default(), None) };
@@ -157,7 +193,8 @@ async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<Stri
         };
         (Recheck { status, hash, committed }, error)
     });
-    let (rechecks, errors): (Vec<Recheck>, Vec<Option<String>>) = join_all(requests).await.into_iter().unzip();
+    let (rechecks, errors): (Vec<Recheck>, Vec<Option<String>>) =
+        join_all(requests).await.into_iter().unzip();
     // Learners never serve HashKV.
     if let Some(why) = errors.into_iter().flatten().find(|why| why != NOT_FOR_LEARNERS) {
         notes.push(format!("KV hashes not compared on all members: {why}."));
@@ -167,7 +204,10 @@ async fn compare(seen: &[Result<ProbeResult, Unreachable>], notes: &mut Vec<Stri
 
 async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> {
     let until = Some(Instant::now() + REQUEST_TIMEOUT);
-    client.call(method::HASH_KV, HashKvRequest { revision }, until).await.map_err(|failure| failure.to_string())
+    client
+        .call(method::HASH_KV, HashKvRequest { revision }, until)
+        .await
+        .map_err(|failure| failure.to_string())
 }
 
 /// Polls a member until it has applied `committed` or `CATCH_UP_TIMEOUT` has passed.

@@ -7,9 +7,9 @@
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
 //! | `member_checks.rs` | per-member checks: space, certificates, alarms |
 
-use super::member_checks;
 use super::member::{Member, Role};
-use super::report::{Finding, CheckContext, Step, names};
+use super::member_checks;
+use super::report::{CheckContext, Finding, Step, names};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller clock skew is harmless.
@@ -40,12 +40,17 @@ impl CheckContext<'_> {
     /// Returns the number of voters, the number of reachable voters, and the quorum size.
     fn quorum(&self) -> (usize, usize, usize) {
         let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
-        (voters().count(), voters().filter(|member| member.is_reachable()).count(), voters().count() / 2 + 1)
+        (
+            voters().count(),
+            voters().filter(|member| member.is_reachable()).count(),
+            voters().count() / 2 + 1,
+        )
     }
 
     fn quorum_loss(&self) -> Vec<Finding> {
         let (voters, up, needed) = self.quorum();
-        let lost: Vec<&Member> = self.cluster.members.iter().filter(|member| !member.is_reachable()).collect();
+        let lost: Vec<&Member> =
+            self.cluster.members.iter().filter(|member| !member.is_reachable()).collect();
         let finding = |name, text, of: &[&Member]| {
             let next = of.iter().map(|member| self.log_of(member)).collect();
             vec![Finding { name, members: names(of), text, next }]
@@ -57,22 +62,31 @@ impl CheckContext<'_> {
             () if self.cluster.has_quorum => Vec::new(),
             () if up < needed => {
                 let text = format!(
-                    "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes are unavailable until {} back. Only if they are permanently lost, start one survivor with --force-new-cluster, once.",
-                    if needed - up == 1 { "one more is".to_owned() } else { format!("{} more are", needed - up) }
+                    "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes \
+                     are unavailable until {} back. Only if they are permanently lost, start one \
+                     survivor with --force-new-cluster, once.",
+                    if needed - up == 1 {
+                        "one more is".to_owned()
+                    } else {
+                        format!("{} more are", needed - up)
+                    }
                 );
                 // Each unreachable member gets its own finding with the next step.
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
             }
             () if self.reachable().any(|member| member.has_leader) => {
                 let text =
-                    "Linearizable read timed out after 2 s, although there is a leader. Check for slow disks or a slow peer network."
+                    "Linearizable read timed out after 2 s, although there is a leader. Check \
+                     for slow disks or a slow peer network."
                         .into();
                 finding("no_agreement", text, &self.reachable().collect::<Vec<_>>())
             }
             () => {
                 let all: Vec<&Member> = self.reachable().collect();
-                let text = "No leader, although members are reachable. They may be unable to reach each other's peer URLs, or an election is in progress."
-                    .into();
+                let text =
+                    "No leader, although members are reachable. They may be unable to reach \
+                     each other's peer URLs, or an election is in progress."
+                        .into();
                 finding("no_leader", text, &all)
             }
         }
@@ -80,18 +94,25 @@ impl CheckContext<'_> {
 
     /// No endpoint responds: either no member is running there, or the flags are wrong.
     fn all_unreachable(&self, lost: &[&Member]) -> Finding {
-        let reasons: BTreeSet<&str> = lost.iter().filter_map(|member| member.error.as_deref()).collect();
+        let reasons: BTreeSet<&str> =
+            lost.iter().filter_map(|member| member.error.as_deref()).collect();
         let reasons = reasons.into_iter().collect::<Vec<_>>().join("; ");
         let (advice, next) = match () {
-            () if reasons.contains("unknown authority") => ("Pass the CA certificate with --cacert=FILE.", None),
-            () if reasons.contains("remote error: tls") => ("A trusted client certificate is required: --cert=FILE --key=FILE.", None),
+            () if reasons.contains("unknown authority") => {
+                ("Pass the CA certificate with --cacert=FILE.", None)
+            }
+            () if reasons.contains("remote error: tls") => {
+                ("A trusted client certificate is required: --cert=FILE --key=FILE.", None)
+            }
             () if reasons.contains("uses TLS") => ("Pass that URL with --endpoints.", None),
             () if reasons.contains("connected, but no response") => (
-                "A member is running there, probably waiting for quorum; its log names the missing peers.",
+                "A member is running there, probably waiting for quorum; its log names the \
+                 missing peers.",
                 Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
             ),
             () => (
-                "If the members run elsewhere, pass --endpoints=URL,URL. If one should be running here, check its log.",
+                "If the members run elsewhere, pass --endpoints=URL,URL. If one should be \
+                 running here, check its log.",
                 Some(Step { on: None, command: "journalctl -u rusd -n 20".into() }),
             ),
         };
@@ -104,7 +125,8 @@ impl CheckContext<'_> {
         if !self.cluster.is_listed && up == 0 {
             return Vec::new();
         }
-        let is_at_risk = self.cluster.has_quorum && self.cluster.is_listed && up == needed && up < voters;
+        let is_at_risk =
+            self.cluster.has_quorum && self.cluster.is_listed && up == needed && up < voters;
         let down = self.cluster.members.iter().filter(|member| member.role == Role::Down);
         let finding = |member: &Member| {
             let at = member
@@ -114,7 +136,11 @@ impl CheckContext<'_> {
                 .map(|endpoint| format!(" at {endpoint}"))
                 .unwrap_or_default();
             let why = member.error.as_deref().unwrap_or_default();
-            let risk = if is_at_risk && member.is_voter { " One more voter failure loses quorum." } else { "" };
+            let risk = if is_at_risk && member.is_voter {
+                " One more voter failure loses quorum."
+            } else {
+                ""
+            };
             Finding {
                 name: "member_down",
                 members: vec![member.name.clone()],
@@ -131,18 +157,28 @@ impl CheckContext<'_> {
         let mut revisions: BTreeMap<u64, BTreeMap<i64, Vec<&Member>>> = BTreeMap::new();
         for member in self.reachable() {
             if let Some(hash) = member.hash {
-                hashes.entry((hash.revision, hash.compact_revision)).or_default().entry(hash.hash).or_default().push(member);
+                hashes
+                    .entry((hash.revision, hash.compact_revision))
+                    .or_default()
+                    .entry(hash.hash)
+                    .or_default()
+                    .push(member);
             }
-            if let (true, Some(applied), Some(revision)) = (member.is_still, member.raft_applied_index, member.revision) {
+            if let (true, Some(applied), Some(revision)) =
+                (member.is_still, member.raft_applied_index, member.revision)
+            {
                 revisions.entry(applied).or_default().entry(revision).or_default().push(member);
             }
         }
         let next = || vec![self.connection.ctl("endpoint hashkv --cluster")];
-        let groups = |groups: Vec<&Vec<&Member>>| groups.iter().map(|group| names(group).join(", ")).collect::<Vec<_>>().join(" | ");
+        let groups = |groups: Vec<&Vec<&Member>>| {
+            groups.iter().map(|group| names(group).join(", ")).collect::<Vec<_>>().join(" | ")
+        };
         let mut found = Vec::new();
         for ((revision, _), by_hash) in hashes.iter().filter(|(_, by_hash)| by_hash.len() > 1) {
             let text = format!(
-                "Data inconsistency: KV hashes differ at revision {revision}: {}. Stop writes, keep the data dirs, and replace the members in the minority.",
+                "Data inconsistency: KV hashes differ at revision {revision}: {}. Stop writes, \
+                 keep the data dirs, and replace the members in the minority.",
                 groups(by_hash.values().collect())
             );
             found.push(Finding {
@@ -152,9 +188,12 @@ impl CheckContext<'_> {
                 next: next(),
             });
         }
-        for (applied, by_revision) in revisions.iter().filter(|(_, by_revision)| by_revision.len() > 1) {
+        for (applied, by_revision) in
+            revisions.iter().filter(|(_, by_revision)| by_revision.len() > 1)
+        {
             let text = format!(
-                "Data inconsistency: revisions differ at applied index {applied}: {}. Replace the members in the minority.",
+                "Data inconsistency: revisions differ at applied index {applied}: {}. Replace \
+                 the members in the minority.",
                 groups(by_revision.values().collect())
             );
             found.push(Finding {
@@ -168,12 +207,15 @@ impl CheckContext<'_> {
     }
 
     fn lagging(&self) -> Vec<Finding> {
-        let lagging = self.reachable().filter_map(|member| Some((member, member.behind_entries.filter(|behind| *behind > 0)?)));
+        let lagging = self.reachable().filter_map(|member| {
+            Some((member, member.behind_entries.filter(|behind| *behind > 0)?))
+        });
         let finding = |(member, behind): (&Member, u64)| Finding {
             name: "member_lags",
             members: vec![member.name.clone()],
             text: format!(
-                "Member {} is lagging: {behind} entries behind after 1 s. Check its disk and network latency.",
+                "Member {} is lagging: {behind} entries behind after 1 s. Check its disk and \
+                 network latency.",
                 member.name
             ),
             next: vec![self.log_of(member)],
@@ -187,7 +229,8 @@ impl CheckContext<'_> {
             name: "member_unstarted",
             members: vec![member.name.clone()],
             text: format!(
-                "Unstarted member: {} was added but has never started. Start it there with --initial-cluster-state=existing, or remove it.",
+                "Unstarted member: {} was added but has never started. Start it there with \
+                 --initial-cluster-state=existing, or remove it.",
                 member.peer_urls.join(", ")
             ),
             next: vec![self.connection.ctl(&format!("member remove {}", member.id))],
@@ -197,16 +240,26 @@ impl CheckContext<'_> {
 
     fn versions(&self) -> Vec<Finding> {
         let mut versions: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        self.reachable().for_each(|member| versions.entry(member.own_version().unwrap_or_default()).or_default().push(member));
+        self.reachable().for_each(|member| {
+            versions.entry(member.own_version().unwrap_or_default()).or_default().push(member)
+        });
         versions.remove("");
         if versions.len() < 2 {
             return Vec::new();
         }
-        let each: Vec<String> = versions.iter().map(|(version, members)| format!("{version} on {}", names(members).join(", "))).collect();
+        let each: Vec<String> = versions
+            .iter()
+            .map(|(version, members)| format!("{version} on {}", names(members).join(", ")))
+            .collect();
         let is_downgraded = self.reachable().any(|member| member.is_downgraded);
-        let end = if is_downgraded { "A downgrade is in progress; finish or cancel it." } else { "Upgrade the older members." };
+        let end = if is_downgraded {
+            "A downgrade is in progress; finish or cancel it."
+        } else {
+            "Upgrade the older members."
+        };
         let text = format!("Version skew: {}. {end}", each.join("; "));
-        let next = if is_downgraded { "downgrade cancel" } else { "endpoint status --cluster -w table" };
+        let next =
+            if is_downgraded { "downgrade cancel" } else { "endpoint status --cluster -w table" };
         vec![Finding {
             name: "versions_differ",
             members: names(&self.reachable().collect::<Vec<_>>()),
@@ -217,12 +270,18 @@ impl CheckContext<'_> {
 
     /// Detects clock skew, with the median clock as the reference.
     fn clocks(&self) -> Vec<Finding> {
-        let mut clocks: Vec<(&Member, (f64, f64))> = self.reachable().filter_map(|member| Some((member, member.clock?))).collect();
+        let mut clocks: Vec<(&Member, (f64, f64))> =
+            self.reachable().filter_map(|member| Some((member, member.clock?))).collect();
         clocks.sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0));
         // With two clocks there is no median. Report the one that is ahead, since it expires leases
         // and certificates early.
-        let Some((right, (least, most))) = clocks.get(clocks.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
-        let is_skewed = |clock: (f64, f64)| clock.0 - most > MAX_CLOCK_SKEW_SECS || least - clock.1 > MAX_CLOCK_SKEW_SECS;
+        let Some((right, (least, most))) = clocks.get(clocks.len().saturating_sub(1) / 2).copied()
+        else {
+            return Vec::new();
+        };
+        let is_skewed = |clock: (f64, f64)| {
+            clock.0 - most > MAX_CLOCK_SKEW_SECS || least - clock.1 > MAX_CLOCK_SKEW_SECS
+        };
         let finding = |(member, clock): &(&Member, (f64, f64))| {
             let off = (f64::midpoint(clock.0, clock.1) - f64::midpoint(least, most)).round();
             let side = if off > 0.0 { "ahead of" } else { "behind" };
@@ -230,7 +289,8 @@ impl CheckContext<'_> {
                 name: "clocks_differ",
                 members: vec![member.name.clone()],
                 text: format!(
-                    "Clock skew: {} is {} s {side} {}. This affects the validity of certificates and signed tokens, and log timestamps.",
+                    "Clock skew: {} is {} s {side} {}. This affects the validity of \
+                     certificates and signed tokens, and log timestamps.",
                     member.name,
                     off.abs(),
                     right.name
@@ -242,7 +302,9 @@ impl CheckContext<'_> {
     }
 
     fn learners(&self) -> Vec<Finding> {
-        let ready = self.reachable().filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
+        let ready = self
+            .reachable()
+            .filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
         let finding = |member: &Member| Finding {
             name: "learner_ready",
             members: vec![member.name.clone()],
@@ -259,7 +321,11 @@ impl CheckContext<'_> {
         }
         let tolerance = match voters {
             2 => "Even number of voters: with 2, any failure loses quorum.".to_owned(),
-            _ => format!("Even number of voters: {voters} tolerate the loss of {}, the same as {}.", voters / 2 - 1, voters - 1),
+            _ => format!(
+                "Even number of voters: {voters} tolerate the loss of {}, the same as {}.",
+                voters / 2 - 1,
+                voters - 1
+            ),
         };
         let text = format!("{tolerance} Add or remove a member.");
         let next = vec![self.connection.rusd("add NAME --peer-urls=URL")];

@@ -1,11 +1,13 @@
 //! Probes one member: connectivity, the Status RPC, `/metrics`, certificate expiry and clock
 //! offset.
 
-use crate::client::{Client, DEADLINE_EXCEEDED, HttpResponse, EndpointConnector, client_of, http_get};
+use crate::client::{
+    Client, DEADLINE_EXCEEDED, EndpointConnector, HttpResponse, client_of, http_get,
+};
 use crate::exit::{Exit, Outcome};
 use crate::log;
 use crate::pb::StatusResponse;
-use crate::settings::{TlsSettings, Settings};
+use crate::settings::{Settings, TlsSettings};
 use futures::future::{join, join_all, select_ok};
 use rusd_transport::{Stream, port_is_open};
 use std::io;
@@ -55,8 +57,16 @@ pub struct Unreachable {
 impl Inspector {
     /// Loads the TLS files named by the flags.
     pub fn new(settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
-        let insecure = EndpointConnector::new(&TlsSettings { skips_verification: true, ..settings.secure.clone() })?;
-        Ok(Self { connector: EndpointConnector::new(&settings.secure)?, insecure, settings, timeout_per_member })
+        let insecure = EndpointConnector::new(&TlsSettings {
+            skips_verification: true,
+            ..settings.secure.clone()
+        })?;
+        Ok(Self {
+            connector: EndpointConnector::new(&settings.secure)?,
+            insecure,
+            settings,
+            timeout_per_member,
+        })
     }
 
     /// Normalizes an endpoint to a URL, for comparison.
@@ -69,13 +79,17 @@ impl Inspector {
         if urls.is_empty() {
             return Err(Unreachable { why: "no client URL".into(), ..Unreachable::default() });
         }
-        let (endpoint, mut stream) = select_ok(urls.iter().map(|url| Box::pin(self.dial(url)))).await?.0;
-        let certificate_ends = stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
+        let (endpoint, mut stream) =
+            select_ok(urls.iter().map(|url| Box::pin(self.dial(url)))).await?.0;
+        let certificate_ends =
+            stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
         let reading = async {
-            let (sent, page) = (now(), timeout(self.timeout_per_member, http_get(&mut stream, "/metrics")).await);
+            let (sent, page) =
+                (now(), timeout(self.timeout_per_member, http_get(&mut stream, "/metrics")).await);
             (page.ok(), (sent, now()))
         };
-        let ((page, (sent, got)), (client, status)) = join(reading, self.fetch_status(&endpoint)).await;
+        let ((page, (sent, got)), (client, status)) =
+            join(reading, self.fetch_status(&endpoint)).await;
         let date = page.as_ref().and_then(|page| page.as_ref().ok()?.date_secs);
         let clock = date.map(|date| (date as f64 - got, date as f64 + DATE_LAG_SECS - sent));
         // A rejected or missing client certificate shows up only on the first read.
@@ -84,7 +98,11 @@ impl Inspector {
         let page = page.and_then(Result::ok).unwrap_or_default();
         match status {
             Err(why) if page.text.is_empty() => {
-                let why = if hangs { self.no_response_message() } else { self.explain(&endpoint, read_error.unwrap_or(why)).await };
+                let why = if hangs {
+                    self.no_response_message()
+                } else {
+                    self.explain(&endpoint, read_error.unwrap_or(why)).await
+                };
                 Err(Unreachable { endpoint, why, certificate_ends })
             }
             status => Ok(ProbeResult { endpoint, client, status, page, certificate_ends, clock }),
@@ -95,7 +113,12 @@ impl Inspector {
     async fn explain(&self, endpoint: &str, why: String) -> String {
         let url = self.connector.url(endpoint);
         let https_url = url.replacen("http://", "https://", 1);
-        if https_url != url && matches!(timeout(self.timeout_per_member, self.insecure.dial_http(&https_url)).await, Ok(Ok(_))) {
+        if https_url != url
+            && matches!(
+                timeout(self.timeout_per_member, self.insecure.dial_http(&https_url)).await,
+                Ok(Ok(_))
+            )
+        {
             return format!("the server uses TLS, so its URL is {https_url}");
         }
         if why.contains(DEADLINE_EXCEEDED) { self.no_response_message() } else { why }
@@ -107,28 +130,43 @@ impl Inspector {
 
     /// Connects to an endpoint.
     pub async fn dial(&self, endpoint: &str) -> Result<(String, Stream), Unreachable> {
-        let silent = |why| Unreachable { endpoint: endpoint.to_owned(), why, certificate_ends: None };
+        let silent =
+            |why| Unreachable { endpoint: endpoint.to_owned(), why, certificate_ends: None };
         match timeout(self.timeout_per_member, self.connector.dial_http(endpoint)).await {
             Ok(Ok(stream)) => Ok((endpoint.to_owned(), stream)),
             Ok(Err(error)) if error.raw_os_error().is_some() => Err(silent(without_errno(&error))),
             // The certificate may be at fault: fetch it to see whether it has expired.
             Ok(Err(error)) => {
-                let shown = timeout(PROBE_TIMEOUT, self.insecure.dial_http(endpoint)).await.ok().and_then(Result::ok);
-                let certificate_ends = shown.and_then(|stream| Some(stream.remote().certificate.as_ref()?.valid_secs.1));
+                let shown = timeout(PROBE_TIMEOUT, self.insecure.dial_http(endpoint))
+                    .await
+                    .ok()
+                    .and_then(Result::ok);
+                let certificate_ends = shown
+                    .and_then(|stream| Some(stream.remote().certificate.as_ref()?.valid_secs.1));
                 Err(Unreachable { certificate_ends, ..silent(without_errno(&error)) })
             }
-            Err(_) if port_is_open(&[self.connector.url(endpoint)], PROBE_TIMEOUT).await => Err(silent(self.no_response_message())),
-            Err(_) => Err(silent(format!("connection timed out after {:?}: no route, or a firewall", self.timeout_per_member))),
+            Err(_) if port_is_open(&[self.connector.url(endpoint)], PROBE_TIMEOUT).await => {
+                Err(silent(self.no_response_message()))
+            }
+            Err(_) => Err(silent(format!(
+                "connection timed out after {:?}: no route, or a firewall",
+                self.timeout_per_member
+            ))),
         }
     }
 
-    async fn fetch_status(&self, endpoint: &str) -> (Option<Client>, Result<StatusResponse, String>) {
+    async fn fetch_status(
+        &self,
+        endpoint: &str,
+    ) -> (Option<Client>, Result<StatusResponse, String>) {
         let request = async {
             let client = self.client(endpoint).await?;
             match client.status(Some(Instant::now() + self.timeout_per_member)).await {
                 Ok(status) => Ok((client, status)),
                 // The text names what the RPC was waiting for.
-                Err(failure) => Err(if failure.is_timeout { failure.text } else { failure.to_string() }),
+                Err(failure) => {
+                    Err(if failure.is_timeout { failure.text } else { failure.to_string() })
+                }
             }
         };
         match timeout(self.timeout_per_member, request).await {
@@ -140,9 +178,11 @@ impl Inspector {
 
     /// Connects to an endpoint and authenticates.
     pub async fn client(&self, endpoint: &str) -> Result<Client, String> {
-        client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| match exit {
-            Exit::Error(_, why) | Exit::Usage(why) => why,
-            Exit::Reported(_) => DEADLINE_EXCEEDED.into(),
+        client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| {
+            match exit {
+                Exit::Error(_, why) | Exit::Usage(why) => why,
+                Exit::Reported(_) => DEADLINE_EXCEEDED.into(),
+            }
         })
     }
 
@@ -150,7 +190,8 @@ impl Inspector {
     /// reachable from here.
     pub async fn inspect_others(&self, urls: &[String]) -> Vec<ProbeResult> {
         let known: Vec<String> = urls.iter().map(|url| self.url(url)).collect();
-        let others = self.settings.endpoints.iter().filter(|endpoint| !known.contains(&self.url(endpoint)));
+        let others =
+            self.settings.endpoints.iter().filter(|endpoint| !known.contains(&self.url(endpoint)));
         let inspected = others.map(|endpoint| self.inspect(std::slice::from_ref(endpoint)));
         join_all(inspected).await.into_iter().filter_map(Result::ok).collect()
     }
@@ -163,7 +204,12 @@ impl Inspector {
 impl ProbeResult {
     /// The member ID that it reports.
     pub fn id(&self) -> Option<u64> {
-        let reported = self.status.as_ref().ok().and_then(|status| status.header).map(|header| header.member_id);
+        let reported = self
+            .status
+            .as_ref()
+            .ok()
+            .and_then(|status| status.header)
+            .map(|header| header.member_id);
         reported.or_else(|| u64::from_str_radix(self.page.label("etcd_server_id")?, 16).ok())
     }
 }

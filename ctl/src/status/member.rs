@@ -123,7 +123,11 @@ impl Member {
         self.rusd_version.as_deref().or(self.version.as_deref())
     }
 
-    pub fn new(listed: &pb::Member, seen: &Result<ProbeResult, Unreachable>, recheck: Recheck) -> Self {
+    pub fn new(
+        listed: &pb::Member,
+        seen: &Result<ProbeResult, Unreachable>,
+        recheck: Recheck,
+    ) -> Self {
         let mut member = Self {
             name: listed.name.clone(),
             id: format!("{:x}", listed.id),
@@ -137,13 +141,19 @@ impl Member {
             Err(unreachable) => {
                 let is_unstarted = listed.name.is_empty() && listed.client_ur_ls.is_empty();
                 member.role = if is_unstarted { Role::Unstarted } else { Role::Down };
-                member.error = Some(if is_unstarted { "added but never started".into() } else { unreachable.why.clone() });
+                member.error = Some(if is_unstarted {
+                    "added but never started".into()
+                } else {
+                    unreachable.why.clone()
+                });
                 member.certificate_ends = unreachable.certificate_ends;
-                member.endpoint = Some(unreachable.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
+                member.endpoint =
+                    Some(unreachable.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
             }
         }
         if member.name.is_empty() {
-            let unnamed = member.endpoint.iter().chain(&member.client_urls).chain(&member.peer_urls).next();
+            let unnamed =
+                member.endpoint.iter().chain(&member.client_urls).chain(&member.peer_urls).next();
             member.name = unnamed.cloned().unwrap_or_else(|| member.id.clone());
         }
         member
@@ -155,11 +165,14 @@ impl Member {
 
     fn read(&mut self, seen: &ProbeResult, recheck: Recheck) {
         let page = &seen.page;
-        let size = |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
+        let size =
+            |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
         let is = |name: &str| page.metric(name) == Some(1.0);
         match seen.id().map(|id| format!("{id:x}")) {
             Some(id) if self.id == UNKNOWN_ID => self.id = id,
-            Some(id) if self.id != id => self.complaints.push(format!("its client URL points to another member, {id}")),
+            Some(id) if self.id != id => {
+                self.complaints.push(format!("its client URL points to another member, {id}"))
+            }
             _ => {}
         }
         self.endpoint = Some(seen.endpoint.clone());
@@ -171,10 +184,12 @@ impl Member {
             () => Role::Follower,
         };
         self.has_leader = is("etcd_server_has_leader");
-        self.connected = page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
+        self.connected =
+            page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
         self.version = page.label("etcd_server_version").map(str::to_owned);
         self.rusd_version = page.label("rusd_server_version").map(str::to_owned);
-        self.revision = page.metric("etcd_debugging_mvcc_current_revision").map(|revision| revision as i64);
+        self.revision =
+            page.metric("etcd_debugging_mvcc_current_revision").map(|revision| revision as i64);
         self.db_size_bytes = size("etcd_mvcc_db_total_size_in_bytes");
         self.db_size_in_use_bytes = size("etcd_mvcc_db_total_size_in_use_in_bytes");
         self.quota_bytes = size("etcd_server_quota_backend_bytes").filter(|bytes| *bytes > 0);
@@ -183,10 +198,12 @@ impl Member {
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.certificate_ends = seen.certificate_ends;
         let left = page.metric("rusd_certificate_expiry_seconds{side=\"peer\"}");
-        self.peer_certificate_ends = left.map(|left| Utc::now().timestamp().saturating_add(left as i64));
+        self.peer_certificate_ends =
+            left.map(|left| Utc::now().timestamp().saturating_add(left as i64));
         self.clock = seen.clock;
         // `Date` has whole seconds, so report 0 if that is within the bounds.
-        self.clock_offset_secs = seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
+        self.clock_offset_secs =
+            seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
         match &seen.status {
             Ok(status) => self.read_status(status, recheck),
             // Authentication needs a leader.
@@ -198,7 +215,9 @@ impl Member {
     /// The Status RPC overrides the metrics, which may be a few seconds stale.
     fn read_status(&mut self, status: &StatusResponse, recheck: Recheck) {
         let latest = recheck.status.as_ref().unwrap_or(status);
-        let of = |status: &StatusResponse| (status.header.map_or(0, |header| header.revision), status.raft_applied_index);
+        let of = |status: &StatusResponse| {
+            (status.header.map_or(0, |header| header.revision), status.raft_applied_index)
+        };
         let size = |size: i64| u64::try_from(size).ok().filter(|size| *size > 0);
         let member = latest.header.map_or(0, |header| header.member_id);
         self.is_still = recheck.status.is_some() && of(latest) == of(status);
@@ -219,7 +238,11 @@ impl Member {
         self.quota_bytes = size(latest.db_size_quota).or(self.quota_bytes);
         self.is_downgraded = latest.downgrade_info.as_ref().is_some_and(|info| info.enabled);
         let hash = recheck.hash;
-        self.hash = hash.map(|found| Hash { hash: found.hash, revision: found.hash_revision, compact_revision: found.compact_revision });
+        self.hash = hash.map(|found| Hash {
+            hash: found.hash,
+            revision: found.hash_revision,
+            compact_revision: found.compact_revision,
+        });
         for error in &latest.errors {
             match alarm(error) {
                 Some(alarm) => self.alarms.push(alarm),

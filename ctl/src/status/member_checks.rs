@@ -2,7 +2,7 @@
 //! fragmentation.
 
 use super::member::Member;
-use super::report::{Finding, CheckContext, Step, names};
+use super::report::{CheckContext, Finding, Step, names};
 use crate::print::iec_bytes;
 
 /// Quota usage at which a finding is reported.
@@ -27,25 +27,41 @@ pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
             alarms.push(alarm);
         }
     }
-    let of = |alarm: &super::member::Alarm| scene.cluster.members.iter().find(|member| member.id == alarm.member_id);
+    let of = |alarm: &super::member::Alarm| {
+        scene.cluster.members.iter().find(|member| member.id == alarm.member_id)
+    };
     let mut found: Vec<Finding> = Vec::new();
     for alarm in alarms {
         let member = of(alarm);
         let name = member.map_or("unknown member", |member| &member.name);
         let members: Vec<&Member> = member.into_iter().collect();
         let (kind, text, next) = match &alarm.name[..] {
-            "NOSPACE" => {
-                ("alarm_nospace", format!("NOSPACE alarm on {name}: the cluster rejects writes. {}", nospace_remedy(member)), free_space(scene, true))
-            }
+            "NOSPACE" => (
+                "alarm_nospace",
+                format!(
+                    "NOSPACE alarm on {name}: the cluster rejects writes. {}",
+                    nospace_remedy(member)
+                ),
+                free_space(scene, true),
+            ),
             "CORRUPT" => (
                 "alarm_corrupt",
                 format!(
-                    "CORRUPT alarm: data on {} is inconsistent with the other members, so writes are rejected. Find the corrupt member, keep its data dir, replace it, and disarm the alarm.",
+                    "CORRUPT alarm: data on {} is inconsistent with the other members, so \
+                     writes are rejected. Find the corrupt member, keep its data dir, replace \
+                     it, and disarm the alarm.",
                     member.map_or("some member", |member| &member.name)
                 ),
-                vec![scene.connection.ctl("endpoint hashkv --cluster"), scene.connection.ctl("alarm disarm")],
+                vec![
+                    scene.connection.ctl("endpoint hashkv --cluster"),
+                    scene.connection.ctl("alarm disarm"),
+                ],
             ),
-            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.connection.ctl("alarm list")]),
+            other => (
+                "alarm",
+                format!("{other} alarm on {name}."),
+                vec![scene.connection.ctl("alarm list")],
+            ),
         };
         found.push(Finding { name: kind, members: names(&members), text, next });
     }
@@ -58,10 +74,18 @@ fn nospace_remedy(member: Option<&Member>) -> String {
     let disk = member.and_then(|member| Some((member.disk_free_bytes?, member.disk_low_bytes?)));
     match (quota, disk) {
         (_, Some((free, low))) if free < low => {
-            format!("Its disk has {} free. Free disk space, then disarm the alarm.", iec_bytes(free))
+            format!(
+                "Its disk has {} free. Free disk space, then disarm the alarm.",
+                iec_bytes(free)
+            )
         }
         (Some((size, quota)), _) => {
-            format!("Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; current keys are kept.", iec_bytes(size), iec_bytes(quota))
+            format!(
+                "Its database uses {} of a {} quota. Compact, defragment and disarm the alarm; \
+                 current keys are kept.",
+                iec_bytes(size),
+                iec_bytes(quota)
+            )
         }
         _ => "Compact, defragment and disarm the alarm; current keys are kept.".to_owned(),
     }
@@ -71,7 +95,10 @@ fn nospace_remedy(member: Option<&Member>) -> String {
 fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
     let revision = scene.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
     let all: Vec<&Member> = scene.reachable().collect();
-    let mut steps = vec![scene.connection.ctl(&format!("compaction {revision}")), scene.connection.ctl_at(&all, "defrag")];
+    let mut steps = vec![
+        scene.connection.ctl(&format!("compaction {revision}")),
+        scene.connection.ctl_at(&all, "defrag"),
+    ];
     steps.extend(is_alarmed.then(|| scene.connection.ctl("alarm disarm")));
     steps
 }
@@ -79,14 +106,17 @@ fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
 /// Warns about quota and disk usage before an alarm is raised.
 pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    let alarmed = |member: &Member| member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id);
+    let alarmed = |member: &Member| {
+        member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id)
+    };
     for member in scene.reachable().filter(|member| !alarmed(member)) {
         if let (Some(size), Some(quota)) = (member.db_size_bytes, member.quota_bytes)
             && let Some(percent) = (u128::from(size) * 100).checked_div(u128::from(quota))
             && percent >= u128::from(QUOTA_WARN_PERCENT)
         {
             let text = format!(
-                "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
+                "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it \
+                 is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
                 member.name,
                 iec_bytes(quota)
             );
@@ -95,8 +125,18 @@ pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
         {
-            let text = format!("Low disk space on {}: {} free. Writes are rejected below {}.", member.name, iec_bytes(free), iec_bytes(low));
-            found.push(finding("disk", member, text, vec![Step { on: Some(member.name.clone()), command: "df -h".into() }]));
+            let text = format!(
+                "Low disk space on {}: {} free. Writes are rejected below {}.",
+                member.name,
+                iec_bytes(free),
+                iec_bytes(low)
+            );
+            found.push(finding(
+                "disk",
+                member,
+                text,
+                vec![Step { on: Some(member.name.clone()), command: "df -h".into() }],
+            ));
         }
     }
     found
@@ -112,7 +152,10 @@ pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
             }
             (client, peer) => {
                 let client = client.map(|expiry| ("client", "--cert-file", expiry));
-                client.into_iter().chain(peer.map(|expiry| ("peer", "--peer-cert-file", expiry))).collect()
+                client
+                    .into_iter()
+                    .chain(peer.map(|expiry| ("peer", "--peer-cert-file", expiry)))
+                    .collect()
             }
         };
         for (audience, flag, expiry) in sides {
@@ -120,13 +163,23 @@ pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
             if left >= CERT_WARN_DAYS * DAY_SECS {
                 continue;
             }
-            let when = if left < 0 { format!("expired {} ago", days(-left)) } else { format!("expires in {}", days(left)) };
+            let when = if left < 0 {
+                format!("expired {} ago", days(-left))
+            } else {
+                format!("expires in {}", days(left))
+            };
             let text = format!(
-                "The {audience} certificate of {} {when}. Replace the file given by {flag}; no restart is needed.",
+                "The {audience} certificate of {} {when}. Replace the file given by {flag}; no \
+                 restart is needed.",
                 member.name
             );
             let command = "openssl x509 -noout -subject -enddate -in FILE".into();
-            found.push(finding("certificate", member, text, vec![Step { on: Some(member.name.clone()), command }]));
+            found.push(finding(
+                "certificate",
+                member,
+                text,
+                vec![Step { on: Some(member.name.clone()), command }],
+            ));
         }
     }
     found
@@ -144,18 +197,29 @@ pub fn days(secs: i64) -> String {
 /// Reports errors from members that no other check covers.
 pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
-        let each = member.complaints.iter().map(|complaint| format!("Error on {}: {complaint}.", member.name));
-        each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)])).collect::<Vec<_>>()
+        let each = member
+            .complaints
+            .iter()
+            .map(|complaint| format!("Error on {}: {complaint}.", member.name));
+        each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)]))
+            .collect::<Vec<_>>()
     };
     scene.reachable().flat_map(of).collect()
 }
 
 /// Reports databases that are mostly free space.
 pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
-    let sizes = scene.reachable().filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
+    let sizes = scene
+        .reachable()
+        .filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let fragmented = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {
-        format!("Fragmented database on {name}: {} allocated, {} in use. Defragment it to release the rest.", iec_bytes(size), iec_bytes(used))
+        format!(
+            "Fragmented database on {name}: {} allocated, {} in use. Defragment it to release \
+             the rest.",
+            iec_bytes(size),
+            iec_bytes(used)
+        )
     };
     fragmented
         .map(|(member, size, used)| {

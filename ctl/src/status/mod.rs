@@ -11,18 +11,18 @@
 //! Accepts etcdctl's flags and environment variables. Exits with 0 if healthy, 1 if something needs
 //! attention, and another code on a usage or authentication error.
 
-mod member_checks;
 mod cluster;
 mod findings;
 mod inspector;
 mod member;
+mod member_checks;
 mod report;
 mod show;
 #[cfg(test)]
 mod tests;
 
+use crate::args::{self, Arg, Command, CommandPath, DEFAULT_COMMAND, FlagKind, text};
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::args::{self, DEFAULT_COMMAND, Command, FlagKind, CommandPath, Arg, text};
 use crate::print::{Format, json, stdout};
 use crate::tree::GLOBAL;
 use crate::{Invocation, execute};
@@ -30,7 +30,7 @@ pub(crate) use cluster::Cluster;
 pub(crate) use inspector::Inspector;
 pub(crate) use member::{Member, Role};
 pub(crate) use report::ConnectionArgs;
-use report::{Finding, CheckContext};
+use report::{CheckContext, Finding};
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -42,8 +42,16 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Exit code for a usage error, as in rusd's other commands.
 const USAGE_ERROR: u8 = 2;
 /// Connection flags that can be repeated in suggested commands without leaking a secret.
-const CONNECTION_FLAGS: [&str; 8] =
-    ["cacert", "cert", "key", "discovery-srv", "discovery-srv-name", "insecure-skip-tls-verify", "insecure-transport", "user"];
+const CONNECTION_FLAGS: [&str; 8] = [
+    "cacert",
+    "cert",
+    "key",
+    "discovery-srv",
+    "discovery-srv-name",
+    "insecure-skip-tls-verify",
+    "insecure-transport",
+    "user",
+];
 
 /// The `status` command.
 const COMMAND: Command = Command {
@@ -57,17 +65,24 @@ const COMMAND: Command = Command {
 };
 
 /// The root command, which carries etcdctl's global flags.
-static PROGRAM: Command = Command { usage: "rusd", persistent_flags: GLOBAL, subcommands: &[COMMAND], ..DEFAULT_COMMAND };
+static PROGRAM: Command =
+    Command { usage: "rusd", persistent_flags: GLOBAL, subcommands: &[COMMAND], ..DEFAULT_COMMAND };
 
 /// Runs `rusd status`. `arguments` are those after the command name.
-pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
+pub fn main(
+    arguments: impl Iterator<Item = OsString>,
+    environment: impl Iterator<Item = (OsString, OsString)>,
+) -> ExitCode {
     let path = path();
     let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
     let mut flags = path.flags();
     let args = match flags.parse(&raw_args) {
         Ok(args) => args,
         Err(message) => {
-            crate::print::stderr_line(format_args!("Error: {}. See `rusd status --help`.", crate::native::with_duration_hint(&message)));
+            crate::print::stderr_line(format_args!(
+                "Error: {}. See `rusd status --help`.",
+                crate::native::with_duration_hint(&message)
+            ));
             return ExitCode::from(USAGE_ERROR);
         }
     };
@@ -75,7 +90,8 @@ pub fn main(arguments: impl Iterator<Item = OsString>, environment: impl Iterato
         stdout(help().as_bytes());
         return ExitCode::SUCCESS;
     }
-    let environment = environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
+    let environment =
+        environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
     execute(Invocation { path, flags, args, raw_args, environment }, |call| Box::pin(status(call)))
 }
 
@@ -94,7 +110,10 @@ pub fn help() -> String {
 
 /// Lists the flags for shell completion: long name, short name, whether it takes a value, and help.
 pub fn flags() -> impl Iterator<Item = (&'static str, Option<char>, bool, &'static str)> {
-    PROGRAM.persistent_flags.iter().map(|flag| (flag.name, flag.shorthand, flag.kind != FlagKind::Bool, flag.help))
+    PROGRAM
+        .persistent_flags
+        .iter()
+        .map(|flag| (flag.name, flag.shorthand, flag.kind != FlagKind::Bool, flag.help))
 }
 
 /// The output of `-w json`.
@@ -109,7 +128,13 @@ struct StatusReport<'a> {
 
 async fn status(mut call: Invocation) -> Outcome {
     if let Some(word) = call.args.first() {
-        return fail(USAGE_ERROR, format!("status takes no arguments; to choose an endpoint, use --endpoints={}", text(word)));
+        return fail(
+            USAGE_ERROR,
+            format!(
+                "status takes no arguments; to choose an endpoint, use --endpoints={}",
+                text(word)
+            ),
+        );
     }
     let connection = connection_args(&call);
     let settings = call.settings().await?;
@@ -117,7 +142,8 @@ async fn status(mut call: Invocation) -> Outcome {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return fail(USAGE_ERROR, "unsupported output format: status prints text, or -w json");
     }
-    let probe_timeout = if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
+    let probe_timeout =
+        if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
     let cluster = Cluster::inspect(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
     let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
@@ -146,9 +172,16 @@ pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
         "user" => flags.text(name).split(':').next().unwrap_or_default().to_owned(),
         _ => flags.shown(name),
     };
-    let others = CONNECTION_FLAGS.iter().filter(|name| flags.is_set(name)).map(|name| format!(" --{name}={}", shell_quote(&value(name))));
+    let others = CONNECTION_FLAGS
+        .iter()
+        .filter(|name| flags.is_set(name))
+        .map(|name| format!(" --{name}={}", shell_quote(&value(name))));
     ConnectionArgs {
-        endpoints: if flags.is_set("endpoints") { format!(" --endpoints={}", shell_quote(&endpoints)) } else { String::new() },
+        endpoints: if flags.is_set("endpoints") {
+            format!(" --endpoints={}", shell_quote(&endpoints))
+        } else {
+            String::new()
+        },
         others: others.collect(),
         has_variable: !call.variable("ETCDCTL_ENDPOINTS").is_empty(),
     }
@@ -157,7 +190,11 @@ pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
 /// Quotes an argument for a POSIX shell.
 fn shell_quote(word: &str) -> String {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:,@%+=".contains(char);
-    if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    if word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
 }
 
 const DETAILS: &str = r"Lists the members, probes each at its client URLs, and prints a line for each:

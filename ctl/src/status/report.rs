@@ -51,7 +51,8 @@ impl ConnectionArgs {
 
     /// An etcdctl command for these members only, at the URLs where they responded.
     pub fn ctl_at(&self, members: &[&Member], args: &str) -> Step {
-        let urls: Vec<&str> = members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
+        let urls: Vec<&str> =
+            members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
         let urls = shell_quote(&urls.join(","));
         // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
@@ -76,7 +77,8 @@ impl CheckContext<'_> {
 
     /// The command that shows the tail of a member's log under systemd.
     pub fn log_of(&self, member: &Member) -> Step {
-        let programs: BTreeSet<&str> = self.reachable().filter_map(|member| member.program).collect();
+        let programs: BTreeSet<&str> =
+            self.reachable().filter_map(|member| member.program).collect();
         let program = member.program.or_else(|| programs.first().copied()).unwrap_or("rusd");
         Step { on: Some(member.name.clone()), command: format!("journalctl -u {program} -n 20") }
     }

@@ -1,9 +1,9 @@
 //! Text output: a table of members, then findings and suggested commands. Everything except
 //! commands fits in 80 columns.
 
-use super::member_checks::days;
 use super::cluster::Cluster;
 use super::member::{Member, Role};
+use super::member_checks::days;
 use super::report::Finding;
 use crate::print::{OutputBuffer, iec_bytes};
 use rustix::termios::tcgetwinsize;
@@ -19,7 +19,11 @@ const UNKNOWN: &str = "-";
 /// The terminal width, or 80 if it is narrower or stdout is not a terminal.
 pub fn width() -> usize {
     let stdout = std::io::stdout();
-    let columns = if stdout.is_terminal() { tcgetwinsize(&stdout).map_or(0, |size| size.ws_col.into()) } else { 0 };
+    let columns = if stdout.is_terminal() {
+        tcgetwinsize(&stdout).map_or(0, |size| size.ws_col.into())
+    } else {
+        0
+    };
     columns.max(WIDTH)
 }
 
@@ -33,7 +37,8 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         text.line("");
         wrapped(&mut text, &finding.text, width);
         for step in &finding.next {
-            let on = step.on.as_ref().map(|on| format!("on {}: ", sanitize(on))).unwrap_or_default();
+            let on =
+                step.on.as_ref().map(|on| format!("on {}: ", sanitize(on))).unwrap_or_default();
             text.line(format!("    {on}{}", sanitize(&step.command)));
         }
     }
@@ -45,15 +50,21 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
 }
 
 fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usize) {
-    let rows: Vec<(&Member, [String; 8])> = members.iter().map(|member| (member, cells(member, now_secs))).collect();
+    let rows: Vec<(&Member, [String; 8])> =
+        members.iter().map(|member| (member, cells(member, now_secs))).collect();
     let mut widths = HEADER.map(str::len);
     for (member, row) in &rows {
         // Unreachable members have an error message instead of values.
         let counted = if member.is_reachable() { HEADER.len() } else { 2 };
-        widths.iter_mut().zip(row).take(counted).for_each(|(width, cell)| *width = cell.chars().count().max(*width));
+        widths
+            .iter_mut()
+            .zip(row)
+            .take(counted)
+            .for_each(|(width, cell)| *width = cell.chars().count().max(*width));
     }
     // An alarm in the last column may overflow.
-    let others: usize = widths[1..7].iter().sum::<usize>() + HEADER[7].len() + 2 * (HEADER.len() - 1);
+    let others: usize =
+        widths[1..7].iter().sum::<usize>() + HEADER[7].len() + 2 * (HEADER.len() - 1);
     widths[0] = widths[0].min(width.saturating_sub(others).max(MIN_NAME_WIDTH));
     let head = HEADER.iter().zip(widths).map(|(name, width)| format!("{name:width$}"));
     text.line(head.collect::<Vec<_>>().join("  ").trim_end());
@@ -61,12 +72,22 @@ fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usiz
         if member.is_reachable() {
             // The last column needs no padding or truncation.
             let last = std::mem::take(&mut row[7]);
-            let padded = row.iter().zip(widths).take(7).map(|(cell, width)| format!("{:width$}", truncate(cell, width)));
+            let padded = row
+                .iter()
+                .zip(widths)
+                .take(7)
+                .map(|(cell, width)| format!("{:width$}", truncate(cell, width)));
             text.line(format!("{}  {last}", padded.collect::<Vec<_>>().join("  ")));
         } else {
             let left = width.saturating_sub(widths[0] + widths[1] + 4);
             let why = truncate(&sanitize(member.error.as_deref().unwrap_or_default()), left);
-            text.line(format!("{:name$}  {:role$}  {why}", truncate(&row[0], widths[0]), row[1], name = widths[0], role = widths[1]));
+            text.line(format!(
+                "{:name$}  {:role$}  {why}",
+                truncate(&row[0], widths[0]),
+                row[1],
+                name = widths[0],
+                role = widths[1]
+            ));
         }
     }
 }
@@ -74,11 +95,17 @@ fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usiz
 fn cells(member: &Member, now_secs: i64) -> [String; 8] {
     let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
     let percent = |size: u64, quota: u64| (u128::from(size) * 100).checked_div(u128::from(quota));
-    let share = member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
+    let share =
+        member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
     let share = share.map(|share| format!(" {share}%")).unwrap_or_default();
-    let first_expiry = member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
-    let certificate = first_expiry.map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
-    let own = member.alarms.iter().filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
+    let first_expiry =
+        member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
+    let certificate = first_expiry
+        .map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
+    let own = member
+        .alarms
+        .iter()
+        .filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| sanitize(&alarm.name)).collect();
     let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };
     [

@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use super::member::{Alarm, Hash, Member, Role};
-use super::report::{Finding, CheckContext, ConnectionArgs};
+use super::report::{CheckContext, ConnectionArgs, Finding};
 use super::show;
 
 const NOW: i64 = 1_800_000_000;
@@ -32,12 +32,16 @@ fn member(name: &str, role: Role) -> Member {
 }
 
 fn three() -> Cluster {
-    let members = vec![member("a", Role::Leader), member("b", Role::Follower), member("c", Role::Follower)];
+    let members =
+        vec![member("a", Role::Leader), member("b", Role::Follower), member("c", Role::Follower)];
     Cluster { members, has_quorum: true, is_listed: true, notes: Vec::new() }
 }
 
 fn findings(cluster: &Cluster) -> Vec<Finding> {
-    let typed = ConnectionArgs { endpoints: " --endpoints=http://a:2379".into(), ..ConnectionArgs::default() };
+    let typed = ConnectionArgs {
+        endpoints: " --endpoints=http://a:2379".into(),
+        ..ConnectionArgs::default()
+    };
     CheckContext { cluster, connection: &typed, now_secs: NOW }.findings()
 }
 
@@ -45,7 +49,10 @@ fn findings(cluster: &Cluster) -> Vec<Finding> {
 fn found(change: impl Fn(&mut Cluster)) -> Vec<(&'static str, String)> {
     let mut cluster = three();
     change(&mut cluster);
-    findings(&cluster).into_iter().map(|finding| (finding.name, finding.members.join(","))).collect()
+    findings(&cluster)
+        .into_iter()
+        .map(|finding| (finding.name, finding.members.join(",")))
+        .collect()
 }
 
 #[test]
@@ -60,20 +67,33 @@ fn each_fault_has_a_named_finding() {
     type Change<'a> = &'a dyn Fn(&mut Cluster);
     let cases: [(&str, &str, Change<'_>); 21] = [
         ("member_lags", "b", &|cluster| cluster.members[1].behind_entries = Some(3)),
-        ("histories_differ", "a,b,c", &|cluster| cluster.members[2].hash = Some(Hash { hash: 2, revision: 7, compact_revision: -1 })),
+        ("histories_differ", "a,b,c", &|cluster| {
+            cluster.members[2].hash = Some(Hash { hash: 2, revision: 7, compact_revision: -1 })
+        }),
         ("revisions_differ", "c,a,b", &|cluster| cluster.members[2].revision = Some(6)),
-        ("alarm_nospace", "b", &|cluster| cluster.members.iter_mut().for_each(|member| member.alarms = vec![alarm("NOSPACE", "b1")])),
+        ("alarm_nospace", "b", &|cluster| {
+            cluster
+                .members
+                .iter_mut()
+                .for_each(|member| member.alarms = vec![alarm("NOSPACE", "b1")])
+        }),
         ("alarm_corrupt", "", &|cluster| cluster.members[0].alarms = vec![alarm("CORRUPT", "")]),
         ("alarm", "a", &|cluster| cluster.members[0].alarms = vec![alarm("NEW", "a1")]),
         ("quota", "a", &|cluster| {
             let size = Some((2 << 30) * 8 / 10 + 1);
-            (cluster.members[0].db_size_bytes, cluster.members[0].db_size_in_use_bytes) = (size, size);
+            (cluster.members[0].db_size_bytes, cluster.members[0].db_size_in_use_bytes) =
+                (size, size);
         }),
-        ("disk", "c", &|cluster| (cluster.members[2].disk_free_bytes, cluster.members[2].disk_low_bytes) = (Some(150), Some(100))),
+        ("disk", "c", &|cluster| {
+            (cluster.members[2].disk_free_bytes, cluster.members[2].disk_low_bytes) =
+                (Some(150), Some(100))
+        }),
         ("certificate", "b", &|cluster| cluster.members[1].certificate_ends = Some(NOW + 29 * DAY)),
         ("certificate", "b", &|cluster| cluster.members[1].peer_certificate_ends = Some(NOW - DAY)),
         ("complaint", "b", &|cluster| cluster.members[1].complaints = vec!["x".into()]),
-        ("versions_differ", "a,b,c", &|cluster| cluster.members[2].rusd_version = Some("0.2.0".into())),
+        ("versions_differ", "a,b,c", &|cluster| {
+            cluster.members[2].rusd_version = Some("0.2.0".into())
+        }),
         ("versions_differ", "a,b,c", &|cluster| cluster.members[1].version = Some("3.6.4".into())),
         ("clocks_differ", "b", &|cluster| cluster.members[1].clock = Some((60.0, 62.0))),
         ("clocks_differ", "b", &|cluster| cluster.members[1].clock = Some((-60.0, -58.0))),
@@ -81,7 +101,9 @@ fn each_fault_has_a_named_finding() {
         ("even_voters", "", &|cluster| cluster.members.push(member("d", Role::Follower))),
         ("even_voters", "", &|cluster| drop(cluster.members.pop())),
         ("no_leader", "a,b,c", &|cluster| cluster.has_quorum = false),
-        ("no_agreement", "a,b,c", &|cluster| (cluster.has_quorum, cluster.members[0].has_leader) = (false, true)),
+        ("no_agreement", "a,b,c", &|cluster| {
+            (cluster.has_quorum, cluster.members[0].has_leader) = (false, true)
+        }),
         ("member_down", "c", &|cluster| cluster.members[2] = member("c", Role::Down)),
     ];
     for (name, members, change) in cases {
@@ -90,7 +112,10 @@ fn each_fault_has_a_named_finding() {
     let fragment = |cluster: &mut Cluster| cluster.members[0].db_size_bytes = Some(200 << 20);
     assert_eq!(found(fragment), [("store_loose", "a".to_owned())]);
     let is_added = |cluster: &mut Cluster| {
-        cluster.members.extend([Member { is_voter: true, ..member("new", Role::Unstarted) }, member("e", Role::Follower)]);
+        cluster.members.extend([
+            Member { is_voter: true, ..member("new", Role::Unstarted) },
+            member("e", Role::Follower),
+        ]);
     };
     assert_eq!(found(is_added), [("member_unstarted", "new".to_owned())]);
 }
@@ -100,7 +125,11 @@ fn related_findings_are_reported_together() {
     let mut cluster = three();
     cluster.members[2] = member("c", Role::Down);
     let down = &findings(&cluster)[0];
-    assert_eq!(down.text, "Member c is unreachable at http://c:2379: connection refused. One more voter failure loses quorum.");
+    assert_eq!(
+        down.text,
+        "Member c is unreachable at http://c:2379: connection refused. One more voter failure \
+         loses quorum."
+    );
     assert_eq!(down.next[0].on.as_deref(), Some("c"));
     cluster.members[1] = member("b", Role::Down);
     cluster.has_quorum = false;
@@ -109,18 +138,26 @@ fn related_findings_are_reported_together() {
     assert!(findings(&cluster)[0].text.contains("Quorum lost: 1 of 3 voters reachable, 2 needed"));
     // Unreachable endpoints are not necessarily members.
     cluster = Cluster { members: vec![member("a", Role::Down)], ..Cluster::default() };
-    assert_eq!(findings(&cluster).iter().map(|finding| finding.name).collect::<Vec<_>>(), ["no_answer"]);
+    assert_eq!(
+        findings(&cluster).iter().map(|finding| finding.name).collect::<Vec<_>>(),
+        ["no_answer"]
+    );
 }
 
 #[test]
 fn commands_reach_the_same_cluster() {
     let mut cluster = three();
     cluster.members.push(member("d", Role::Learner));
-    assert_eq!(findings(&cluster)[0].next[0].command, "rusd ctl --endpoints=http://a:2379 member promote d1");
+    assert_eq!(
+        findings(&cluster)[0].next[0].command,
+        "rusd ctl --endpoints=http://a:2379 member promote d1"
+    );
     // URLs are self-reported, so they may contain anything.
     cluster.members[0].endpoint = Some("http://a;x".into());
     let all: Vec<&Member> = cluster.members[..2].iter().collect();
-    let defragment = |has_variable| ConnectionArgs { has_variable, ..ConnectionArgs::default() }.ctl_at(&all, "defrag").command;
+    let defragment = |has_variable| {
+        ConnectionArgs { has_variable, ..ConnectionArgs::default() }.ctl_at(&all, "defrag").command
+    };
     assert_eq!(defragment(false), "rusd ctl --endpoints='http://a;x,http://b:2379' defrag");
     assert_eq!(defragment(true), "ETCDCTL_ENDPOINTS='http://a;x,http://b:2379' rusd ctl defrag");
 }
@@ -137,17 +174,29 @@ fn a_line_has_eighty_columns() {
         certificate_ends: Some(NOW + 3650 * DAY),
         ..member("a", Role::Leader)
     };
-    cluster.members[1] = Member { name: "b\u{1b}[2J".into(), error: Some("no way ".repeat(30)), ..member("b", Role::Down) };
+    cluster.members[1] = Member {
+        name: "b\u{1b}[2J".into(),
+        error: Some("no way ".repeat(30)),
+        ..member("b", Role::Down)
+    };
     let found = findings(&cluster);
-    let text = String::from_utf8(show::show(&cluster, &found, NOW, 80).into_bytes()).expect("valid UTF-8");
+    let text =
+        String::from_utf8(show::show(&cluster, &found, NOW, 80).into_bytes()).expect("valid UTF-8");
     for line in text.lines().filter(|line| !line.starts_with("    ")) {
         assert!(line.chars().count() <= 80, "{line}");
         assert!(!line.contains(char::is_control), "{line:?}");
     }
-    assert!(text.lines().nth(1).is_some_and(|line| line.starts_with("ip-10") && line.contains("…  leader ")), "{text}");
-    let wide = String::from_utf8(show::show(&cluster, &found, NOW, 200).into_bytes()).expect("valid UTF-8");
+    assert!(
+        text.lines()
+            .nth(1)
+            .is_some_and(|line| line.starts_with("ip-10") && line.contains("…  leader ")),
+        "{text}"
+    );
+    let wide = String::from_utf8(show::show(&cluster, &found, NOW, 200).into_bytes())
+        .expect("valid UTF-8");
     assert!(wide.contains(long));
-    let well = String::from_utf8(show::show(&three(), &[], NOW, 80).into_bytes()).expect("valid UTF-8");
+    let well =
+        String::from_utf8(show::show(&three(), &[], NOW, 80).into_bytes()).expect("valid UTF-8");
     assert_eq!(
         well,
         "NAME  ROLE      VERSION  BEHIND  SIZE       FREE  CERT  ALARMS\n\

@@ -15,13 +15,13 @@ mod table;
 mod view;
 
 use crate::Invocation;
+use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
 use crate::exit::{Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind};
 use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::print::{Format, OutputBuffer, json};
 use observer::Observer;
 use rates::{ClientOrder, PrefixOrder, Rates};
+use rusd_gocompat::quote;
 use screen::{Key, Screen};
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -36,10 +36,18 @@ const MIN_INTERVAL: Duration = Duration::from_millis(200);
 static TOP: Command = Command {
     usage: "top [PREFIX]",
     flags: &[
-        Flag::bool("once", "Print one sample after one interval and exit (the default without a terminal)"),
+        Flag::bool(
+            "once",
+            "Print one sample after one interval and exit (the default without a terminal)",
+        ),
         Flag::new("interval", FlagKind::Duration, "2s", "Refresh interval"),
         Flag::new("sort", FlagKind::Text, "size", "Sort prefixes by size, growth or writes"),
-        Flag::new("sort-clients", FlagKind::Text, "calls", "Sort clients by calls, bytes, bytes written, watches or refused calls"),
+        Flag::new(
+            "sort-clients",
+            FlagKind::Text,
+            "calls",
+            "Sort clients by calls, bytes, bytes written, watches or refused calls",
+        ),
     ],
     ..DEFAULT_COMMAND
 };
@@ -59,26 +67,47 @@ async fn run(mut call: Invocation) -> Outcome {
     let prefix = match &call.args[..] {
         [] => Vec::new(),
         [prefix] => prefix.clone(),
-        [_, second, ..] => return fail(USAGE_ERROR, format!("unexpected argument {}: top takes one prefix", quote(second))),
+        [_, second, ..] => {
+            return fail(
+                USAGE_ERROR,
+                format!("unexpected argument {}: top takes one prefix", quote(second)),
+            );
+        }
     };
     let interval = call.flags.duration("interval");
     if interval < MIN_INTERVAL {
         return fail(USAGE_ERROR, format!("--interval must be at least {MIN_INTERVAL:?}"));
     }
-    let order = (PrefixOrder::named(&call.flags.text("sort"))?, ClientOrder::named(&call.flags.text("sort-clients"))?);
+    let order = (
+        PrefixOrder::named(&call.flags.text("sort"))?,
+        ClientOrder::named(&call.flags.text("sort-clients"))?,
+    );
     let has_timeout_flag = call.flags.is_set("command-timeout");
     let settings = call.settings().await?;
     let format = settings.printer.format;
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return format.unsupported();
     }
-    let is_once = call.flags.bool("once") || format == Format::Json || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal();
+    let is_once = call.flags.bool("once")
+        || format == Format::Json
+        || !std::io::stdout().is_terminal()
+        || !std::io::stdin().is_terminal();
     let observer = Observer::new(settings, has_timeout_flag).await?;
-    if is_once { once(observer, &prefix, interval, order, format).await } else { live(observer, View::new(prefix, order), interval).await }
+    if is_once {
+        once(observer, &prefix, interval, order, format).await
+    } else {
+        live(observer, View::new(prefix, order), interval).await
+    }
 }
 
 /// Prints once. Takes two samples, since rates need a delta.
-async fn once(mut observer: Observer, prefix: &[u8], interval: Duration, order: (PrefixOrder, ClientOrder), format: Format) -> Outcome {
+async fn once(
+    mut observer: Observer,
+    prefix: &[u8],
+    interval: Duration,
+    order: (PrefixOrder, ClientOrder),
+    format: Format,
+) -> Outcome {
     let before = observer.observe(prefix).await?;
     sleep(interval).await;
     let rates = Rates::between(Some(&before), &observer.observe(prefix).await?, order);
@@ -137,7 +166,14 @@ fn parse_choice<T: Copy>(flag: &str, value: &str, known: &[(&str, T)]) -> Outcom
         Some((_, found)) => Ok(*found),
         None => {
             let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-            fail(USAGE_ERROR, format!("--{flag} must be one of {}, not {}", names.join(", "), quote(value.as_bytes())))
+            fail(
+                USAGE_ERROR,
+                format!(
+                    "--{flag} must be one of {}, not {}",
+                    names.join(", "),
+                    quote(value.as_bytes())
+                ),
+            )
         }
     }
 }

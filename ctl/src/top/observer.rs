@@ -1,6 +1,8 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
-use crate::client::{Client, RpcError, PERMISSION_DENIED, HttpResponse, Deadline, client_of, method, http_get};
+use crate::client::{
+    Client, Deadline, HttpResponse, PERMISSION_DENIED, RpcError, client_of, http_get, method,
+};
 use crate::exit::{Exit, Outcome};
 use crate::log;
 use crate::pb::inspect::{ClientsRequest, ClientsResponse, PrefixesRequest, PrefixesResponse};
@@ -50,10 +52,14 @@ pub struct Observer {
 impl Observer {
     pub async fn new(settings: Settings, has_timeout_flag: bool) -> Outcome<Self> {
         let any = client_of(&settings, &settings.endpoints, log::SILENT).await?;
-        let request_timeout = if has_timeout_flag { settings.command_timeout } else { REQUEST_TIMEOUT };
-        let mut observer = Self { settings, request_timeout, any, members: Vec::new(), clients: HashMap::new() };
+        let request_timeout =
+            if has_timeout_flag { settings.command_timeout } else { REQUEST_TIMEOUT };
+        let mut observer =
+            Self { settings, request_timeout, any, members: Vec::new(), clients: HashMap::new() };
         // Advertised URLs may not resolve from here, so prefer the given endpoints.
-        let known = join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint))).await;
+        let known =
+            join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint)))
+                .await;
         observer.clients = known.into_iter().flatten().collect();
         Ok(observer)
     }
@@ -81,7 +87,8 @@ impl Observer {
             Err(_) => {}
         }
         let request = PrefixesRequest { prefix: prefix.to_vec() };
-        let prefixes = self.any.call::<_, PrefixesResponse>(method::PREFIXES, request, self.deadline());
+        let prefixes =
+            self.any.call::<_, PrefixesResponse>(method::PREFIXES, request, self.deadline());
         let sampling = join_all(self.members.iter().map(|member| self.sample(member, prefix)));
         let (prefixes, seen) = join(prefixes, sampling).await;
         let (mut members, mut refusal) = (Vec::new(), None);
@@ -93,13 +100,25 @@ impl Observer {
             members.push(seen);
             refusal = refusal.or(why);
         }
-        let notes = refusal.map(|why| format!("Clients and slow requests unavailable: {why}.")).into_iter().collect();
-        Ok(Observation { at: Instant::now(), members, prefixes: prefixes.map_err(|failure| describe_prefix_error(&failure)), notes })
+        let notes = refusal
+            .map(|why| format!("Clients and slow requests unavailable: {why}."))
+            .into_iter()
+            .collect();
+        Ok(Observation {
+            at: Instant::now(),
+            members,
+            prefixes: prefixes.map_err(|failure| describe_prefix_error(&failure)),
+            notes,
+        })
     }
 
     /// Samples a member. Also returns its client for reuse, and why client statistics are
     /// unavailable.
-    async fn sample(&self, member: &Member, prefix: &[u8]) -> (MemberSample, Option<Client>, Option<String>) {
+    async fn sample(
+        &self,
+        member: &Member,
+        prefix: &[u8],
+    ) -> (MemberSample, Option<Client>, Option<String>) {
         let unreachable = |why| MemberSample {
             member: member.clone(),
             status: None,
@@ -119,14 +138,29 @@ impl Observer {
         };
         let latency = begun.elapsed();
         let reading = async { http_get(&mut client.dial_http().await?, "/metrics").await };
-        let request = client.call::<_, ClientsResponse>(method::CLIENTS, ClientsRequest { prefix: prefix.to_vec() }, self.deadline());
+        let request = client.call::<_, ClientsResponse>(
+            method::CLIENTS,
+            ClientsRequest { prefix: prefix.to_vec() },
+            self.deadline(),
+        );
         let (read, clients) = join(timeout(self.request_timeout, reading), request).await;
         let (clients, refusal) = match clients {
             Ok(clients) => (Some(clients), None),
             Err(failure) => (None, Some(describe(&failure))),
         };
         let page = read.ok().and_then(Result::ok).unwrap_or_default();
-        (MemberSample { member: member.clone(), status: Some(status), error: None, latency, page, clients }, Some(client), refusal)
+        (
+            MemberSample {
+                member: member.clone(),
+                status: Some(status),
+                error: None,
+                latency,
+                page,
+                clients,
+            },
+            Some(client),
+            refusal,
+        )
     }
 
     async fn client(&self, member: &Member) -> Result<Client, String> {
@@ -136,17 +170,21 @@ impl Observer {
         if member.client_ur_ls.is_empty() {
             return Err("added but never started".into());
         }
-        client_of(&self.settings, &member.client_ur_ls, log::SILENT).await.map_err(|exit| match exit {
-            Exit::Error(_, why) | Exit::Usage(why) => why,
-            Exit::Reported(_) => "unreachable".into(),
-        })
+        client_of(&self.settings, &member.client_ur_ls, log::SILENT).await.map_err(
+            |exit| match exit {
+                Exit::Error(_, why) | Exit::Usage(why) => why,
+                Exit::Reported(_) => "unreachable".into(),
+            },
+        )
     }
 }
 
 /// Explains why statistics are unavailable.
 fn describe(failure: &RpcError) -> String {
     match &failure.text {
-        text if failure.code == Code::Unimplemented || text.contains("unknown service") => "not supported by etcd members".into(),
+        text if failure.code == Code::Unimplemented || text.contains("unknown service") => {
+            "not supported by etcd members".into()
+        }
         text => text.clone(),
     }
 }
@@ -154,6 +192,10 @@ fn describe(failure: &RpcError) -> String {
 /// Explains why prefix statistics are unavailable. The user may still have access to a narrower
 /// prefix.
 fn describe_prefix_error(failure: &RpcError) -> String {
-    let advice = if failure.is(PERMISSION_DENIED) { "; run `rusd top PREFIX` with a prefix that you can read" } else { "" };
+    let advice = if failure.is(PERMISSION_DENIED) {
+        "; run `rusd top PREFIX` with a prefix that you can read"
+    } else {
+        ""
+    };
     format!("{}{advice}", describe(failure))
 }

@@ -1,12 +1,12 @@
 //! Computes rates from two samples, as table rows. The field names are the schema of `-w json` and
 //! must not change.
 
+use super::observer::{MemberSample, Observation};
 use super::parse_choice;
-use super::observer::{Observation, MemberSample};
 use crate::client::HttpResponse;
 use crate::exit::Outcome;
-use rusd_gocompat::quote;
 use crate::pb::inspect::{self, ClientsResponse, PrefixesResponse};
+use rusd_gocompat::quote;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -20,7 +20,8 @@ pub enum PrefixOrder {
 }
 
 impl PrefixOrder {
-    pub const NAMES: [(&str, Self); 3] = [("size", Self::Size), ("growth", Self::Growth), ("writes", Self::Writes)];
+    pub const NAMES: [(&str, Self); 3] =
+        [("size", Self::Size), ("growth", Self::Growth), ("writes", Self::Writes)];
 
     pub fn named(value: &str) -> Outcome<Self> {
         parse_choice("sort", value, &Self::NAMES)
@@ -150,13 +151,27 @@ pub struct SlowRow {
 
 impl Rates {
     /// Rates are `None` without an earlier sample.
-    pub fn between(before: Option<&Observation>, now: &Observation, order: (PrefixOrder, ClientOrder)) -> Self {
+    pub fn between(
+        before: Option<&Observation>,
+        now: &Observation,
+        order: (PrefixOrder, ClientOrder),
+    ) -> Self {
         let seconds = before.map_or(0.0, |before| now.at.duration_since(before.at).as_secs_f64());
-        let earlier = |id| before.and_then(|before| before.members.iter().find(|seen| seen.member.id == id));
-        let committed =
-            now.members.iter().filter_map(|seen| seen.status.as_ref()).map(|status| status.raft_index).max().unwrap_or_default();
+        let earlier =
+            |id| before.and_then(|before| before.members.iter().find(|seen| seen.member.id == id));
+        let committed = now
+            .members
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .map(|status| status.raft_index)
+            .max()
+            .unwrap_or_default();
         let mut rates = Self {
-            members: now.members.iter().map(|seen| member(earlier(seen.member.id), seen, committed, seconds)).collect(),
+            members: now
+                .members
+                .iter()
+                .map(|seen| member(earlier(seen.member.id), seen, committed, seconds))
+                .collect(),
             clients: clients(before, now, seconds),
             slow_calls: now.members.iter().flat_map(slow).collect(),
             notes: now.notes.clone(),
@@ -165,8 +180,11 @@ impl Rates {
         match &now.prefixes {
             Ok(prefixes) => {
                 let was = before.and_then(|before| before.prefixes.as_ref().ok());
-                let known: HashMap<(&[u8], bool), u64> =
-                    was.into_iter().flat_map(all).map(|part| ((&part.name[..], part.is_key), part.history_bytes)).collect();
+                let known: HashMap<(&[u8], bool), u64> = was
+                    .into_iter()
+                    .flat_map(all)
+                    .map(|part| ((&part.name[..], part.is_key), part.history_bytes))
+                    .collect();
                 let row = |part: &inspect::Prefix| {
                     let was = known.get(&(&part.name[..], part.is_key)).copied();
                     prefix(part, was, prefixes.lately_millis, seconds)
@@ -186,20 +204,37 @@ impl Rates {
     pub fn sort(&mut self, (prefixes, clients): (PrefixOrder, ClientOrder)) {
         let descending = |figure: Option<f64>| Reverse(figure.unwrap_or_default() as i64);
         self.prefixes.sort_by_key(|row| match prefixes {
-            PrefixOrder::Size => (Reverse(i64::try_from(row.history).unwrap_or(i64::MAX)), Reverse(0)),
-            PrefixOrder::Growth => (descending(row.history_growth_per_second), Reverse(row.history)),
-            PrefixOrder::Writes => (descending(row.changes_per_second.map(|changes| changes * 100.0)), Reverse(row.history)),
+            PrefixOrder::Size => {
+                (Reverse(i64::try_from(row.history).unwrap_or(i64::MAX)), Reverse(0))
+            }
+            PrefixOrder::Growth => {
+                (descending(row.history_growth_per_second), Reverse(row.history))
+            }
+            PrefixOrder::Writes => (
+                descending(row.changes_per_second.map(|changes| changes * 100.0)),
+                Reverse(row.history),
+            ),
         });
         self.clients.sort_by_key(|row| match clients {
-            ClientOrder::Calls => (descending(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers)),
+            ClientOrder::Calls => {
+                (descending(row.calls_per_second.map(|calls| calls * 100.0)), Reverse(row.watchers))
+            }
             ClientOrder::Bytes => {
-                let bytes = row.written_bytes_per_second.unwrap_or_default() + row.sent_bytes_per_second.unwrap_or_default();
+                let bytes = row.written_bytes_per_second.unwrap_or_default()
+                    + row.sent_bytes_per_second.unwrap_or_default();
                 (descending(Some(bytes)), Reverse(row.watchers))
             }
             // Break ties by the total: the client that filled the database may have stopped.
-            ClientOrder::Written => (descending(row.written_bytes_per_second), Reverse(row.written_bytes)),
-            ClientOrder::Watches => (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0)),
-            ClientOrder::Refused => (descending(row.refused_per_second.map(|calls| calls * 100.0)), Reverse(row.refused)),
+            ClientOrder::Written => {
+                (descending(row.written_bytes_per_second), Reverse(row.written_bytes))
+            }
+            ClientOrder::Watches => {
+                (Reverse(i64::try_from(row.watchers).unwrap_or(i64::MAX)), Reverse(0))
+            }
+            ClientOrder::Refused => (
+                descending(row.refused_per_second.map(|calls| calls * 100.0)),
+                Reverse(row.refused),
+            ),
         });
         if clients == ClientOrder::Written {
             // Clients that write under the selected prefix come first.
@@ -221,17 +256,33 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-fn member(before: Option<&MemberSample>, now: &MemberSample, committed: u64, seconds: f64) -> MemberRow {
+fn member(
+    before: Option<&MemberSample>,
+    now: &MemberSample,
+    committed: u64,
+    seconds: f64,
+) -> MemberRow {
     let listed = &now.member;
-    let name = if listed.name.is_empty() { listed.client_ur_ls.first().or(listed.peer_ur_ls.first()) } else { Some(&listed.name) };
-    let row = MemberRow { name: name.cloned().unwrap_or_default(), id: format!("{:x}", listed.id), ..MemberRow::default() };
-    let Some(status) = &now.status else { return MemberRow { role: "down", error: now.error.clone(), ..row } };
+    let name = if listed.name.is_empty() {
+        listed.client_ur_ls.first().or(listed.peer_ur_ls.first())
+    } else {
+        Some(&listed.name)
+    };
+    let row = MemberRow {
+        name: name.cloned().unwrap_or_default(),
+        id: format!("{:x}", listed.id),
+        ..MemberRow::default()
+    };
+    let Some(status) = &now.status else {
+        return MemberRow { role: "down", error: now.error.clone(), ..row };
+    };
     let grown = |family: &str| {
         let more = total(&now.page, family)? - total(&before?.page, family)?;
         // Counters reset when a member restarts.
         (more >= 0.0).then_some(more)
     };
-    let synced = grown("etcd_disk_wal_fsync_duration_seconds_sum").zip(grown("etcd_disk_wal_fsync_duration_seconds_count"));
+    let synced = grown("etcd_disk_wal_fsync_duration_seconds_sum")
+        .zip(grown("etcd_disk_wal_fsync_duration_seconds_count"));
     MemberRow {
         role: match () {
             () if status.is_learner => "learner",
@@ -240,7 +291,9 @@ fn member(before: Option<&MemberSample>, now: &MemberSample, committed: u64, sec
         },
         behind_entries: committed.saturating_sub(status.raft_applied_index),
         answer_millis: rounded(now.latency.as_secs_f64() * 1000.0),
-        sync_millis: synced.filter(|(_, count)| *count > 0.0).map(|(sum, count)| rounded(sum / count * 1000.0)),
+        sync_millis: synced
+            .filter(|(_, count)| *count > 0.0)
+            .map(|(sum, count)| rounded(sum / count * 1000.0)),
         calls_per_second: grown("grpc_server_started_total").and_then(|more| rate(more, seconds)),
         size_bytes: u64::try_from(status.db_size).unwrap_or_default(),
         ..row
@@ -249,8 +302,14 @@ fn member(before: Option<&MemberSample>, now: &MemberSample, committed: u64, sec
 
 /// Sums all series of a metric family; `None` if there is none.
 fn total(page: &HttpResponse, family: &str) -> Option<f64> {
-    let series = page.text.lines().filter_map(|line| line.strip_prefix(family)).filter(|rest| rest.starts_with(['{', ' ']));
-    series.filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok()).reduce(|sum, value| sum + value)
+    let series = page
+        .text
+        .lines()
+        .filter_map(|line| line.strip_prefix(family))
+        .filter(|rest| rest.starts_with(['{', ' ']));
+    series
+        .filter_map(|rest| rest.rsplit_once(' ')?.1.parse::<f64>().ok())
+        .reduce(|sum, value| sum + value)
 }
 
 /// Escapes non-printable bytes.
@@ -268,7 +327,8 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, window_millis: u64, seconds:
         bytes: part.bytes,
         revisions: part.revisions,
         history: part.history_bytes,
-        history_growth_per_second: was.and_then(|was| rate(part.history_bytes as f64 - was as f64, seconds)),
+        history_growth_per_second: was
+            .and_then(|was| rate(part.history_bytes as f64 - was as f64, seconds)),
         changes_per_second: rate(part.changes as f64, window_millis as f64 / 1000.0),
         watchers: part.watchers,
     }
@@ -278,11 +338,21 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, window_millis: u64, seconds:
 type Counters = [u64; 7];
 
 /// Sums each client's counters across members.
-fn sums<'a>(responses: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'a str, &'a str), Counters> {
+fn sums<'a>(
+    responses: impl Iterator<Item = &'a ClientsResponse>,
+) -> HashMap<(&'a str, &'a str), Counters> {
     let mut sums: HashMap<(&str, &str), Counters> = HashMap::new();
     for client in responses.flat_map(|response| &response.clients) {
         let (sent, late) = (client.sent_bytes, client.late_events);
-        let more = [client.calls, client.writes, client.written_bytes, sent, client.watchers, late, client.refused];
+        let more = [
+            client.calls,
+            client.writes,
+            client.written_bytes,
+            sent,
+            client.watchers,
+            late,
+            client.refused,
+        ];
         let sum = sums.entry((&client.host[..], &client.user[..])).or_default();
         sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
     }
@@ -290,35 +360,48 @@ fn sums<'a>(responses: impl Iterator<Item = &'a ClientsResponse>) -> HashMap<(&'
 }
 
 fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec<ClientRow> {
-    let earlier = |seen: &MemberSample| before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref();
+    let earlier = |seen: &MemberSample| {
+        before?.members.iter().find(|was| was.member.id == seen.member.id)?.clients.as_ref()
+    };
     // A member without an earlier sample contributes no delta.
     let was = sums(now.members.iter().filter_map(|seen| earlier(seen).or(seen.clients.as_ref())));
     let mut asks: HashMap<(&str, &str), Vec<&inspect::Ask>> = HashMap::new();
-    for client in now.members.iter().filter_map(|seen| seen.clients.as_ref()).flat_map(|response| &response.clients) {
+    for client in now
+        .members
+        .iter()
+        .filter_map(|seen| seen.clients.as_ref())
+        .flat_map(|response| &response.clients)
+    {
         let known = asks.entry((&client.host, &client.user)).or_default();
         known.extend(client.asks.iter().filter(|ask| !known.contains(ask)).collect::<Vec<_>>());
         known.sort_by_key(|ask| !ask.may_write);
     }
-    let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(|((host, user), counters)| {
-        let was = was.get(&(host, user)).copied().unwrap_or_default();
-        let grown = |place: usize| rate(counters[place].saturating_sub(was[place]) as f64, seconds);
-        let asks = asks.get(&(host, user)).map_or(&[][..], Vec::as_slice);
-        ClientRow {
-            client: if host.is_empty() { "other".into() } else { host.to_owned() },
-            user: user.to_owned(),
-            calls_per_second: grown(0),
-            writes_per_second: grown(1),
-            written_bytes_per_second: grown(2),
-            sent_bytes_per_second: grown(3),
-            watchers: counters[4],
-            written_bytes: counters[2],
-            late_events: counters[5],
-            refused_per_second: grown(6),
-            refused: counters[6],
-            asks_for: asks.iter().map(|ask| format!("{} {}*", ask.method, printable(&ask.prefix))).collect(),
-            writes_here: asks.iter().any(|ask| ask.may_write),
-        }
-    });
+    let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(
+        |((host, user), counters)| {
+            let was = was.get(&(host, user)).copied().unwrap_or_default();
+            let grown =
+                |place: usize| rate(counters[place].saturating_sub(was[place]) as f64, seconds);
+            let asks = asks.get(&(host, user)).map_or(&[][..], Vec::as_slice);
+            ClientRow {
+                client: if host.is_empty() { "other".into() } else { host.to_owned() },
+                user: user.to_owned(),
+                calls_per_second: grown(0),
+                writes_per_second: grown(1),
+                written_bytes_per_second: grown(2),
+                sent_bytes_per_second: grown(3),
+                watchers: counters[4],
+                written_bytes: counters[2],
+                late_events: counters[5],
+                refused_per_second: grown(6),
+                refused: counters[6],
+                asks_for: asks
+                    .iter()
+                    .map(|ask| format!("{} {}*", ask.method, printable(&ask.prefix)))
+                    .collect(),
+                writes_here: asks.iter().any(|ask| ask.may_write),
+            }
+        },
+    );
     rows.collect()
 }
 
@@ -344,9 +427,16 @@ fn writers_sort_before_readers() {
         written_bytes,
         ..ClientRow::default()
     };
-    let clients = vec![client("reads", 0.0, 1e9, 7), client("wrote", 0.0, 0.0, 1 << 30), client("writes", 100.0, 0.0, 200)];
+    let clients = vec![
+        client("reads", 0.0, 1e9, 7),
+        client("wrote", 0.0, 0.0, 1 << 30),
+        client("writes", 100.0, 0.0, 200),
+    ];
     let mut rates = Rates { clients, ..Rates::default() };
-    for (order, names) in [(ClientOrder::Written, ["writes", "wrote", "reads"]), (ClientOrder::Bytes, ["reads", "writes", "wrote"])] {
+    for (order, names) in [
+        (ClientOrder::Written, ["writes", "wrote", "reads"]),
+        (ClientOrder::Bytes, ["reads", "writes", "wrote"]),
+    ] {
         rates.sort((PrefixOrder::Size, order));
         assert_eq!(rates.clients.iter().map(|row| &row.client[..]).collect::<Vec<_>>(), names);
     }

@@ -5,7 +5,10 @@
 use crossterm::cursor::{Hide, MoveTo, Show};
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyModifiers};
 use crossterm::style::{Attribute, Print, SetAttribute};
-use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen};
+use crossterm::terminal::{
+    self, Clear, ClearType, DisableLineWrap, EnableLineWrap, EnterAlternateScreen,
+    LeaveAlternateScreen,
+};
 use crossterm::{execute, queue};
 use futures::StreamExt;
 use std::io::{self, Write};
@@ -49,7 +52,12 @@ impl Screen {
     pub fn open() -> io::Result<(Self, Receiver<Key>)> {
         // Handlers come first: an unhandled signal would leave the terminal in raw mode.
         let (keys, received) = mpsc::channel(KEY_QUEUE_CAPACITY);
-        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()] {
+        for kind in [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+            SignalKind::quit(),
+        ] {
             let (mut signals, keys) = (signal(kind)?, keys.clone());
             tokio::spawn(async move {
                 signals.recv().await;
@@ -66,7 +74,9 @@ impl Screen {
     /// Columns and rows.
     pub fn size(&self) -> (usize, usize) {
         match terminal::window_size() {
-            Ok(size) if size.columns > 0 && size.rows > 0 => (size.columns.into(), size.rows.into()),
+            Ok(size) if size.columns > 0 && size.rows > 0 => {
+                (size.columns.into(), size.rows.into())
+            }
             _ => DEFAULT_SIZE,
         }
     }
@@ -132,9 +142,16 @@ fn binding(event: KeyEvent) -> Option<Key> {
 #[test]
 fn keys_have_their_bindings() {
     let plain = |code| binding(KeyEvent::new(code, KeyModifiers::NONE));
-    let control = |character| binding(KeyEvent::new(KeyCode::Char(character), KeyModifiers::CONTROL));
-    assert_eq!([KeyCode::Up, KeyCode::Char('j'), KeyCode::Right].map(plain), [Key::Up, Key::Down, Key::Enter].map(Some));
-    assert_eq!([KeyCode::Left, KeyCode::Backspace, KeyCode::Esc].map(plain), [Key::Back, Key::Back, Key::Quit].map(Some));
+    let control =
+        |character| binding(KeyEvent::new(KeyCode::Char(character), KeyModifiers::CONTROL));
+    assert_eq!(
+        [KeyCode::Up, KeyCode::Char('j'), KeyCode::Right].map(plain),
+        [Key::Up, Key::Down, Key::Enter].map(Some)
+    );
+    assert_eq!(
+        [KeyCode::Left, KeyCode::Backspace, KeyCode::Esc].map(plain),
+        [Key::Back, Key::Back, Key::Quit].map(Some)
+    );
     assert_eq!((plain(KeyCode::Char('c')), control('c')), (Some(Key::Char('c')), Some(Key::Quit)));
     assert_eq!((plain(KeyCode::F(5)), control('z')), (None, None));
 }

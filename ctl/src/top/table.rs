@@ -1,8 +1,8 @@
 //! Renders rows as text tables. Numbers are right-aligned; names, which may be long, come last.
 
 use super::rates::{ClientRow, MemberRow, PrefixRow, Rates, SlowRow};
-use rusd_gocompat::escape_unprintable;
 use crate::print::iec_bytes;
+use rusd_gocompat::escape_unprintable;
 
 /// Rows per table when there is no terminal height to fit.
 const MAX_ROWS: usize = 20;
@@ -20,20 +20,30 @@ pub struct Table {
 impl Table {
     /// The last `text_columns` columns hold text.
     fn new(header: &[&str], text_columns: usize, rows: Vec<Vec<String>>) -> Self {
-        let width =
-            |column: usize| rows.iter().map(|row| row[column].chars().count()).chain([header[column].len()]).max().unwrap_or_default();
+        let width = |column: usize| {
+            rows.iter()
+                .map(|row| row[column].chars().count())
+                .chain([header[column].len()])
+                .max()
+                .unwrap_or_default()
+        };
         let widths: Vec<usize> = (0..header.len()).map(width).collect();
         let first_text_column = header.len() - text_columns;
         let names: Vec<String> = header.iter().map(|name| (*name).to_owned()).collect();
-        Self { header: line(&names, &widths, first_text_column), lines: rows.iter().map(|row| line(row, &widths, first_text_column)).collect() }
+        Self {
+            header: line(&names, &widths, first_text_column),
+            lines: rows.iter().map(|row| line(row, &widths, first_text_column)).collect(),
+        }
     }
 }
 
 /// Joins cells into a line. Those from `first_text_column` on are left-aligned.
 fn line(cells: &[String], widths: &[usize], first_text_column: usize) -> String {
-    let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| match column < first_text_column {
-        true => format!("{cell:>width$}"),
-        false => format!("{cell:width$}"),
+    let cells = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
+        match column < first_text_column {
+            true => format!("{cell:>width$}"),
+            false => format!("{cell:width$}"),
+        }
     });
     cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
 }
@@ -65,7 +75,11 @@ pub fn all(rates: &Rates) -> Vec<String> {
 pub fn members(rows: &[MemberRow]) -> Table {
     let millis = |millis: f64| format!("{millis:.1}ms");
     let cells = |row: &MemberRow| -> Vec<String> {
-        let why = row.error.as_ref().map(|why| format!(": {}", escape_unprintable(why))).unwrap_or_default();
+        let why = row
+            .error
+            .as_ref()
+            .map(|why| format!(": {}", escape_unprintable(why)))
+            .unwrap_or_default();
         let name = format!("{}{why}", escape_unprintable(&row.name));
         if row.role == "down" {
             let nothing = [UNKNOWN; 5].map(str::to_owned);
@@ -81,7 +95,11 @@ pub fn members(rows: &[MemberRow]) -> Table {
             name,
         ]
     };
-    Table::new(&["LAG", "LATENCY", "FSYNC", "REQ/S", "SIZE", "ROLE", "MEMBER"], 2, rows.iter().map(cells).collect())
+    Table::new(
+        &["LAG", "LATENCY", "FSYNC", "REQ/S", "SIZE", "ROLE", "MEMBER"],
+        2,
+        rows.iter().map(cells).collect(),
+    )
 }
 
 pub fn prefixes(rows: &[PrefixRow]) -> Table {
@@ -96,7 +114,11 @@ pub fn prefixes(rows: &[PrefixRow]) -> Table {
             if row.is_key { row.prefix.clone() } else { format!("{}*", row.prefix) },
         ]
     };
-    Table::new(&["KEYS", "SIZE", "WITH HISTORY", "GROWTH/S", "WRITES/S", "WATCHERS", "PREFIX"], 1, rows.iter().map(cells).collect())
+    Table::new(
+        &["KEYS", "SIZE", "WITH HISTORY", "GROWTH/S", "WRITES/S", "WATCHERS", "PREFIX"],
+        1,
+        rows.iter().map(cells).collect(),
+    )
 }
 
 pub fn clients(rows: &[ClientRow]) -> Table {
@@ -112,10 +134,24 @@ pub fn clients(rows: &[ClientRow]) -> Table {
             row.refused.to_string(),
             escape_unprintable(&row.client),
             escape_unprintable(&row.user),
-            escape_unprintable(&row.asks_for[..row.asks_for.len().min(MAX_TOP_REQUESTS)].join(", ")),
+            escape_unprintable(
+                &row.asks_for[..row.asks_for.len().min(MAX_TOP_REQUESTS)].join(", "),
+            ),
         ]
     };
-    let header = ["REQ/S", "WRITES/S", "WRITTEN/S", "SENT/S", "WRITTEN", "WATCHES", "LATE", "REFUSED", "CLIENT", "USER", "TOP REQUESTS"];
+    let header = [
+        "REQ/S",
+        "WRITES/S",
+        "WRITTEN/S",
+        "SENT/S",
+        "WRITTEN",
+        "WATCHES",
+        "LATE",
+        "REFUSED",
+        "CLIENT",
+        "USER",
+        "TOP REQUESTS",
+    ];
     Table::new(&header, 3, rows.iter().map(cells).collect())
 }
 
@@ -130,7 +166,11 @@ pub fn slow_calls(rows: &[SlowRow]) -> Table {
             escape_unprintable(&row.content),
         ]
     };
-    Table::new(&["AGO", "TOOK", "SLOW REQUEST", "CODE", "CLIENT", "KEYS"], 4, rows.iter().map(cells).collect())
+    Table::new(
+        &["AGO", "TOOK", "SLOW REQUEST", "CODE", "CLIENT", "KEYS"],
+        4,
+        rows.iter().map(cells).collect(),
+    )
 }
 
 fn figure(value: Option<f64>) -> String {
@@ -158,7 +198,10 @@ fn numbers_are_aligned_and_names_come_last() {
         changes_per_second: Some(0.25),
         ..PrefixRow::default()
     };
-    let table = prefixes(&[row("/a/", 7, Some(-2048.0)), PrefixRow { is_key: true, ..row("/b", 123_456, None) }]);
+    let table = prefixes(&[
+        row("/a/", 7, Some(-2048.0)),
+        PrefixRow { is_key: true, ..row("/b", 123_456, None) },
+    ]);
     assert_eq!(table.header, "  KEYS     SIZE  WITH HISTORY  GROWTH/S  WRITES/S  WATCHERS  PREFIX");
     assert_eq!(
         table.lines,

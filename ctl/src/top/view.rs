@@ -3,11 +3,12 @@
 use super::rates::{ClientOrder, PrefixOrder, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
-use rusd_gocompat::quote;
 use crate::print::iec_bytes;
+use rusd_gocompat::quote;
 
 /// The footer line.
-const HELP: &str = "q quit   up/down select   enter open   backspace back   s sort prefixes   c sort clients";
+const HELP: &str =
+    "q quit   up/down select   enter open   backspace back   s sort prefixes   c sort clients";
 /// Clients and slow requests each get at most 1/N of the lines.
 const SHARE_DIVISOR: usize = 4;
 
@@ -46,7 +47,11 @@ impl View {
 
     /// Replaces the displayed data. The selection follows its prefix.
     pub fn take(&mut self, rates: Rates) {
-        let name = self.rates.as_ref().and_then(|rates| rates.prefixes.get(self.selected)).map(|row| (row.name.clone(), row.is_key));
+        let name = self
+            .rates
+            .as_ref()
+            .and_then(|rates| rates.prefixes.get(self.selected))
+            .map(|row| (row.name.clone(), row.is_key));
         self.rates = Some(rates);
         self.select(name);
     }
@@ -54,20 +59,28 @@ impl View {
     fn select(&mut self, name: Option<(Vec<u8>, bool)>) {
         let Some(rates) = &self.rates else { return };
         // A selection on the first row stays there, to track the top entry.
-        let index = name
-            .filter(|_| self.selected > 0)
-            .and_then(|(name, is_key)| rates.prefixes.iter().position(|row| row.name == name && row.is_key == is_key));
+        let index = name.filter(|_| self.selected > 0).and_then(|(name, is_key)| {
+            rates.prefixes.iter().position(|row| row.name == name && row.is_key == is_key)
+        });
         self.selected = index.unwrap_or(self.selected).min(rates.prefixes.len().saturating_sub(1));
     }
 
     pub fn press(&mut self, key: Key) -> Action {
-        let Some(rates) = &mut self.rates else { return if key == Key::Quit { Action::Quit } else { Action::Redraw } };
+        let Some(rates) = &mut self.rates else {
+            return if key == Key::Quit { Action::Quit } else { Action::Redraw };
+        };
         match key {
             Key::Quit => return Action::Quit,
             Key::Up => self.selected = self.selected.saturating_sub(1),
-            Key::Down => self.selected = (self.selected + 1).min(rates.prefixes.len().saturating_sub(1)),
+            Key::Down => {
+                self.selected = (self.selected + 1).min(rates.prefixes.len().saturating_sub(1))
+            }
             Key::Enter => {
-                if let Some(row) = rates.prefixes.get(self.selected).filter(|row| !row.is_key && Some(&row.name) != self.prefix_stack.last()) {
+                if let Some(row) = rates
+                    .prefixes
+                    .get(self.selected)
+                    .filter(|row| !row.is_key && Some(&row.name) != self.prefix_stack.last())
+                {
                     self.prefix_stack.push(row.name.clone());
                     self.selected = 0;
                     return Action::Resample;
@@ -96,12 +109,19 @@ impl View {
         let Some(rates) = &self.rates else { return vec![(Style::Bold, "Loading...".into())] };
         let mut lines = vec![(Style::Bold, self.title(rates)), (Style::Plain, String::new())];
         add(&mut lines, table::members(&rates.members), rates.members.len(), None);
-        lines.extend(rates.notes.iter().map(|note| (Style::Plain, rusd_gocompat::escape_unprintable(note))));
+        lines.extend(
+            rates.notes.iter().map(|note| (Style::Plain, rusd_gocompat::escape_unprintable(note))),
+        );
         // Reserve lines for the other tables' headers and separators, and the footer.
         let left = rows.saturating_sub(lines.len() + 7);
         let part = |count: usize| count.min(left / SHARE_DIVISOR);
         let (clients, slow) = (part(rates.clients.len()), part(rates.slow_calls.len()));
-        add(&mut lines, table::prefixes(&rates.prefixes), left.saturating_sub(clients + slow), Some(self.selected));
+        add(
+            &mut lines,
+            table::prefixes(&rates.prefixes),
+            left.saturating_sub(clients + slow),
+            Some(self.selected),
+        );
         add(&mut lines, table::clients(&rates.clients), clients, None);
         add(&mut lines, table::slow_calls(&rates.slow_calls), slow, None);
         lines.truncate(rows.saturating_sub(1));
@@ -114,8 +134,14 @@ impl View {
             [] => "all keys".into(),
             prefix => format!("prefix {}", quote(prefix)),
         };
-        let whole =
-            rates.keys.as_ref().map(|keys| format!(": {} in {}, {} with history", keys.keys, iec_bytes(keys.bytes), iec_bytes(keys.history)));
+        let whole = rates.keys.as_ref().map(|keys| {
+            format!(
+                ": {} in {}, {} with history",
+                keys.keys,
+                iec_bytes(keys.bytes),
+                iec_bytes(keys.history)
+            )
+        });
         format!("{keys}{}, sorted by {}", whole.unwrap_or_default(), self.order.0.name())
     }
 }
@@ -134,7 +160,8 @@ fn add(lines: &mut Vec<Line>, table: Table, rows: usize, selected: Option<usize>
 }
 
 fn next_choice<T: Copy + PartialEq>(now: T, known: &[(&str, T)]) -> T {
-    let index = known.iter().position(|(_, one)| *one == now).map_or(0, |index| (index + 1) % known.len());
+    let index =
+        known.iter().position(|(_, one)| *one == now).map_or(0, |index| (index + 1) % known.len());
     known[index].1
 }
 
@@ -159,7 +186,11 @@ mod tests {
     fn selected(view: &View, rows: usize) -> String {
         let lines = view.lines((80, rows));
         assert!(lines.len() <= rows, "{} of {rows}", lines.len());
-        lines.into_iter().filter(|(style, _)| *style == Style::Selected).map(|(_, line)| line).collect()
+        lines
+            .into_iter()
+            .filter(|(style, _)| *style == Style::Selected)
+            .map(|(_, line)| line)
+            .collect()
     }
 
     #[test]
@@ -185,6 +216,9 @@ mod tests {
         assert_eq!((view.press(Key::Back), view.prefix()), (Action::Resample, &b""[..]));
         assert_eq!((view.press(Key::Back), view.press(Key::Quit)), (Action::Redraw, Action::Quit));
         let mut empty = View::new(Vec::new(), (PrefixOrder::Size, ClientOrder::Calls));
-        assert_eq!((empty.press(Key::Enter), empty.press(Key::Quit)), (Action::Redraw, Action::Quit));
+        assert_eq!(
+            (empty.press(Key::Enter), empty.press(Key::Quit)),
+            (Action::Redraw, Action::Quit)
+        );
     }
 }

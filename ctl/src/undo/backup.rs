@@ -1,11 +1,11 @@
 //! Streams the keys of a backup in the output formats of `etcdctl get`, without holding them all in
 //! memory.
 
-use crate::exit::{FAILED, Outcome, fail};
 use crate::args::Flags;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::{KeyValue, RangeResponse, ResponseHeader};
-use crate::print::{Fields, Format, PrintKv as _, Printer, OutputBuffer, json};
+use crate::print::{Fields, Format, OutputBuffer, PrintKv as _, Printer, json};
 use prost::Message;
 use std::error::Error;
 use std::path::PathBuf;
@@ -27,7 +27,9 @@ pub struct BackupKey {
 }
 
 impl From<BackupKey> for KeyValue {
-    fn from(BackupKey { key, value, create_revision, mod_revision, version, lease }: BackupKey) -> Self {
+    fn from(
+        BackupKey { key, value, create_revision, mod_revision, version, lease }: BackupKey,
+    ) -> Self {
         Self { key, create_revision, mod_revision, version, value, lease }
     }
 }
@@ -63,12 +65,16 @@ pub type OpenBackup = fn(&BackupQuery) -> Result<Backup, Box<dyn Error + Send + 
 pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     let printer = Printer { value_only: flags.bool("print-value-only"), ..printer };
     if printer.value_only && (printer.format != Format::Simple || flags.bool("keys-only")) {
-        return fail(USAGE_ERROR, "--print-value-only requires the \"simple\" format and conflicts with --keys-only");
+        return fail(
+            USAGE_ERROR,
+            "--print-value-only requires the \"simple\" format and conflicts with --keys-only",
+        );
     }
     if printer.format == Format::Table {
         return printer.format.unsupported();
     }
-    let limit = usize::try_from(flags.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let limit =
+        usize::try_from(flags.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let (mut keys, mut out) = (backup.keys, RangePrinter::begin(printer, backup.revision));
     while out.count < limit {
         let Some(backup_key) = keys.next() else { return out.end(false) };
@@ -93,7 +99,12 @@ struct RangePrinter {
 impl RangePrinter {
     fn begin(printer: Printer, revision: i64) -> Self {
         let header = ResponseHeader { revision, ..ResponseHeader::default() };
-        let mut out = Self { printer, text: OutputBuffer::default(), fields: Fields::new(printer.hex), count: 0 };
+        let mut out = Self {
+            printer,
+            text: OutputBuffer::default(),
+            fields: Fields::new(printer.hex),
+            count: 0,
+        };
         match printer.format {
             Format::Json => {
                 out.text.add("{\"header\":");
@@ -101,7 +112,9 @@ impl RangePrinter {
             }
             Format::Fields => out.fields.header(Some(&header)),
             // Concatenated protobuf messages decode as one merged message.
-            Format::Protobuf => out.message(RangeResponse { header: Some(header), ..RangeResponse::default() }),
+            Format::Protobuf => {
+                out.message(RangeResponse { header: Some(header), ..RangeResponse::default() })
+            }
             Format::Simple | Format::Table => {}
         }
         out
@@ -118,9 +131,12 @@ impl RangePrinter {
                 self.text.add(json::text(&kv));
             }
             Format::Fields => self.fields.kv("", &kv),
-            Format::Protobuf => self.message(RangeResponse { kvs: vec![kv], ..RangeResponse::default() }),
+            Format::Protobuf => {
+                self.message(RangeResponse { kvs: vec![kv], ..RangeResponse::default() })
+            }
             Format::Simple | Format::Table => {
-                RangeResponse { kvs: vec![kv], ..RangeResponse::default() }.simple(self.printer, &mut self.text);
+                RangeResponse { kvs: vec![kv], ..RangeResponse::default() }
+                    .simple(self.printer, &mut self.text);
             }
         }
         self.count += 1;
@@ -140,13 +156,19 @@ impl RangePrinter {
         match self.printer.format {
             Format::Json => {
                 let more = if more { ",\"more\":true" } else { "" };
-                self.text.line(if count == 0 { "}".into() } else { format!("]{more},\"count\":{count}}}") });
+                self.text.line(if count == 0 {
+                    "}".into()
+                } else {
+                    format!("]{more},\"count\":{count}}}")
+                });
             }
             Format::Fields => {
                 self.fields.field("More", more);
                 self.fields.field("Count", count);
             }
-            Format::Protobuf => self.message(RangeResponse { more, count, ..RangeResponse::default() }),
+            Format::Protobuf => {
+                self.message(RangeResponse { more, count, ..RangeResponse::default() })
+            }
             Format::Simple | Format::Table => {}
         }
         self.flush();

@@ -1,21 +1,30 @@
 //! Command definitions of `undo`, `history`, `diff` and `snapshot get`, and parsing of their key
 //! ranges.
 
+use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, Flags, text};
 use crate::client::prefix_end;
 use crate::exit::{Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, Flags, Arg, text};
 use crate::native::{FlagInfo, USAGE_ERROR, flag_infos};
+use rusd_gocompat::quote;
 
 /// The `range_end` that extends to the last key.
 const UNBOUNDED_END: &[u8] = b"\0";
 
-const PREFIX: Flag = Flag::new("prefix", FlagKind::Text, "", "Select keys with this prefix; an empty --prefix= selects all keys");
-const FROM_KEY: Flag = Flag::new("from-key", FlagKind::Text, "", "Select keys greater than or equal to this key");
-const DELETE_NEW: Flag = Flag::bool("delete-new", "Also delete keys created since (by default they are kept)");
-const WITH_EXPIRED: Flag = Flag::bool("with-expired", "Also restore keys whose lease has expired, without a lease");
+const PREFIX: Flag = Flag::new(
+    "prefix",
+    FlagKind::Text,
+    "",
+    "Select keys with this prefix; an empty --prefix= selects all keys",
+);
+const FROM_KEY: Flag =
+    Flag::new("from-key", FlagKind::Text, "", "Select keys greater than or equal to this key");
+const DELETE_NEW: Flag =
+    Flag::bool("delete-new", "Also delete keys created since (by default they are kept)");
+const WITH_EXPIRED: Flag =
+    Flag::bool("with-expired", "Also restore keys whose lease has expired, without a lease");
 /// The default; still accepted for existing scripts.
-const SKIP_EXPIRED: Flag = Flag::bool("skip-expired", "Skip keys whose lease has expired (the default)");
+const SKIP_EXPIRED: Flag =
+    Flag::bool("skip-expired", "Skip keys whose lease has expired (the default)");
 const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation").short('y');
 const DRY_RUN: Flag = Flag::bool("dry-run", "Only print what would be changed");
 
@@ -25,7 +34,12 @@ pub static UNDO: Command = Command {
         PREFIX,
         FROM_KEY,
         Flag::new("to-revision", FlagKind::Int, "0", "Restore the keys to this revision"),
-        Flag::new("before", FlagKind::Duration, "0s", "Restore the keys to this long ago, such as 5m (rusd members only)"),
+        Flag::new(
+            "before",
+            FlagKind::Duration,
+            "0s",
+            "Restore the keys to this long ago, such as 5m (rusd members only)",
+        ),
         DELETE_NEW,
         WITH_EXPIRED,
         SKIP_EXPIRED,
@@ -40,7 +54,12 @@ pub static GET: Command = Command {
     flags: &[
         PREFIX,
         FROM_KEY,
-        Flag::new("rev", FlagKind::Int, "0", "Revision to read, if the backup retains it (default: the latest)"),
+        Flag::new(
+            "rev",
+            FlagKind::Int,
+            "0",
+            "Revision to read, if the backup retains it (default: the latest)",
+        ),
         Flag::new("limit", FlagKind::Int, "0", "Maximum number of results"),
         Flag::bool("keys-only", "Print only the keys"),
         Flag::bool("print-value-only", "Print only the values in the \"simple\" format"),
@@ -54,11 +73,15 @@ pub static GET: Command = Command {
     ..DEFAULT_COMMAND
 };
 
-const LINES: Flag = Flag::new("lines", FlagKind::Int, "20", "Maximum number of lines per diff; 0 for all");
+const LINES: Flag =
+    Flag::new("lines", FlagKind::Int, "20", "Maximum number of lines per diff; 0 for all");
 
 pub static HISTORY: Command = Command {
     usage: "history KEY",
-    flags: &[Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"), LINES],
+    flags: &[
+        Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"),
+        LINES,
+    ],
     ..DEFAULT_COMMAND
 };
 
@@ -67,7 +90,12 @@ pub static DIFF: Command = Command {
     flags: &[
         PREFIX,
         Flag::new("from", FlagKind::Int, "0", "Old revision"),
-        Flag::new("before", FlagKind::Duration, "0s", "Compare with this long ago, such as 5m, instead of --from (rusd members only)"),
+        Flag::new(
+            "before",
+            FlagKind::Duration,
+            "0s",
+            "Compare with this long ago, such as 5m, instead of --from (rusd members only)",
+        ),
         Flag::new("to", FlagKind::Int, "0", "New revision (default: the latest)"),
         Flag::bool("keys-only", "Do not fetch or show values"),
         LINES,
@@ -112,8 +140,18 @@ impl KeyRange {
         match args {
             [] => fail(USAGE_ERROR, "missing key"),
             [key] if key.is_empty() => fail(USAGE_ERROR, "the key must not be empty"),
-            [key] => Ok(Self { key: key.clone(), end: Arg::new(), described: format!("the key {}", quote(key)) }),
-            [_, second, ..] => fail(USAGE_ERROR, format!("unexpected argument {}: history takes one key; use `rusd diff` for many", quote(second))),
+            [key] => Ok(Self {
+                key: key.clone(),
+                end: Arg::new(),
+                described: format!("the key {}", quote(key)),
+            }),
+            [_, second, ..] => fail(
+                USAGE_ERROR,
+                format!(
+                    "unexpected argument {}: history takes one key; use `rusd diff` for many",
+                    quote(second)
+                ),
+            ),
         }
     }
 
@@ -123,44 +161,81 @@ impl KeyRange {
             (true, []) => Ok(Self::prefixed(&flags.bytes("prefix"))),
             (false, [prefix]) => Ok(Self::prefixed(prefix)),
             (false, []) => fail(USAGE_ERROR, "missing prefix: give one, or --prefix= for all keys"),
-            (true, [arg, ..]) | (false, [_, arg, ..]) => {
-                fail(USAGE_ERROR, format!("unexpected argument {}: diff takes one prefix", quote(arg)))
-            }
+            (true, [arg, ..]) | (false, [_, arg, ..]) => fail(
+                USAGE_ERROR,
+                format!("unexpected argument {}: diff takes one prefix", quote(arg)),
+            ),
         }
     }
 
     fn prefixed(prefix: &[u8]) -> Self {
         match prefix {
-            [] => Self { key: UNBOUNDED_END.to_vec(), end: UNBOUNDED_END.to_vec(), described: "all keys".into() },
-            _ => Self { key: prefix.to_vec(), end: prefix_end(prefix), described: format!("keys with the prefix {}", quote(prefix)) },
+            [] => Self {
+                key: UNBOUNDED_END.to_vec(),
+                end: UNBOUNDED_END.to_vec(),
+                described: "all keys".into(),
+            },
+            _ => Self {
+                key: prefix.to_vec(),
+                end: prefix_end(prefix),
+                described: format!("keys with the prefix {}", quote(prefix)),
+            },
         }
     }
 
     /// Parses a key range from the arguments, `--prefix` or `--from-key`.
     pub fn read(flags: &Flags, args: &[Arg]) -> Outcome<Self> {
         let (prefix, first) = (flags.bytes("prefix"), flags.bytes("from-key"));
-        let keys = |key: &[u8], end: &[u8], described: String| Ok(Self { key: key.to_vec(), end: end.to_vec(), described });
+        let keys = |key: &[u8], end: &[u8], described: String| {
+            Ok(Self { key: key.to_vec(), end: end.to_vec(), described })
+        };
         match (flags.is_set("prefix"), flags.is_set("from-key"), args) {
             (true, true, _) => fail(USAGE_ERROR, "--prefix and --from-key are mutually exclusive"),
             (true, _, [arg, ..]) => fail(
                 USAGE_ERROR,
-                format!("--prefix takes a value here, as in --prefix={}; unexpected argument {}", text(arg), quote(arg)),
+                format!(
+                    "--prefix takes a value here, as in --prefix={}; unexpected argument {}",
+                    text(arg),
+                    quote(arg)
+                ),
             ),
             (_, true, [arg, ..]) => fail(
                 USAGE_ERROR,
-                format!("--from-key takes a value here, as in --from-key={}; unexpected argument {}", text(arg), quote(arg)),
+                format!(
+                    "--from-key takes a value here, as in --from-key={}; unexpected argument {}",
+                    text(arg),
+                    quote(arg)
+                ),
             ),
             (true, ..) => Ok(Self::prefixed(&prefix)),
-            (_, true, _) if first.is_empty() => keys(UNBOUNDED_END, UNBOUNDED_END, "all keys".into()),
-            (_, true, _) => keys(&first, UNBOUNDED_END, format!("keys from {} on", quote(&first))),
-            (.., []) => fail(USAGE_ERROR, "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for all keys"),
-            (.., [key, ..]) if key.is_empty() => fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys"),
-            (.., [key]) => keys(key, b"", format!("the key {}", quote(key))),
-            (.., [key, end]) if end <= key => {
-                fail(USAGE_ERROR, format!("empty range from {} to {}: the end must be greater than the key", quote(key), quote(end)))
+            (_, true, _) if first.is_empty() => {
+                keys(UNBOUNDED_END, UNBOUNDED_END, "all keys".into())
             }
-            (.., [key, end]) => keys(key, end, format!("keys from {} up to {}", quote(key), quote(end))),
-            (.., [_, _, third, ..]) => fail(USAGE_ERROR, format!("unexpected argument {}: expected a key and a range end", quote(third))),
+            (_, true, _) => keys(&first, UNBOUNDED_END, format!("keys from {} on", quote(&first))),
+            (.., []) => fail(
+                USAGE_ERROR,
+                "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for \
+                 all keys",
+            ),
+            (.., [key, ..]) if key.is_empty() => {
+                fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys")
+            }
+            (.., [key]) => keys(key, b"", format!("the key {}", quote(key))),
+            (.., [key, end]) if end <= key => fail(
+                USAGE_ERROR,
+                format!(
+                    "empty range from {} to {}: the end must be greater than the key",
+                    quote(key),
+                    quote(end)
+                ),
+            ),
+            (.., [key, end]) => {
+                keys(key, end, format!("keys from {} up to {}", quote(key), quote(end)))
+            }
+            (.., [_, _, third, ..]) => fail(
+                USAGE_ERROR,
+                format!("unexpected argument {}: expected a key and a range end", quote(third)),
+            ),
         }
     }
 }
@@ -168,8 +243,8 @@ impl KeyRange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::exit::Exit;
     use crate::args::CommandPath;
+    use crate::exit::Exit;
     use crate::native::PROGRAM;
 
     fn read(args: &[&str]) -> Result<(String, String, String), String> {
@@ -200,7 +275,9 @@ mod tests {
     fn single_argument_is_a_key_or_a_prefix() {
         let flags = |raw_args: &[&str]| {
             let mut flags = CommandPath(vec![&PROGRAM, &DIFF]).flags();
-            let args = flags.parse(&raw_args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>()).expect("valid arguments");
+            let args = flags
+                .parse(&raw_args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>())
+                .expect("valid arguments");
             (flags, args)
         };
         for raw_args in [&["/a/"][..], &["--prefix=/a/", "--from=3"]] {
@@ -209,7 +286,10 @@ mod tests {
         }
         for raw_args in [&[][..], &["/a/", "--prefix=/a/"], &["a", "b"]] {
             let (flags, args) = flags(raw_args);
-            assert!(matches!(KeyRange::from_prefix(&flags, &args), Err(Exit::Error(USAGE_ERROR, _))), "{raw_args:?}");
+            assert!(
+                matches!(KeyRange::from_prefix(&flags, &args), Err(Exit::Error(USAGE_ERROR, _))),
+                "{raw_args:?}"
+            );
         }
         assert_eq!(KeyRange::one(&[b"a".to_vec()]).expect("valid arguments").end, b"");
         for args in [&[][..], &[Arg::new()], &[b"a".to_vec(), b"b".to_vec()]] {

@@ -1,16 +1,17 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
 use super::cli::KeyRange;
+use crate::args::Arg;
 use crate::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
 use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::format_duration;
-use crate::args::Arg;
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
 use crate::pb::{
-    KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RequestOp, TxnRequest,
+    TxnResponse, WatchCreateRequest,
 };
 use crate::settings::Settings;
+use rusd_gocompat::format_duration;
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use tokio::time::timeout;
@@ -35,7 +36,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(client: Client, settings: &Settings) -> Self {
-        Self { client, settings: settings.clone(), max_txn_ops: Cell::new(DEFAULT_MAX_TXN_OPS), leases: RefCell::default() }
+        Self {
+            client,
+            settings: settings.clone(),
+            max_txn_ops: Cell::new(DEFAULT_MAX_TXN_OPS),
+            leases: RefCell::default(),
+        }
     }
 
     /// Returns the current revision. Reads only within `keys`, so it needs no further permission.
@@ -45,30 +51,56 @@ impl Cluster {
             Ok(response) => Ok(response.header.map_or(0, |header| header.revision)),
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_timeout => {
-                let (endpoints, waited) = (self.client.endpoints.join(", "), format_duration(self.settings.command_timeout));
-                fail(FAILED, format!("no response from {endpoints} within {waited}: {}", failure.text))
+                let (endpoints, waited) = (
+                    self.client.endpoints.join(", "),
+                    format_duration(self.settings.command_timeout),
+                );
+                fail(
+                    FAILED,
+                    format!("no response from {endpoints} within {waited}: {}", failure.text),
+                )
             }
             Err(failure) => Err(failure.into()),
         }
     }
 
     fn page_request(&self, key: Arg, keys: &KeyRange, revision: i64) -> RangeRequest {
-        RangeRequest { key, range_end: keys.end.clone(), revision, limit: PAGE_KEYS, keys_only: true, ..RangeRequest::default() }
+        RangeRequest {
+            key,
+            range_end: keys.end.clone(),
+            revision,
+            limit: PAGE_KEYS,
+            keys_only: true,
+            ..RangeRequest::default()
+        }
     }
 
     /// Reads individual keys at a revision; 0 is the current one.
-    pub async fn read(&self, keys: &[&[u8]], revision: i64) -> Result<Vec<Option<KeyValue>>, RpcError> {
+    pub async fn read(
+        &self,
+        keys: &[&[u8]],
+        revision: i64,
+    ) -> Result<Vec<Option<KeyValue>>, RpcError> {
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
             let chunk = &rest[..self.max_txn_ops.get().min(rest.len())];
             let range_op = |key: &&[u8]| RequestOp {
-                request: Some(Request::RequestRange(RangeRequest { key: key.to_vec(), revision, ..RangeRequest::default() })),
+                request: Some(Request::RequestRange(RangeRequest {
+                    key: key.to_vec(),
+                    revision,
+                    ..RangeRequest::default()
+                })),
             };
-            let request = TxnRequest { success: chunk.iter().map(range_op).collect(), ..TxnRequest::default() };
+            let request = TxnRequest {
+                success: chunk.iter().map(range_op).collect(),
+                ..TxnRequest::default()
+            };
             match self.client.txn(request, self.settings.deadline()).await {
                 Ok(response) => found.extend(range_results(response, chunk.len())?),
-                Err(failure) if failure.is(TOO_MANY_OPS) && chunk.len() > 1 => self.max_txn_ops.set(chunk.len() / 2),
+                Err(failure) if failure.is(TOO_MANY_OPS) && chunk.len() > 1 => {
+                    self.max_txn_ops.set(chunk.len() / 2)
+                }
                 Err(failure) => return Err(failure),
             }
         }
@@ -127,15 +159,23 @@ impl Cluster {
         fail(
             FAILED,
             format!(
-                "revision {revision} was compacted: {oldest_revision}. Older data exists only in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... --put`"
+                "revision {revision} was compacted: {oldest_revision}. Older data exists only \
+                 in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... \
+                 --put`"
             ),
         )
     }
 }
 
-fn range_results(response: TxnResponse, requested: usize) -> Result<impl Iterator<Item = Option<KeyValue>>, RpcError> {
+fn range_results(
+    response: TxnResponse,
+    requested: usize,
+) -> Result<impl Iterator<Item = Option<KeyValue>>, RpcError> {
     if response.responses.len() != requested {
-        let text = format!("the server returned {} responses to {requested} requests", response.responses.len());
+        let text = format!(
+            "the server returned {} responses to {requested} requests",
+            response.responses.len()
+        );
         return Err(RpcError { code: Code::Internal, text, is_timeout: false });
     }
     Ok(response.responses.into_iter().map(|response| match response.response {
@@ -166,11 +206,18 @@ impl<'a> Pages<'a> {
             && let Some(key) = self.next.take()
         {
             let request = self.cluster.page_request(key, self.keys, self.revision);
-            let response = match self.cluster.client.range(request, self.cluster.settings.deadline()).await {
-                Err(failure) if failure.is(COMPACTED) => return self.cluster.fail_compacted(self.keys, self.revision).await,
-                response => response?,
-            };
-            self.next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], &[0]].concat());
+            let response =
+                match self.cluster.client.range(request, self.cluster.settings.deadline()).await {
+                    Err(failure) if failure.is(COMPACTED) => {
+                        return self.cluster.fail_compacted(self.keys, self.revision).await;
+                    }
+                    response => response?,
+                };
+            self.next = response
+                .kvs
+                .last()
+                .filter(|_| response.more)
+                .map(|last| [&last.key[..], &[0]].concat());
             self.page.extend(response.kvs);
         }
         Ok(self.page.front())

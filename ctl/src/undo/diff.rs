@@ -1,20 +1,20 @@
 //! `rusd diff`: compares a key range at two revisions. Intermediate writes appear only as a count;
 //! `rusd history` lists them.
 
+use super::cli::KeyRange;
 use super::cluster::{Cluster, Pages};
-use super::value_diff::{DiffOptions, is_text};
-use super::pairs::{Batch, Pair, Pairs, OldKeys, fetch_values, is_same};
 use super::key_history::RevisionTime;
+use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::plan::Confirmation;
 use super::progress::Progress;
 use super::target::{self, RevisionTimes, times};
-use super::cli::KeyRange;
-use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::quote;
+use super::value_diff::{DiffOptions, is_text};
 use crate::args::Flags;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::KeyValue;
 use crate::print::{Format, OutputBuffer, iec_bytes, json};
+use rusd_gocompat::quote;
 use serde::Serialize;
 
 /// A key at one of the two revisions.
@@ -61,16 +61,27 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     let newest = cluster.current_revision(keys).await?;
     let to = if flags.is_set("to") { flags.int("to") } else { newest };
     if from.max(to) > newest {
-        return fail(FAILED, format!("revision {} is in the future; the current revision is {newest}", from.max(to)));
+        return fail(
+            FAILED,
+            format!("revision {} is in the future; the current revision is {newest}", from.max(to)),
+        );
     }
     if to < from {
         return fail(USAGE_ERROR, format!("--to={to} is older than --from={from}; swap them"));
     }
     let times = times(cluster).await;
-    let mut printer = DiffPrinter { cluster, keys, revisions: (from, to), detail, keys_only: flags.bool("keys-only"), count: Count::default() };
+    let mut printer = DiffPrinter {
+        cluster,
+        keys,
+        revisions: (from, to),
+        detail,
+        keys_only: flags.bool("keys-only"),
+        count: Count::default(),
+    };
     printer.begin(&times);
     let before = OldKeys::Revision(Pages::new(cluster, keys, from));
-    let (mut pairs, mut batch) = (Pairs { before, after: Pages::new(cluster, keys, to) }, Batch::new());
+    let (mut pairs, mut batch) =
+        (Pairs { before, after: Pages::new(cluster, keys, to) }, Batch::new());
     let mut progress = Progress::new("compared");
     while let Some(pair) = pairs.next().await? {
         progress.step(1);
@@ -102,8 +113,14 @@ impl DiffPrinter<'_> {
         if self.is_json() {
             text.add(format!("{{\"from\":{from},\"to\":{to},\"keys\":["));
         } else {
-            let when = |revision| RevisionTime::describe(RevisionTime::of(times, revision).as_ref());
-            text.line(format!("From revision {from}{} to {to}{}: {}", when(from), when(to), self.keys.described));
+            let when =
+                |revision| RevisionTime::describe(RevisionTime::of(times, revision).as_ref());
+            text.line(format!(
+                "From revision {from}{} to {to}{}: {}",
+                when(from),
+                when(to),
+                self.keys.described
+            ));
         }
         text.print();
     }
@@ -113,8 +130,20 @@ impl DiffPrinter<'_> {
         let mut pairs = batch.take();
         if !self.keys_only {
             let (from, to) = self.revisions;
-            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), from).await?;
-            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(_, is)| is.as_mut()).collect(), to).await?;
+            fetch_values(
+                self.cluster,
+                self.keys,
+                pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(),
+                from,
+            )
+            .await?;
+            fetch_values(
+                self.cluster,
+                self.keys,
+                pairs.iter_mut().filter_map(|(_, is)| is.as_mut()).collect(),
+                to,
+            )
+            .await?;
             batch.adapt_size(&pairs);
         }
         let mut text = OutputBuffer::default();
@@ -137,10 +166,14 @@ impl DiffPrinter<'_> {
 
     fn pair(&self, change: &'static str, (was, is): &Pair, text: &mut OutputBuffer) {
         let Some(key) = was.as_ref().or(is.as_ref()).map(|kv| &kv.key) else { return };
-        let (old, new) = (was.as_ref().map_or(&b""[..], |was| &was.value[..]), is.as_ref().map_or(&b""[..], |is| &is.value[..]));
+        let (old, new) = (
+            was.as_ref().map_or(&b""[..], |was| &was.value[..]),
+            is.as_ref().map_or(&b""[..], |is| &is.value[..]),
+        );
         let difference = if self.keys_only { Vec::new() } else { self.detail.difference(old, new) };
         if self.is_json() {
-            let (was, is) = (was.as_ref().map(|was| self.side(was)), is.as_ref().map(|is| self.side(is)));
+            let (was, is) =
+                (was.as_ref().map(|was| self.side(was)), is.as_ref().map(|is| self.side(is)));
             return text.add(json::text(&PairJson { key, change, was, is, difference }));
         }
         let mut parts = vec![format!("{change} {}", quote(key))];
@@ -175,7 +208,8 @@ impl DiffPrinter<'_> {
     }
 
     fn end(&self) {
-        let (Count { created, changed, deleted }, mut text) = (&self.count, OutputBuffer::default());
+        let (Count { created, changed, deleted }, mut text) =
+            (&self.count, OutputBuffer::default());
         if self.is_json() {
             text.add("],");
             text.line(&json::text(&self.count)[1..]);

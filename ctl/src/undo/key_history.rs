@@ -2,20 +2,20 @@
 //! replays the changes; the key's state at the last compaction is read separately, so that each
 //! change can be diffed against its predecessor.
 
+use super::cli::KeyRange;
 use super::cluster::Cluster;
-use super::value_diff::{DiffOptions, is_text};
 use super::replay::{self, ReplayEnd};
 use super::target::{RevisionTimes, age, times};
-use super::cli::KeyRange;
+use super::value_diff::{DiffOptions, is_text};
+use crate::args::Flags;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::format_duration;
-use crate::args::Flags;
 use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue, WatchCreateRequest};
 use crate::print::{Format, OutputBuffer, iec_bytes, json, lease};
 use chrono::{SecondsFormat, Utc};
+use rusd_gocompat::format_duration;
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,12 +32,22 @@ impl RevisionTime {
     pub fn of(times: &[RevisionTimes], revision: i64) -> Option<Self> {
         let age = age(times, revision)?;
         let time = Utc::now() - chrono::Duration::from_std(age).ok()?;
-        Some(Self { time: time.to_rfc3339_opts(SecondsFormat::Secs, true), seconds_ago: age.as_secs() })
+        Some(Self {
+            time: time.to_rfc3339_opts(SecondsFormat::Secs, true),
+            seconds_ago: age.as_secs(),
+        })
     }
 
     /// Formats the time as a suffix for a revision number.
     pub fn describe(when: Option<&Self>) -> String {
-        when.map(|when| format!(", about {} ago ({})", format_duration(Duration::from_secs(when.seconds_ago)), when.time)).unwrap_or_default()
+        when.map(|when| {
+            format!(
+                ", about {} ago ({})",
+                format_duration(Duration::from_secs(when.seconds_ago)),
+                when.time
+            )
+        })
+        .unwrap_or_default()
     }
 }
 
@@ -83,7 +93,10 @@ struct EndJson {
 /// Prints the history of one key.
 pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome {
     let Ok(limit) = usize::try_from(flags.int("limit")) else {
-        return fail(USAGE_ERROR, "--limit must be the number of most recent changes to show, or 0 for all");
+        return fail(
+            USAGE_ERROR,
+            "--limit must be the number of most recent changes to show, or 0 for all",
+        );
     };
     let detail = DiffOptions::read(flags)?;
     let newest = cluster.current_revision(keys).await?;
@@ -100,12 +113,21 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     let mut oldest = 1;
     let mut from = oldest;
     loop {
-        let request = WatchCreateRequest { key: keys.key.clone(), start_revision: from, ..WatchCreateRequest::default() };
+        let request = WatchCreateRequest {
+            key: keys.key.clone(),
+            start_revision: from,
+            ..WatchCreateRequest::default()
+        };
         match replay::read(cluster, request, newest, |event| printer.event(event)).await {
             ReplayEnd::Complete => break,
             ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
             ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
-            ReplayEnd::TimedOut => return fail(FAILED, "timed out waiting for the end of the history; raise --command-timeout"),
+            ReplayEnd::TimedOut => {
+                return fail(
+                    FAILED,
+                    "timed out waiting for the end of the history; raise --command-timeout",
+                );
+            }
             ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
         }
         // Read the key at the compaction revision; the watch resumes after it.
@@ -152,7 +174,11 @@ impl HistoryPrinter {
         }
         (self.was, self.is_gap) = (None, true);
         if self.out.format != Format::Json {
-            self.out.add(format!("History before revision {oldest} is compacted; only backups have it.\n").into_bytes(), false);
+            self.out.add(
+                format!("History before revision {oldest} is compacted; only backups have it.\n")
+                    .into_bytes(),
+                false,
+            );
         }
         if let Some(then) = then {
             self.change(Some(&then), revision);
@@ -175,7 +201,11 @@ impl HistoryPrinter {
             let change = if kv.is_some() { "put" } else { "delete" };
             json::text(&ChangeJson { revision, when, change, is_first_known: self.is_gap, put })
         } else {
-            let mut text = format!("revision {revision}{}: {}\n", RevisionTime::describe(when.as_ref()), described(self.was.as_ref(), kv));
+            let mut text = format!(
+                "revision {revision}{}: {}\n",
+                RevisionTime::describe(when.as_ref()),
+                described(self.was.as_ref(), kv)
+            );
             difference.iter().for_each(|line| text += &format!("  {line}\n"));
             text.into_bytes()
         };
@@ -189,7 +219,8 @@ fn described(was: Option<&KeyValue>, is: Option<&KeyValue>) -> String {
     let Some(is) = is else { return "deleted".into() };
     let same = if was.is_some_and(|was| was.value == is.value) { ", value unchanged" } else { "" };
     let kind = if is_text(&is.value) { "" } else { ", binary" };
-    let lease = if is.lease == 0 { String::new() } else { format!(", with lease {}", lease(is.lease)) };
+    let lease =
+        if is.lease == 0 { String::new() } else { format!(", with lease {}", lease(is.lease)) };
     format!("version {}, {}{kind}{same}{lease}", is.version, iec_bytes(is.value.len() as u64))
 }
 
@@ -207,7 +238,8 @@ struct ChangeWriter {
 impl ChangeWriter {
     fn begin(&self, keys: &KeyRange) {
         if self.format == Format::Json {
-            let (mut text, head) = (OutputBuffer::default(), json::text(&KeyJson { key: &keys.key }));
+            let (mut text, head) =
+                (OutputBuffer::default(), json::text(&KeyJson { key: &keys.key }));
             text.add(&head[..head.len() - 1]);
             text.add(",\"changes\":[");
             text.print();
@@ -247,11 +279,16 @@ impl ChangeWriter {
         }
         let mut text = OutputBuffer::default();
         if self.format == Format::Json {
-            let end = json::text(&EndJson { left_out: self.left_out, revision: newest, compacted_before: oldest });
+            let end = json::text(&EndJson {
+                left_out: self.left_out,
+                revision: newest,
+                compacted_before: oldest,
+            });
             text.add("],");
             text.line(&end[1..]);
         } else if self.count == 0 {
-            let since = if oldest > 1 { format!(" since revision {oldest}") } else { String::new() };
+            let since =
+                if oldest > 1 { format!(" since revision {oldest}") } else { String::new() };
             text.line(format!("No changes to {}{since}.", keys.described));
         }
         text.print();

@@ -23,23 +23,23 @@
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
 
 mod backup;
-mod diff;
+mod cli;
 mod cluster;
-mod value_diff;
-mod replay;
-mod txn_size;
-mod pairs;
+mod diff;
 mod key_history;
+mod pairs;
 mod plan;
 mod progress;
 mod recent;
+mod replay;
 mod show;
 mod spool;
 mod target;
-mod cli;
+mod txn_size;
+mod value_diff;
 mod write;
 
-pub use backup::{Backup, BackupKey, OpenBackup, BackupQuery};
+pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
 pub use cli::{diff_flags, get_flags, history_flags, undo_flags};
 
 use crate::Invocation;
@@ -48,12 +48,12 @@ use crate::exit::{FAILED, Outcome, fail};
 use crate::native::{Environment, USAGE_ERROR, start};
 use crate::print::Format;
 use crate::settings::Settings;
+use cli::KeyRange;
 use cluster::Cluster;
-use plan::{RestoreOptions, Confirmation, Plan, Source};
+use plan::{Confirmation, Plan, RestoreOptions, Source};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use cli::KeyRange;
 
 /// Runs `rusd undo`. `arguments` are those after the command name.
 #[must_use]
@@ -76,7 +76,11 @@ pub fn diff(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
 /// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
 /// whose format this crate does not know.
 #[must_use]
-pub fn snapshot_get(arguments: Vec<OsString>, environment: Environment, open: OpenBackup) -> ExitCode {
+pub fn snapshot_get(
+    arguments: Vec<OsString>,
+    environment: Environment,
+    open: OpenBackup,
+) -> ExitCode {
     start(&cli::GET, arguments, environment, move |call| Box::pin(get(call, open)))
 }
 
@@ -97,7 +101,9 @@ async fn run_undo(mut call: Invocation) -> Outcome {
     let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
     let cluster = connect(&settings).await?;
-    let Some(target) = target::find("to-revision", &call.flags, &cluster, &keys, options.confirmation).await? else {
+    let Some(target) =
+        target::find("to-revision", &call.flags, &cluster, &keys, options.confirmation).await?
+    else {
         return recent::show(&cluster, &keys).await;
     };
     let plan = Plan::make(&cluster, &keys, Source::Revision(target), options).await?;
@@ -106,12 +112,19 @@ async fn run_undo(mut call: Invocation) -> Outcome {
 }
 
 async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
-    let Some((file, rest)) = call.args.split_first() else { return fail(USAGE_ERROR, "snapshot get needs a file") };
+    let Some((file, rest)) = call.args.split_first() else {
+        return fail(USAGE_ERROR, "snapshot get needs a file");
+    };
     let keys = KeyRange::read(&call.flags, rest)?;
     if call.flags.bool("put")
-        && let Some(flag) = ["limit", "keys-only", "print-value-only"].into_iter().find(|flag| call.flags.is_set(flag))
+        && let Some(flag) = ["limit", "keys-only", "print-value-only"]
+            .into_iter()
+            .find(|flag| call.flags.is_set(flag))
     {
-        return fail(USAGE_ERROR, format!("--{flag} only affects printing and conflicts with --put"));
+        return fail(
+            USAGE_ERROR,
+            format!("--{flag} only affects printing and conflicts with --put"),
+        );
     }
     let query = BackupQuery {
         path: OsString::from_vec(file.clone()).into(),
@@ -140,7 +153,13 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
 
 /// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;
 /// `resume_hint` is printed if writing fails partway.
-async fn confirm_and_apply(cluster: &Cluster, keys: &KeyRange, plan: Plan, source: &str, resume_hint: &str) -> Outcome {
+async fn confirm_and_apply(
+    cluster: &Cluster,
+    keys: &KeyRange,
+    plan: Plan,
+    source: &str,
+    resume_hint: &str,
+) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);
     match plan.options.confirmation {

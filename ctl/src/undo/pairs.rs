@@ -2,13 +2,13 @@
 //! values; those are fetched in batches, and only for keys that differ.
 
 use super::backup::BackupKeys;
-use super::cluster::{Cluster, Pages};
 use super::cli::KeyRange;
+use super::cluster::{Cluster, Pages};
+use crate::args::Arg;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::quote;
-use crate::args::Arg;
 use crate::pb::KeyValue;
+use rusd_gocompat::quote;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
@@ -29,14 +29,20 @@ impl OldKeys<'_> {
         match self {
             Self::Revision(pages) => Ok(pages.peek().await?.map(|kv| &kv.key[..])),
             // An error is reported by `take`.
-            Self::Backup(keys) => Ok(keys.peek().map(|keys| keys.as_ref().map_or(&b""[..], |keys| &keys.key[..]))),
+            Self::Backup(keys) => {
+                Ok(keys.peek().map(|keys| keys.as_ref().map_or(&b""[..], |keys| &keys.key[..])))
+            }
         }
     }
 
     fn take(&mut self) -> Outcome<Option<KeyValue>> {
         match self {
             Self::Revision(pages) => Ok(pages.take()),
-            Self::Backup(keys) => keys.next().transpose().map(|keys| keys.map(KeyValue::from)).or_else(|error| fail(FAILED, error)),
+            Self::Backup(keys) => keys
+                .next()
+                .transpose()
+                .map(|keys| keys.map(KeyValue::from))
+                .or_else(|error| fail(FAILED, error)),
         }
     }
 }
@@ -97,7 +103,8 @@ impl Batch {
 
     /// Sizes the next batch from the value sizes of the last one.
     pub fn adapt_size(&mut self, pairs: &[Pair]) {
-        let bytes: usize = pairs.iter().flat_map(|(was, is)| was.iter().chain(is)).map(|kv| kv.value.len()).sum();
+        let bytes: usize =
+            pairs.iter().flat_map(|(was, is)| was.iter().chain(is)).map(|kv| kv.value.len()).sum();
         match bytes {
             bytes if bytes < BATCH_BYTES.0 => self.size = (self.size * 2).min(BATCH_KEYS.1),
             bytes if bytes > BATCH_BYTES.1 => self.size = (self.size / 2).max(1),
@@ -107,18 +114,32 @@ impl Batch {
 }
 
 /// Replaces keys-only records with complete ones.
-pub async fn fetch_values(cluster: &Cluster, keys: &KeyRange, bare: Vec<&mut KeyValue>, revision: i64) -> Outcome {
+pub async fn fetch_values(
+    cluster: &Cluster,
+    keys: &KeyRange,
+    bare: Vec<&mut KeyValue>,
+    revision: i64,
+) -> Outcome {
     let names: Vec<Arg> = bare.iter().map(|kv| kv.key.clone()).collect();
-    let found = match cluster.read(&names.iter().map(Vec::as_slice).collect::<Vec<_>>(), revision).await {
-        Err(failure) if failure.is(COMPACTED) => return cluster.fail_compacted(keys, revision).await,
-        found => found?,
-    };
+    let found =
+        match cluster.read(&names.iter().map(Vec::as_slice).collect::<Vec<_>>(), revision).await {
+            Err(failure) if failure.is(COMPACTED) => {
+                return cluster.fail_compacted(keys, revision).await;
+            }
+            found => found?,
+        };
     for (bare, found) in bare.into_iter().zip(found) {
         match found {
             Some(found) => *bare = found,
             None => {
                 let key = quote(&bare.key);
-                return fail(FAILED, format!("the cluster lists {key} at revision {revision} but returned no value for it"));
+                return fail(
+                    FAILED,
+                    format!(
+                        "the cluster lists {key} at revision {revision} but returned no value \
+                         for it"
+                    ),
+                );
             }
         }
     }

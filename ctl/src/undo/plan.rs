@@ -2,14 +2,14 @@
 //! keys that differ.
 
 use super::backup::BackupKeys;
+use super::cli::KeyRange;
 use super::cluster::{Cluster, Pages};
-use super::txn_size::TxnSize;
-use super::pairs::{Batch, Pair, Pairs, OldKeys, fetch_values, is_same};
+use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
-use super::cli::KeyRange;
+use super::txn_size::TxnSize;
+use crate::args::{Arg, Flags};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::args::{Flags, Arg};
 use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue};
@@ -105,13 +105,23 @@ pub struct Plan {
 
 impl Plan {
     /// Computes the plan. Writes nothing.
-    pub async fn make(cluster: &Cluster, keys: &KeyRange, source: Source, options: RestoreOptions) -> Outcome<Self> {
+    pub async fn make(
+        cluster: &Cluster,
+        keys: &KeyRange,
+        source: Source,
+        options: RestoreOptions,
+    ) -> Outcome<Self> {
         let now = cluster.current_revision(keys).await?;
         let (before, revision) = match source {
             Source::Revision(revision) if revision > now => {
-                return fail(FAILED, format!("revision {revision} is in the future; the current revision is {now}"));
+                return fail(
+                    FAILED,
+                    format!("revision {revision} is in the future; the current revision is {now}"),
+                );
             }
-            Source::Revision(revision) => (OldKeys::Revision(Pages::new(cluster, keys, revision)), Some(revision)),
+            Source::Revision(revision) => {
+                (OldKeys::Revision(Pages::new(cluster, keys, revision)), Some(revision))
+            }
             Source::Backup(backup_keys) => (OldKeys::Backup(backup_keys.peekable()), None),
         };
         let mut pairs = Pairs { before, after: Pages::new(cluster, keys, now) };
@@ -129,7 +139,15 @@ impl Plan {
             first: Vec::new(),
             changes: Spool::new(),
         };
-        let mut planner = Planner { cluster, keys, revision, plan, unchanged: Vec::new(), batch: Batch::new(), txn_size: TxnSize::default() };
+        let mut planner = Planner {
+            cluster,
+            keys,
+            revision,
+            plan,
+            unchanged: Vec::new(),
+            batch: Batch::new(),
+            txn_size: TxnSize::default(),
+        };
         let mut progress = Progress::new("compared");
         while let Some(pair) = pairs.next().await? {
             planner.add(pair).await?;
@@ -178,11 +196,21 @@ impl Planner<'_> {
     async fn flush_batch(&mut self) -> Outcome {
         let mut pairs = self.batch.take();
         if let Some(revision) = self.revision {
-            fetch_values(self.cluster, self.keys, pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(), revision).await?;
+            fetch_values(
+                self.cluster,
+                self.keys,
+                pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(),
+                revision,
+            )
+            .await?;
         }
         // Keys-only results lack the lease, and only keys without a lease are deleted.
         let deletes = self.plan.options.delete_new;
-        let both = pairs.iter_mut().filter(|(was, _)| deletes || was.is_some()).filter_map(|(_, is)| is.as_mut()).collect();
+        let both = pairs
+            .iter_mut()
+            .filter(|(was, _)| deletes || was.is_some())
+            .filter_map(|(_, is)| is.as_mut())
+            .collect();
         fetch_values(self.cluster, self.keys, both, self.plan.now).await?;
         self.batch.adapt_size(&pairs);
         for (was, is) in pairs {
@@ -203,7 +231,8 @@ impl Planner<'_> {
             self.plan.held += 1;
             return Ok(());
         }
-        let is_alive = was.lease != 0 && (current_lease == was.lease || self.cluster.is_lease_alive(was.lease).await?);
+        let is_alive = was.lease != 0
+            && (current_lease == was.lease || self.cluster.is_lease_alive(was.lease).await?);
         let lease = if is_alive { was.lease } else { 0 };
         if is.as_ref().is_some_and(|is| is.value == was.value && is.lease == lease) {
             return Ok(());
@@ -224,7 +253,10 @@ impl Planner<'_> {
             self.plan.first.push((since, was.key.clone(), bytes));
         }
         let mod_revision = is.map_or(0, |is| is.mod_revision);
-        self.change(EventType::Put, KeyValue { key: was.key, value: was.value, lease, mod_revision, ..KeyValue::default() })
+        self.change(
+            EventType::Put,
+            KeyValue { key: was.key, value: was.value, lease, mod_revision, ..KeyValue::default() },
+        )
     }
 
     fn created(&mut self, is: KeyValue) -> Outcome {
@@ -241,12 +273,16 @@ impl Planner<'_> {
         if !is_deleted {
             return Ok(());
         }
-        self.change(EventType::Delete, KeyValue { key: is.key, mod_revision: is.mod_revision, ..KeyValue::default() })
+        self.change(
+            EventType::Delete,
+            KeyValue { key: is.key, mod_revision: is.mod_revision, ..KeyValue::default() },
+        )
     }
 
     fn change(&mut self, kind: EventType, kv: KeyValue) -> Outcome {
         let change = Event { r#type: kind.into(), kv: Some(kv), prev_kv: None };
-        self.plan.transactions += u64::from(self.txn_size.starts_new_txn(&change, self.cluster.max_txn_ops.get()));
+        self.plan.transactions +=
+            u64::from(self.txn_size.starts_new_txn(&change, self.cluster.max_txn_ops.get()));
         self.plan.changes.add(&change)
     }
 }

@@ -1,7 +1,7 @@
 //! Progress output for long-running comparisons and restores.
 
-use rusd_gocompat::quote;
 use crate::print::{Format, stdout};
+use rusd_gocompat::quote;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -1,17 +1,17 @@
 //! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
+use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::replay::{self, ReplayEnd};
 use super::target::{age, times};
-use super::cli::KeyRange;
+use crate::args::Arg;
 use crate::client::COMPACTED;
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use rusd_gocompat::{format_duration, quote};
-use crate::args::Arg;
 use crate::native::USAGE_ERROR;
 use crate::pb::watch_create_request::FilterType;
 use crate::pb::{Event, WatchCreateRequest};
 use crate::print::OutputBuffer;
+use rusd_gocompat::{format_duration, quote};
 use std::collections::VecDeque;
 
 /// How many revisions are listed.
@@ -34,17 +34,29 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     if deletions.is_empty() {
         text.line(format!("No deletions in the retained history of {}.", keys.described));
         text.print();
-        return fail(USAGE_ERROR, "missing revision to restore: use --to-revision=N, or --before=5m");
+        return fail(
+            USAGE_ERROR,
+            "missing revision to restore: use --to-revision=N, or --before=5m",
+        );
     }
     let times = times(cluster).await;
     text.line(format!("Recent deletions of {}:", keys.described));
     for Deletion { revision, count, first } in deletions.iter().rev() {
-        let ago = age(&times, *revision).map(|ago| format!(", about {} ago", format_duration(ago))).unwrap_or_default();
+        let ago = age(&times, *revision)
+            .map(|ago| format!(", about {} ago", format_duration(ago)))
+            .unwrap_or_default();
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-        text.line(format!("  --to-revision={} restores {}{others}{ago}", revision - 1, quote(first)));
+        text.line(format!(
+            "  --to-revision={} restores {}{others}{ago}",
+            revision - 1,
+            quote(first)
+        ));
     }
     text.print();
-    Err(Exit::Error(USAGE_ERROR, "choose one of these revisions, or a time with --before=5m".into()))
+    Err(Exit::Error(
+        USAGE_ERROR,
+        "choose one of these revisions, or a time with --before=5m".into(),
+    ))
 }
 
 /// Returns the most recent deletions, newest last, and the oldest retained revision.
@@ -76,7 +88,11 @@ fn add(deletions: &mut VecDeque<Deletion>, event: &Event) {
     let Some(kv) = &event.kv else { return };
     match deletions.back_mut().filter(|last| last.revision == kv.mod_revision) {
         Some(last) => last.count += 1,
-        None => deletions.push_back(Deletion { revision: kv.mod_revision, count: 1, first: kv.key.clone() }),
+        None => deletions.push_back(Deletion {
+            revision: kv.mod_revision,
+            count: 1,
+            first: kv.key.clone(),
+        }),
     }
     if deletions.len() > MAX_LISTED {
         deletions.pop_front();

@@ -30,12 +30,18 @@ pub enum ReplayEnd {
 }
 
 /// Passes all events of a watch up to revision `newest` to `on_event`.
-pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, mut on_event: impl FnMut(&Event)) -> ReplayEnd {
+pub async fn read(
+    cluster: &Cluster,
+    request: WatchCreateRequest,
+    newest: i64,
+    mut on_event: impl FnMut(&Event),
+) -> ReplayEnd {
     if request.start_revision > newest {
         return ReplayEnd::Complete;
     }
     let watcher = Watcher::new(&cluster.client, false);
-    let (mut watching, mut last_event_at, mut confirmations) = (watcher.watch(request).await, Instant::now(), 0);
+    let (mut watching, mut last_event_at, mut confirmations) =
+        (watcher.watch(request).await, Instant::now(), 0);
     while last_event_at.elapsed() < IDLE_TIMEOUT.max(cluster.settings.command_timeout) {
         let update = match timeout(PROGRESS_REQUEST_DELAY, watching.next()).await {
             Ok(Some(update)) => update,
@@ -57,7 +63,11 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
             (last_event_at, confirmations) = (Instant::now(), 0);
             update.events().iter().for_each(&mut on_event);
         }
-        let last_revision = update.events().last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
+        let last_revision = update
+            .events()
+            .last()
+            .and_then(|event| event.kv.as_ref())
+            .map_or(0, |kv| kv.mod_revision);
         if last_revision >= newest || confirmations >= PROGRESS_CONFIRMATIONS {
             return ReplayEnd::Complete;
         }
@@ -67,10 +77,20 @@ pub async fn read(cluster: &Cluster, request: WatchCreateRequest, newest: i64, m
 
 /// Replays all changes after `revision` in the range that spans `keys`. Returns whether the history
 /// was complete; if not, it is compacted or unreadable.
-pub async fn since(cluster: &Cluster, keys: &[&[u8]], revision: i64, on_event: impl FnMut(&Event)) -> Result<bool, RpcError> {
+pub async fn since(
+    cluster: &Cluster,
+    keys: &[&[u8]],
+    revision: i64,
+    on_event: impl FnMut(&Event),
+) -> Result<bool, RpcError> {
     let (Some(first), Some(last)) = (keys.iter().min(), keys.iter().max()) else { return Ok(true) };
-    let range_request = RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
-    let Some(header) = cluster.client.range(range_request, cluster.settings.deadline()).await?.header else { return Ok(false) };
+    let range_request =
+        RangeRequest { key: first.to_vec(), limit: 1, keys_only: true, ..RangeRequest::default() };
+    let Some(header) =
+        cluster.client.range(range_request, cluster.settings.deadline()).await?.header
+    else {
+        return Ok(false);
+    };
     let newest = header.revision;
     if newest <= revision {
         return Ok(newest == revision);

@@ -1,12 +1,12 @@
 //! Output of a restore, as text or JSON: the plan, the confirmation prompt, and the result.
 
-use super::plan::{Plan, ChangeKind, Tally};
 use super::cli::KeyRange;
+use super::plan::{ChangeKind, Plan, Tally};
 use super::write::WriteSummary;
-use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::quote;
 use crate::args::Arg;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::print::{Format, OutputBuffer, iec_bytes, json, stdout};
+use rusd_gocompat::quote;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
@@ -65,7 +65,11 @@ pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
             skipped_expired: plan.skipped,
             held_by_other_leases: plan.held,
             transactions: plan.transactions,
-            first: plan.first.iter().map(|(since, key, bytes)| LineJson { key, since: label(*since), bytes: *bytes }).collect(),
+            first: plan
+                .first
+                .iter()
+                .map(|(since, key, bytes)| LineJson { key, since: label(*since), bytes: *bytes })
+                .collect(),
         }));
     } else {
         lines(plan, keys, source, &mut text);
@@ -74,12 +78,23 @@ pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
 }
 
 fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
-    text.line(format!("From {source}, compared with the cluster at revision {}: {}", plan.now, keys.described));
+    text.line(format!(
+        "From {source}, compared with the cluster at revision {}: {}",
+        plan.now, keys.described
+    ));
     if plan.differing() == 0 {
         let is_same = plan.skipped + plan.held == 0;
-        text.line(if is_same { "Nothing to do: the keys are unchanged." } else { "Nothing to do." });
+        text.line(if is_same {
+            "Nothing to do: the keys are unchanged."
+        } else {
+            "Nothing to do."
+        });
     } else {
-        let new_keys_action = if plan.options.delete_new { "will be deleted" } else { "will be kept (use --delete-new to delete)" };
+        let new_keys_action = if plan.options.delete_new {
+            "will be deleted"
+        } else {
+            "will be kept (use --delete-new to delete)"
+        };
         let rows = [
             (plan.deleted.keys, "deleted since", "will be restored", Some(plan.deleted.bytes)),
             (plan.changed.keys, "changed since", "will be reverted", Some(plan.changed.bytes)),
@@ -105,29 +120,38 @@ fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
 fn notes(plan: &Plan, text: &mut OutputBuffer) {
     if plan.skipped > 0 {
         text.line(format!(
-            "Skipped because their leases have expired: {}. --with-expired restores them without a lease,\nso they never expire.",
+            "Skipped because their leases have expired: {}. --with-expired restores them \
+             without a lease,\nso they never expire.",
             plan.skipped
         ));
     }
     if plan.held > 0 {
-        text.line(format!("Skipped because they are attached to leases that they did not have then: {}.", plan.held));
+        text.line(format!(
+            "Skipped because they are attached to leases that they did not have then: {}.",
+            plan.held
+        ));
     }
     if plan.is_empty() {
         return;
     }
     if plan.expired > 0 {
         text.line(format!(
-            "{} of them had leases that have expired. They are restored without a lease, so they\nnever expire.",
+            "{} of them had leases that have expired. They are restored without a lease, so \
+             they\nnever expire.",
             plan.expired
         ));
     }
     if plan.leased > 0 {
-        text.line(format!("{} of them are reattached to their leases and expire with them.", plan.leased));
+        text.line(format!(
+            "{} of them are reattached to their leases and expire with them.",
+            plan.leased
+        ));
     }
     text.line("All get new revisions, and the versions of deleted keys restart at 1.");
     if plan.transactions > 1 {
         text.line(format!(
-            "This takes {} transactions, so it is not atomic: clients may briefly see a mix of old and\ncurrent keys. If it is interrupted, run it again.",
+            "This takes {} transactions, so it is not atomic: clients may briefly see a mix of \
+             old and\ncurrent keys. If it is interrupted, run it again.",
             plan.transactions
         ));
     }
@@ -138,13 +162,20 @@ pub fn confirm() -> Outcome {
     crate::print::stderr("Proceed? (yes/no) ");
     let _ = std::io::stderr().flush();
     let mut input = String::new();
-    let read = std::io::BufRead::read_line(&mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES), &mut input);
+    let read = std::io::BufRead::read_line(
+        &mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES),
+        &mut input,
+    );
     if !std::io::stdin().is_terminal() {
         crate::print::stderr_line("");
     }
     match input.trim().to_lowercase().as_str() {
         "y" | "yes" if read.is_ok() => Ok(()),
-        "" => fail(FAILED, "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run to preview"),
+        "" => fail(
+            FAILED,
+            "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run \
+             to preview",
+        ),
         _ => fail(FAILED, "nothing was changed"),
     }
 }
@@ -161,10 +192,14 @@ struct DoneJson {
 pub fn done(done: WriteSummary, format: Format) {
     let (written, count) = (done.written, done.skipped);
     if format == Format::Json {
-        let mut text = json::text(&DoneJson { written, left_alone: count, left_keys: done.skipped_keys });
+        let mut text =
+            json::text(&DoneJson { written, left_alone: count, left_keys: done.skipped_keys });
         text.push(b'\n');
         return stdout(&text);
     }
     let skipped = if count == 0 { String::new() } else { format!(", {count} skipped") };
-    stdout(format!("{written} {} done{skipped}.\n", if written == 1 { "key" } else { "keys" }).as_bytes());
+    stdout(
+        format!("{written} {} done{skipped}.\n", if written == 1 { "key" } else { "keys" })
+            .as_bytes(),
+    );
 }

@@ -28,12 +28,16 @@ impl Spool {
         // No client request is that large.
         let length = u32::try_from(bytes.len()).map_err(io::Error::other);
         self.count += 1;
-        length.and_then(|length| self.file.write_all(&length.to_le_bytes())).and_then(|()| self.file.write_all(&bytes)).or_else(failed)
+        length
+            .and_then(|length| self.file.write_all(&length.to_le_bytes()))
+            .and_then(|()| self.file.write_all(&bytes))
+            .or_else(failed)
     }
 
     /// Finishes writing and rewinds for reading.
     pub fn read(self) -> Outcome<Changes> {
-        let mut file = self.file.into_inner().map_err(io::IntoInnerError::into_error).or_else(failed)?;
+        let mut file =
+            self.file.into_inner().map_err(io::IntoInnerError::into_error).or_else(failed)?;
         file.seek(SeekFrom::Start(0)).or_else(failed)?;
         Ok(Changes { file: BufReader::new(file), left: self.count })
     }
@@ -43,7 +47,11 @@ fn failed<T>(error: io::Error) -> Outcome<T> {
     let directory = std::env::temp_dir();
     fail(
         FAILED,
-        format!("cannot spool changes to a temporary file in {}: {error}. Set TMPDIR to use another disk", directory.display()),
+        format!(
+            "cannot spool changes to a temporary file in {}: {error}. Set TMPDIR to use another \
+             disk",
+            directory.display()
+        ),
     )
 }
 
@@ -73,13 +81,19 @@ impl Changes {
 #[test]
 fn spooled_changes_are_read_in_order() {
     let change = |number: i64| Event {
-        kv: Some(crate::pb::KeyValue { mod_revision: number, value: vec![7; 3 << 20], ..crate::pb::KeyValue::default() }),
+        kv: Some(crate::pb::KeyValue {
+            mod_revision: number,
+            value: vec![7; 3 << 20],
+            ..crate::pb::KeyValue::default()
+        }),
         ..Event::default()
     };
     let mut spool = Spool::new();
     // The last ones spill to the file.
     (0..8).for_each(|number| spool.add(&change(number)).expect("it is written"));
     let mut changes = spool.read().expect("it can be read");
-    (0..8).for_each(|number| assert!(changes.next().expect("it can be read") == Some(change(number)), "{number}"));
+    (0..8).for_each(|number| {
+        assert!(changes.next().expect("it can be read") == Some(change(number)), "{number}")
+    });
     assert!(changes.next().expect("end of the spool").is_none());
 }

@@ -1,13 +1,13 @@
 //! Resolves the target revision from a number or a time. etcd stores no timestamps, but rusd
 //! members sample their revision and keep the samples for a while.
 
+use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::plan::Confirmation;
-use super::cli::KeyRange;
-use crate::exit::{FAILED, Outcome, fail};
-use rusd_gocompat::format_duration;
 use crate::args::Flags;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
+use rusd_gocompat::format_duration;
 use serde::Deserialize;
 use std::cmp::Reverse;
 use std::io;
@@ -35,55 +35,103 @@ pub struct RevisionTimes {
 impl RevisionTimes {
     /// The newest sampled revision that is at least `ago` old, and its age.
     fn before(&self, ago: Duration) -> Option<(i64, Duration)> {
-        let (seconds, revision) = self.revisions.iter().rfind(|(seconds, _)| *seconds >= ago.as_secs_f64())?;
+        let (seconds, revision) =
+            self.revisions.iter().rfind(|(seconds, _)| *seconds >= ago.as_secs_f64())?;
         Some((*revision, Duration::try_from_secs_f64(*seconds).ok()?))
     }
 
     /// A lower bound on a revision's age; `None` if it predates all samples.
     pub fn of(&self, revision: i64) -> Option<Duration> {
-        let index = self.revisions.iter().position(|(_, known)| *known >= revision).filter(|index| *index > 0)?;
+        let index = self
+            .revisions
+            .iter()
+            .position(|(_, known)| *known >= revision)
+            .filter(|index| *index > 0)?;
         Duration::try_from_secs_f64(self.revisions[index].0).ok()
     }
 }
 
 /// A revision's age, from the endpoint with the tightest bound.
 pub fn age(times: &[RevisionTimes], revision: i64) -> Option<Duration> {
-    times.iter().filter_map(|times| times.of(revision)).max().map(|age| Duration::from_secs(age.as_secs()))
+    times
+        .iter()
+        .filter_map(|times| times.of(revision))
+        .max()
+        .map(|age| Duration::from_secs(age.as_secs()))
 }
 
 /// Resolves `--before`, or the revision flag named `flag`. `None` if neither is set.
-pub async fn find(flag: &str, flags: &Flags, cluster: &Cluster, keys: &KeyRange, confirmation: Confirmation) -> Outcome<Option<i64>> {
+pub async fn find(
+    flag: &str,
+    flags: &Flags,
+    cluster: &Cluster,
+    keys: &KeyRange,
+    confirmation: Confirmation,
+) -> Outcome<Option<i64>> {
     match (flags.is_set(flag), flags.is_set("before")) {
         (true, true) => fail(USAGE_ERROR, format!("--{flag} and --before are mutually exclusive")),
         (true, _) if flags.int(flag) < 1 => fail(USAGE_ERROR, "revisions begin at 1"),
         (true, _) => Ok(Some(flags.int(flag))),
-        (_, true) if flags.duration("before").is_zero() => fail(USAGE_ERROR, "--before must be a positive duration, such as 5m"),
+        (_, true) if flags.duration("before").is_zero() => {
+            fail(USAGE_ERROR, "--before must be a positive duration, such as 5m")
+        }
         (_, true) => at(flags.duration("before"), cluster, keys, confirmation).await.map(Some),
         _ => Ok(None),
     }
 }
 
-async fn at(ago: Duration, cluster: &Cluster, keys: &KeyRange, confirmation: Confirmation) -> Outcome<i64> {
+async fn at(
+    ago: Duration,
+    cluster: &Cluster,
+    keys: &KeyRange,
+    confirmation: Confirmation,
+) -> Outcome<i64> {
     let times = times(cluster).await;
-    let advice =
-        format!("Run `rusd undo` without --before and --to-revision to list recent deletions of {} with their revisions", keys.described);
+    let advice = format!(
+        "Run `rusd undo` without --before and --to-revision to list recent deletions of {} \
+             with their revisions",
+        keys.described
+    );
     let Some(longest) = times.iter().map(|times| times.known_seconds).reduce(f64::max) else {
-        return fail(FAILED, format!("no endpoint has revision timestamps: etcd does not record them. {advice}"));
+        return fail(
+            FAILED,
+            format!("no endpoint has revision timestamps: etcd does not record them. {advice}"),
+        );
     };
-    let nearest = times.iter().filter_map(|times| times.before(ago)).max_by_key(|(revision, age)| (*revision, Reverse(*age)));
+    let nearest = times
+        .iter()
+        .filter_map(|times| times.before(ago))
+        .max_by_key(|(revision, age)| (*revision, Reverse(*age)));
     let Some((revision, age)) = nearest else {
         let known = format_duration(Duration::from_secs(longest as u64));
-        return fail(FAILED, format!("members have revision timestamps only since they started, at most {known} ago. {advice}"));
+        return fail(
+            FAILED,
+            format!(
+                "members have revision timestamps only since they started, at most {known} ago. \
+             {advice}"
+            ),
+        );
     };
-    let (requested, sample_age) = (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
+    let (requested, sample_age) =
+        (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
-        crate::print::stderr_line(format_args!("{sample_age} ago the current revision was {revision}."));
+        crate::print::stderr_line(format_args!(
+            "{sample_age} ago the current revision was {revision}."
+        ));
         return Ok(revision);
     }
     // Either nothing was written in between, or it was not sampled.
-    let message = format!("the latest known revision from at least {requested} ago is {revision}, sampled {sample_age} ago");
+    let message = format!(
+        "the latest known revision from at least {requested} ago is {revision}, sampled \
+         {sample_age} ago"
+    );
     if confirmation == Confirmation::Yes {
-        return fail(FAILED, format!("{message}. To go back that far, use --to-revision={revision} instead of --before"));
+        return fail(
+            FAILED,
+            format!(
+                "{message}. To go back that far, use --to-revision={revision} instead of --before"
+            ),
+        );
     }
     crate::print::stderr_line(format_args!("Warning: {message}."));
     Ok(revision)
@@ -96,14 +144,25 @@ fn is_too_old(age: Duration, ago: Duration) -> bool {
 
 /// Fetches the samples of every endpoint that has them.
 pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
-    let fetch = |endpoint| async move { timeout(cluster.settings.command_timeout, fetch_times(cluster, endpoint)).await.ok()?.ok()? };
-    futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(fetch)).await.into_iter().flatten().collect()
+    let fetch = |endpoint| async move {
+        timeout(cluster.settings.command_timeout, fetch_times(cluster, endpoint))
+            .await
+            .ok()?
+            .ok()?
+    };
+    futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(fetch))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
     // An HTTP/1.0 response is not chunked and ends with the connection.
-    stream.write_all(format!("GET {TIMES_PATH} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("GET {TIMES_PATH} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())
+        .await?;
     let mut response = Vec::new();
     stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await?;
     Ok(read(&response))
@@ -124,7 +183,10 @@ fn times_map_to_revisions_and_back() {
         (before(91), before(90), before(60), before(30), before(5), before(1)),
         (None, Some(7), Some(9), Some(9), Some(20), Some(20))
     );
-    assert_eq!((times.of(7), times.of(8), times.of(21)), (None, Some(Duration::from_secs(60)), None));
+    assert_eq!(
+        (times.of(7), times.of(8), times.of(21)),
+        (None, Some(Duration::from_secs(60)), None)
+    );
     assert_eq!(times.before(Duration::from_secs(30)), Some((9, Duration::from_secs(60))));
     for wrong in [&b""[..], b"HTTP/1.0 404 Not Found\r\n\r\n{}", b"HTTP/1.0 200 OK\r\n\r\nhello"] {
         assert_eq!(read(wrong), None);
@@ -134,5 +196,8 @@ fn times_map_to_revisions_and_back() {
 #[test]
 fn sample_may_be_slightly_older_than_requested() {
     let is_too_old = |age, ago| is_too_old(Duration::from_secs(age), Duration::from_secs(ago));
-    assert_eq!([(11, 1), (12, 1), (330, 300), (331, 300)].map(|(age, ago)| is_too_old(age, ago)), [false, true, false, true]);
+    assert_eq!(
+        [(11, 1), (12, 1), (330, 300), (331, 300)].map(|(age, ago)| is_too_old(age, ago)),
+        [false, true, false, true]
+    );
 }

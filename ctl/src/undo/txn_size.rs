@@ -17,9 +17,14 @@ pub struct TxnSize {
 impl TxnSize {
     /// Adds a change. Returns whether it starts a new transaction.
     pub fn starts_new_txn(&mut self, change: &Event, max_ops: usize) -> bool {
-        let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len()) + OP_OVERHEAD_BYTES;
+        let bytes = change.kv.as_ref().map_or(0, |kv| 2 * kv.key.len() + kv.value.len())
+            + OP_OVERHEAD_BYTES;
         let is_full = self.ops == 0 || self.ops >= max_ops || self.bytes + bytes > MAX_TXN_BYTES;
-        *self = if is_full { Self { ops: 1, bytes } } else { Self { ops: self.ops + 1, bytes: self.bytes + bytes } };
+        *self = if is_full {
+            Self { ops: 1, bytes }
+        } else {
+            Self { ops: self.ops + 1, bytes: self.bytes + bytes }
+        };
         is_full
     }
 }
@@ -29,7 +34,10 @@ fn transactions_are_split_by_ops_and_bytes() {
     let count = |sizes: &[usize]| {
         let mut size_so_far = TxnSize::default();
         let change = |size: &usize| Event {
-            kv: Some(crate::pb::KeyValue { value: vec![0; *size], ..crate::pb::KeyValue::default() }),
+            kv: Some(crate::pb::KeyValue {
+                value: vec![0; *size],
+                ..crate::pb::KeyValue::default()
+            }),
             ..Event::default()
         };
         sizes.iter().filter(|size| size_so_far.starts_new_txn(&change(size), 128)).count()

@@ -1,10 +1,10 @@
 //! Line diff of two values (longest common subsequence), safe to print on a terminal: control
 //! characters are escaped, and binary values are shown as a hex dump.
 
-use crate::exit::{Outcome, fail};
-use rusd_gocompat::escape_unprintable;
 use crate::args::Flags;
+use crate::exit::{Outcome, fail};
 use crate::native::USAGE_ERROR;
+use rusd_gocompat::escape_unprintable;
 use std::fmt::Write as _;
 use std::ops::Range;
 
@@ -31,7 +31,10 @@ impl DiffOptions {
         match usize::try_from(flags.int("lines")) {
             Ok(0) => Ok(Self { max_lines: usize::MAX, hex: flags.bool("hex") }),
             Ok(max_lines) => Ok(Self { max_lines, hex: flags.bool("hex") }),
-            Err(_) => fail(USAGE_ERROR, "--lines must be the number of lines to show per diff, or 0 for all"),
+            Err(_) => fail(
+                USAGE_ERROR,
+                "--lines must be the number of lines to show per diff, or 0 for all",
+            ),
         }
     }
 
@@ -44,7 +47,10 @@ impl DiffOptions {
         let (mut shown, mut left) = (Vec::new(), 0);
         for (removed, added) in hunks(&old, &new) {
             let is_pair = are_texts && removed.len() == added.len();
-            let sides = [("-", &old, removed.clone(), &new, added.start), ("+", &new, added, &old, removed.start)];
+            let sides = [
+                ("-", &old, removed.clone(), &new, added.start),
+                ("+", &new, added, &old, removed.start),
+            ];
             for (sign, own, indexes, others, beside) in sides {
                 for (step, index) in indexes.enumerate() {
                     if shown.len() >= self.max_lines {
@@ -115,7 +121,9 @@ fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
             }
             end = (i + 1, j + 1);
             start = end;
-        } else if j == new.len() || (i < old.len() && common[(i + 1) * width + j] >= common[i * width + j + 1]) {
+        } else if j == new.len()
+            || (i < old.len() && common[(i + 1) * width + j] >= common[i * width + j + 1])
+        {
             end.0 += 1;
         } else {
             end.1 += 1;
@@ -132,12 +140,21 @@ fn excerpt(line: &[u8], other: Option<&[u8]>) -> String {
     {
         let same = |(own, other): &(&u8, &u8)| own == other;
         let before = line.as_bytes().iter().zip(other).take_while(same).count();
-        let after = line.as_bytes()[before..].iter().rev().zip(other[before..].iter().rev()).take_while(same).count();
-        (start, end) = (before.saturating_sub(CONTEXT_BYTES), (line.len() - after + CONTEXT_BYTES).min(line.len()));
+        let after = line.as_bytes()[before..]
+            .iter()
+            .rev()
+            .zip(other[before..].iter().rev())
+            .take_while(same)
+            .count();
+        (start, end) = (
+            before.saturating_sub(CONTEXT_BYTES),
+            (line.len() - after + CONTEXT_BYTES).min(line.len()),
+        );
     }
     let start = line.floor_char_boundary(start);
     let end = line.floor_char_boundary(end.min(start + MAX_EXCERPT_BYTES));
-    let (before, after) = (if start > 0 { "..." } else { "" }, if end < line.len() { "..." } else { "" });
+    let (before, after) =
+        (if start > 0 { "..." } else { "" }, if end < line.len() { "..." } else { "" });
     format!("{before}{}{after}", escape_unprintable(&line[start..end]))
 }
 
@@ -147,8 +164,14 @@ fn row(bytes: &[u8], index: usize) -> String {
     for byte in bytes {
         let _ = write!(digits, " {byte:02x}");
     }
-    let ascii = bytes.iter().map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
-    format!("{index:08x} {digits:width$}  |{}|", ascii.collect::<String>(), width = 3 * HEX_ROW_BYTES)
+    let ascii = bytes
+        .iter()
+        .map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
+    format!(
+        "{index:08x} {digits:width$}  |{}|",
+        ascii.collect::<String>(),
+        width = 3 * HEX_ROW_BYTES
+    )
 }
 
 #[cfg(test)]
@@ -166,16 +189,25 @@ mod tests {
         assert_eq!(difference("same", "same"), Vec::<String>::new());
         let all = (0..30).map(|line| line.to_string()).collect::<Vec<_>>().join("\n");
         let shown = difference("", &all);
-        assert_eq!((shown.len(), &shown[19][..], &shown[20][..]), (21, "+ 19", "... and 10 more lines; --lines=0 shows all"));
+        assert_eq!(
+            (shown.len(), &shown[19][..], &shown[20][..]),
+            (21, "+ 19", "... and 10 more lines; --lines=0 shows all")
+        );
     }
 
     /// JSON is often a single line.
     #[test]
     fn long_lines_are_excerpted() {
-        let long = |number: u32| format!("{}\"replicas\":{number},{}", "ü".repeat(500), "b".repeat(500));
+        let long =
+            |number: u32| format!("{}\"replicas\":{number},{}", "ü".repeat(500), "b".repeat(500));
         let shown = DETAIL.difference(long(2).as_bytes(), long(3).as_bytes());
         assert_eq!(shown.len(), 2);
-        assert!(shown[0].starts_with("- ...ü") && shown[0].contains("\"replicas\":2,bb") && shown[0].ends_with("b..."), "{shown:?}");
+        assert!(
+            shown[0].starts_with("- ...ü")
+                && shown[0].contains("\"replicas\":2,bb")
+                && shown[0].ends_with("b..."),
+            "{shown:?}"
+        );
         assert!(shown[0].len() < 120 && shown[1].contains("\"replicas\":3,bb"), "{shown:?}");
         // One is a prefix of the other.
         let shown = DETAIL.difference("a".repeat(200).as_bytes(), "a".repeat(201).as_bytes());
@@ -184,16 +216,22 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(DETAIL.difference(b"", b"\x1b]0;title\x07\r\t\"\\"), ["+ \\x1b]0;title\\a\\r\t\"\\"]);
+        assert_eq!(
+            DETAIL.difference(b"", b"\x1b]0;title\x07\r\t\"\\"),
+            ["+ \\x1b]0;title\\a\\r\t\"\\"]
+        );
         assert_eq!(DETAIL.difference(b"", "\u{202e}\u{9b}".as_bytes()), ["+ \\u202e\\u009b"]);
         let gap = " ".repeat(44);
-        let expected = [format!("- 00000010  78 00{gap}|x.|"), format!("+ 00000010  1b 00{gap}|..|")];
+        let expected =
+            [format!("- 00000010  78 00{gap}|x.|"), format!("+ 00000010  1b 00{gap}|..|")];
         assert_eq!(DETAIL.difference(b"0123456789abcdefx\0", b"0123456789abcdef\x1b\0"), expected);
     }
 
     #[test]
     fn large_values_use_bounded_memory() {
-        let many = |first: u32| (first..first + 100_000).map(|line| line.to_string()).collect::<Vec<_>>().join("\n");
+        let many = |first: u32| {
+            (first..first + 100_000).map(|line| line.to_string()).collect::<Vec<_>>().join("\n")
+        };
         assert_eq!(DETAIL.difference(many(0).as_bytes(), many(200_000).as_bytes()).len(), 21);
     }
 }

@@ -4,13 +4,13 @@
 //! before, so history is checked too.
 
 use super::cluster::Cluster;
-use super::replay;
-use super::txn_size::TxnSize;
 use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
-use crate::client::{RpcError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, TOO_LARGE, TOO_MANY_OPS};
-use crate::exit::{FAILED, Outcome, fail};
+use super::replay;
+use super::txn_size::TxnSize;
 use crate::args::Arg;
+use crate::client::{DEADLINE_EXCEEDED, LEASE_NOT_FOUND, RpcError, TOO_LARGE, TOO_MANY_OPS};
+use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::event::EventType;
 use crate::pb::request_op::Request;
@@ -38,21 +38,45 @@ pub struct WriteSummary {
 
 /// Writes all changes. After any interruption the restore can be rerun: keys already written no
 /// longer differ.
-pub async fn all(cluster: &Cluster, plan: Plan, format: Format, resume_hint: &str) -> Outcome<WriteSummary> {
+pub async fn all(
+    cluster: &Cluster,
+    plan: Plan,
+    format: Format,
+    resume_hint: &str,
+) -> Outcome<WriteSummary> {
     let Plan { changes, options, now: planned, .. } = plan;
     let total = changes.count;
-    let mut writer = Writer { cluster, planned, with_expired: options.with_expired, done: WriteSummary::default(), last_success_at: Instant::now(), format };
+    let mut writer = Writer {
+        cluster,
+        planned,
+        with_expired: options.with_expired,
+        done: WriteSummary::default(),
+        last_success_at: Instant::now(),
+        format,
+    };
     let (mut changes, mut txn_size, mut group) = (changes.read()?, TxnSize::default(), Vec::new());
     let mut progress = Progress::new("written");
     loop {
         let change = changes.next()?;
-        let is_full = change.as_ref().is_none_or(|change| txn_size.starts_new_txn(change, cluster.max_txn_ops.get()));
+        let is_full = change
+            .as_ref()
+            .is_none_or(|change| txn_size.starts_new_txn(change, cluster.max_txn_ops.get()));
         if is_full && !group.is_empty() {
             let count = group.len() as u64;
             if let Err(failure) = writer.write(std::mem::take(&mut group)).await {
-                let advice = if failure.is(NO_SPACE) { " Free space first: `etcdctl alarm list` names the affected members." } else { "" };
+                let advice = if failure.is(NO_SPACE) {
+                    " Free space first: `etcdctl alarm list` names the affected members."
+                } else {
+                    ""
+                };
                 let written = writer.done.written;
-                return fail(FAILED, format!("{failure}\nAt least {written} of {total} keys were written.{advice} {resume_hint}"));
+                return fail(
+                    FAILED,
+                    format!(
+                        "{failure}\nAt least {written} of {total} keys were written.{advice} \
+                     {resume_hint}"
+                    ),
+                );
             }
             progress.step(count);
         }
@@ -87,7 +111,12 @@ impl Writer<'_> {
         let mut is_indeterminate = false;
         let mut groups = vec![group];
         while let Some(mut group) = groups.pop() {
-            let failure = match self.cluster.client.txn(request(&group), self.cluster.settings.deadline()).await {
+            let failure = match self
+                .cluster
+                .client
+                .txn(request(&group), self.cluster.settings.deadline())
+                .await
+            {
                 Ok(response) if response.succeeded => {
                     self.last_success_at = Instant::now();
                     self.done.written += group.len() as u64;
@@ -108,10 +137,14 @@ impl Writer<'_> {
                 // The cluster once held this value, but its request size limit may have been
                 // lowered since.
                 Some(failure) if is_too_large(&failure) => {
-                    group.iter().for_each(|change| self.skip(change, "exceeds the members' --max-request-bytes"));
+                    group.iter().for_each(|change| {
+                        self.skip(change, "exceeds the members' --max-request-bytes")
+                    });
                     continue;
                 }
-                Some(failure) if self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
+                Some(failure) if self.last_success_at.elapsed() > RETRY_TIMEOUT => {
+                    return Err(failure);
+                }
                 Some(failure) if failure.is(LEASE_NOT_FOUND) => {
                     sleep(RETRY_DELAY).await;
                     self.drop_expired_leases(&mut group).await?;
@@ -141,7 +174,12 @@ impl Writer<'_> {
             let keys: Vec<&[u8]> = group.iter().map(|change| &kv(change).key[..]).collect();
             match self.cluster.read(&keys, 0).await {
                 Ok(found) => break found,
-                Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
+                Err(failure)
+                    if !is_transient(&failure)
+                        || self.last_success_at.elapsed() > RETRY_TIMEOUT =>
+                {
+                    return Err(failure);
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         };
@@ -158,7 +196,9 @@ impl Writer<'_> {
             };
             match (is_done, is) {
                 (true, _) => self.done.written += 1,
-                (_, Some(_)) => self.skip(&change, &format!("was modified concurrently, at revision {now}")),
+                (_, Some(_)) => {
+                    self.skip(&change, &format!("was modified concurrently, at revision {now}"))
+                }
                 (_, None) => self.skip(&change, "was deleted concurrently"),
             }
         }
@@ -168,9 +208,11 @@ impl Writer<'_> {
     /// Removes keys that were restored and then deleted again, which look as absent as before. No
     /// other key can be written twice, since its mod revision would differ.
     async fn recheck_history(&mut self, group: &mut Vec<Event>) -> Result<(), RpcError> {
-        let (absent, others): (Vec<_>, Vec<_>) = std::mem::take(group).into_iter().partition(|change| kv(change).mod_revision == 0);
+        let (absent, others): (Vec<_>, Vec<_>) =
+            std::mem::take(group).into_iter().partition(|change| kv(change).mod_revision == 0);
         *group = others;
-        let wanted: BTreeMap<&[u8], &[u8]> = absent.iter().map(kv).map(|kv| (&kv.key[..], &kv.value[..])).collect();
+        let wanted: BTreeMap<&[u8], &[u8]> =
+            absent.iter().map(kv).map(|kv| (&kv.key[..], &kv.value[..])).collect();
         let keys: Vec<&[u8]> = wanted.keys().copied().collect();
         // The keys that changed, and whether one of the changes was the planned one.
         let mut changed: HashMap<Arg, bool> = HashMap::new();
@@ -178,12 +220,18 @@ impl Writer<'_> {
             let on_event = |event: &Event| {
                 let Some(was) = &event.kv else { return };
                 if let Some(value) = wanted.get(&was.key[..]) {
-                    *changed.entry(was.key.clone()).or_default() |= event.r#type() == EventType::Put && was.value == *value;
+                    *changed.entry(was.key.clone()).or_default() |=
+                        event.r#type() == EventType::Put && was.value == *value;
                 }
             };
             match replay::since(self.cluster, &keys, self.planned, on_event).await {
                 Ok(is_complete) => break is_complete,
-                Err(failure) if !is_transient(&failure) || self.last_success_at.elapsed() > RETRY_TIMEOUT => return Err(failure),
+                Err(failure)
+                    if !is_transient(&failure)
+                        || self.last_success_at.elapsed() > RETRY_TIMEOUT =>
+                {
+                    return Err(failure);
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         };
@@ -191,7 +239,8 @@ impl Writer<'_> {
             match changed.get(&kv(&change).key) {
                 Some(true) => self.done.written += 1,
                 _ if !is_complete => {
-                    let why = "may have been restored and deleted again: the response was lost, and the history is unavailable";
+                    let why = "may have been restored and deleted again: the response was lost, and \
+                         the history is unavailable";
                     self.skip(&change, why);
                 }
                 Some(false) => self.skip(&change, "was modified and deleted concurrently"),
@@ -217,7 +266,10 @@ impl Writer<'_> {
             let lease = kv(&change).lease;
             if lease != 0 && !self.cluster.is_lease_alive(lease).await? {
                 if !self.with_expired {
-                    self.skip(&change, "had a lease that has just expired; --with-expired restores it without one");
+                    self.skip(
+                        &change,
+                        "had a lease that has just expired; --with-expired restores it without one",
+                    );
                     continue;
                 }
                 change.kv.iter_mut().for_each(|kv| kv.lease = 0);
@@ -234,13 +286,17 @@ fn kv(change: &Event) -> &KeyValue {
 
 /// Whether smaller transactions may succeed.
 fn is_too_large(failure: &RpcError) -> bool {
-    failure.is(TOO_MANY_OPS) || failure.is(TOO_LARGE) || failure.text.contains("message larger than max")
+    failure.is(TOO_MANY_OPS)
+        || failure.is(TOO_LARGE)
+        || failure.text.contains("message larger than max")
 }
 
 /// Whether a retry may succeed: after an election, or on another member.
 fn is_transient(failure: &RpcError) -> bool {
     let is_busy = failure.is(BUSY) || failure.is(DEADLINE_EXCEEDED);
-    failure.is_timeout || is_busy || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+    failure.is_timeout
+        || is_busy
+        || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
 /// Builds the transaction that applies a group atomically.
@@ -255,10 +311,19 @@ fn request(group: &[Event]) -> TxnRequest {
     let write = |change: &Event| {
         let KeyValue { key, value, lease, .. } = kv(change).clone();
         let request = match change.r#type() {
-            EventType::Put => Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() }),
-            EventType::Delete => Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
+            EventType::Put => {
+                Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
+            }
+            EventType::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
         };
         RequestOp { request: Some(request) }
     };
-    TxnRequest { compare: group.iter().map(compare).collect(), success: group.iter().map(write).collect(), failure: Vec::new() }
+    TxnRequest {
+        compare: group.iter().map(compare).collect(),
+        success: group.iter().map(write).collect(),
+        failure: Vec::new(),
+    }
 }

@@ -5,9 +5,9 @@
 
 mod show;
 
+use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind, text};
 use crate::commands::about;
-use crate::exit::{BAD_VALUE, BAD_ARGS, Exit, FAILED, Outcome, fail};
-use crate::args::{DEFAULT_COMMAND, Command, Flag, FlagKind, text};
+use crate::exit::{BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
 use crate::print::Format;
 use crate::{Invocation, start};
 use std::ffi::OsString;
@@ -48,7 +48,12 @@ pub trait DataFiles: 'static {
     ///
     /// # Errors
     /// That version cannot read the data.
-    fn migrate(data_dir: &Path, target: (i64, i64), forced: bool, lock_timeout: LockTimeout) -> Result<(), String>;
+    fn migrate(
+        data_dir: &Path,
+        target: (i64, i64),
+        forced: bool,
+        lock_timeout: LockTimeout,
+    ) -> Result<(), String>;
 }
 
 /// How long to wait for a file lock; `None` waits forever.
@@ -111,7 +116,10 @@ pub const NAME: &str = "etcdutl";
 const MIN_MIGRATE_VERSION: (i64, i64) = (3, 5);
 
 /// Entry point of etcdutl. `arguments` exclude the binary name.
-pub fn main<F: DataFiles>(arguments: impl Iterator<Item = OsString>, environment: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
+pub fn main<F: DataFiles>(
+    arguments: impl Iterator<Item = OsString>,
+    environment: impl Iterator<Item = (OsString, OsString)>,
+) -> ExitCode {
     start(Tree::<F>::PROGRAM, arguments, environment)
 }
 
@@ -127,8 +135,19 @@ impl<F: DataFiles> Tree<F> {
         usage: NAME,
         about: "Offline maintenance of rusd and etcd snapshots and data directories.",
         persistent_flags: &[
-            Flag::new("timeout", FlagKind::Duration, "10s", "Time to wait for a file lock, 0 to wait forever"),
-            Flag::new("write-out", FlagKind::Text, "simple", "Output format (fields, json, protobuf, simple, table)").short('w'),
+            Flag::new(
+                "timeout",
+                FlagKind::Duration,
+                "10s",
+                "Time to wait for a file lock, 0 to wait forever",
+            ),
+            Flag::new(
+                "write-out",
+                FlagKind::Text,
+                "simple",
+                "Output format (fields, json, protobuf, simple, table)",
+            )
+            .short('w'),
         ],
         subcommands: &[
             Command {
@@ -147,11 +166,21 @@ impl<F: DataFiles> Tree<F> {
             Command {
                 usage: "hashkv <filename>",
                 about: "Print the KV history hash of a file",
-                flags: &[Flag::new("rev", FlagKind::Int, "0", "Highest revision to hash (default: the latest)")],
+                flags: &[Flag::new(
+                    "rev",
+                    FlagKind::Int,
+                    "0",
+                    "Highest revision to hash (default: the latest)",
+                )],
                 run: Some(|call| Box::pin(hash::<F>(call))),
                 ..DEFAULT_COMMAND
             },
-            Command { usage: "version", about: "Print the version", run: Some(|call| Box::pin(about::version(call))), ..DEFAULT_COMMAND },
+            Command {
+                usage: "version",
+                about: "Print the version",
+                run: Some(|call| Box::pin(about::version(call))),
+                ..DEFAULT_COMMAND
+            },
             Command {
                 usage: "completion [bash|zsh|fish|powershell]",
                 about: "Generate a shell completion script",
@@ -164,12 +193,20 @@ impl<F: DataFiles> Tree<F> {
                 flags: &[
                     string("data-dir", "", "Data dir of a stopped etcd"),
                     string("target-version", "", "Target etcd version, such as 3.6 (at least 3.5)"),
-                    Flag::bool("force", "Change the storage version even if the target may not support the data"),
+                    Flag::bool(
+                        "force",
+                        "Change the storage version even if the target may not support the data",
+                    ),
                 ],
                 run: Some(|call| Box::pin(migrate::<F>(call))),
                 ..DEFAULT_COMMAND
             },
-            Command { usage: "help [command]", about: "Show help for a command", run: Some(|call| Box::pin(about::help(call))), ..DEFAULT_COMMAND },
+            Command {
+                usage: "help [command]",
+                about: "Show help for a command",
+                run: Some(|call| Box::pin(about::help(call))),
+                ..DEFAULT_COMMAND
+            },
         ],
         ..DEFAULT_COMMAND
     };
@@ -177,18 +214,47 @@ impl<F: DataFiles> Tree<F> {
     const RESTORE: Command = Command {
         usage: "restore <filename> --data-dir {output dir} [options]",
         about: "Restore a snapshot to the data dir of a member of a new cluster",
-        details: "Restores a rusd or etcd snapshot to the data dir of a member of a new cluster.\nThe result is for rusd. To run etcd, use that etcd's own etcdutl.\n",
+        details: "Restores a rusd or etcd snapshot to the data dir of a member of a new cluster.\n\
+             The result is for rusd. To run etcd, use that etcd's own etcdutl.\n",
         flags: &[
             string("data-dir", "", "Output data dir (default: NAME.etcd)"),
             string("wal-dir", "", "Ignored: the log is stored in the data dir"),
-            string("initial-cluster", "default=http://localhost:2380", "Initial members of the new cluster, as NAME=URL,..."),
-            string("initial-cluster-token", "etcd-cluster", "Token that distinguishes this cluster from others with the same URLs"),
-            string("initial-advertise-peer-urls", "http://localhost:2380", "Peer URLs of this member"),
+            string(
+                "initial-cluster",
+                "default=http://localhost:2380",
+                "Initial members of the new cluster, as NAME=URL,...",
+            ),
+            string(
+                "initial-cluster-token",
+                "etcd-cluster",
+                "Token that distinguishes this cluster from others with the same URLs",
+            ),
+            string(
+                "initial-advertise-peer-urls",
+                "http://localhost:2380",
+                "Peer URLs of this member",
+            ),
             string("name", "default", "Name of this member"),
-            Flag::bool("skip-hash-check", "Skip the integrity check, as needed for a database copied from a data dir"),
-            Flag::new("initial-memory-map-size", FlagKind::Uint, "10737418240", "Ignored: nothing is memory-mapped"),
-            Flag::new("bump-revision", FlagKind::Uint, "0", "Amount to add to the revision, so that clients never see one reused"),
-            Flag::bool("mark-compacted", "Mark all revisions below the new one as compacted (required with --bump-revision)"),
+            Flag::bool(
+                "skip-hash-check",
+                "Skip the integrity check, as needed for a database copied from a data dir",
+            ),
+            Flag::new(
+                "initial-memory-map-size",
+                FlagKind::Uint,
+                "10737418240",
+                "Ignored: nothing is memory-mapped",
+            ),
+            Flag::new(
+                "bump-revision",
+                FlagKind::Uint,
+                "0",
+                "Amount to add to the revision, so that clients never see one reused",
+            ),
+            Flag::bool(
+                "mark-compacted",
+                "Mark all revisions below the new one as compacted (required with --bump-revision)",
+            ),
         ],
         run: Some(|call| Box::pin(restore::<F>(call))),
         ..DEFAULT_COMMAND
@@ -219,13 +285,22 @@ fn lock_timeout(call: &Invocation) -> LockTimeout {
 }
 
 fn format(call: &Invocation) -> Outcome<Format> {
-    Format::named(&call.flags.text("write-out")).map_or_else(|| fail(BAD_VALUE, "unsupported output format"), Ok)
+    Format::named(&call.flags.text("write-out"))
+        .map_or_else(|| fail(BAD_VALUE, "unsupported output format"), Ok)
 }
 
 /// Fails if a required flag is missing.
 fn require(call: &Invocation, flags: &[&str]) -> Outcome {
-    let missing: Vec<String> = flags.iter().filter(|name| !call.flags.is_set(name)).map(|name| format!("\"{name}\"")).collect();
-    if missing.is_empty() { Ok(()) } else { Err(Exit::Usage(format!("required flag(s) {} not set", missing.join(", ")))) }
+    let missing: Vec<String> = flags
+        .iter()
+        .filter(|name| !call.flags.is_set(name))
+        .map(|name| format!("\"{name}\""))
+        .collect();
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(Exit::Usage(format!("required flag(s) {} not set", missing.join(", "))))
+    }
 }
 
 /// Fails with etcdutl's message if the file does not exist.
@@ -253,7 +328,11 @@ async fn restore<F: DataFiles>(call: Invocation) -> Outcome {
     let data_dir = path_of(&call, "data-dir");
     failed(F::restore(&Restore {
         file: path(&call, 0),
-        data_dir: if data_dir.as_os_str().is_empty() { format!("{name}.etcd").into() } else { data_dir },
+        data_dir: if data_dir.as_os_str().is_empty() {
+            format!("{name}.etcd").into()
+        } else {
+            data_dir
+        },
         wal_dir: Some(path_of(&call, "wal-dir")).filter(|path| !path.as_os_str().is_empty()),
         name,
         cluster: flags.text("initial-cluster"),
@@ -288,24 +367,39 @@ async fn defragment<F: DataFiles>(call: Invocation) -> Outcome {
     require(&call, &["data-dir"])?;
     let data_dir = path_of(&call, "data-dir");
     let done = F::defragment(&data_dir, lock_timeout(&call));
-    failed(done.map_err(|error| format!("Failed to defragment etcd data[{}] ({error})", data_dir.display())))
+    failed(done.map_err(|error| {
+        format!("Failed to defragment etcd data[{}] ({error})", data_dir.display())
+    }))
 }
 
 async fn migrate<F: DataFiles>(call: Invocation) -> Outcome {
     require(&call, &["data-dir", "target-version"])?;
     let raw_version = call.flags.bytes("target-version");
     let version = text(&raw_version);
-    let Some((major, minor)) = version.split_once('.').filter(|(_, minor)| !minor.contains('.')) else {
+    let Some((major, minor)) = version.split_once('.').filter(|(_, minor)| !minor.contains('.'))
+    else {
         let quoted = rusd_gocompat::quote(&raw_version);
-        return fail(BAD_ARGS, format!("wrong target version format, expected \"X.Y\", got {quoted}"));
+        return fail(
+            BAD_ARGS,
+            format!("wrong target version format, expected \"X.Y\", got {quoted}"),
+        );
     };
     let number = |digits| {
         let parsed = rusd_gocompat::parse_int(digits, 10).map_err(|error| error.to_string());
-        parsed.or_else(|message| fail(BAD_ARGS, format!("failed to parse target version: {message}")))
+        parsed
+            .or_else(|message| fail(BAD_ARGS, format!("failed to parse target version: {message}")))
     };
     let target = (number(major)?, number(minor)?);
     if target < MIN_MIGRATE_VERSION {
-        return fail(BAD_ARGS, format!("target version \"{}.{}\" not supported. Minimal \"3.5\"", target.0, target.1));
+        return fail(
+            BAD_ARGS,
+            format!("target version \"{}.{}\" not supported. Minimal \"3.5\"", target.0, target.1),
+        );
     }
-    failed(F::migrate(&path_of(&call, "data-dir"), target, call.flags.bool("force"), lock_timeout(&call)))
+    failed(F::migrate(
+        &path_of(&call, "data-dir"),
+        target,
+        call.flags.bool("force"),
+        lock_timeout(&call),
+    ))
 }

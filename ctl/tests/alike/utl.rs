@@ -26,12 +26,18 @@ etcdctl snapshot save snap.db
 
 #[test]
 fn output_matches_upstream_etcdutl() {
-    let (Some(real), Some(etcd), Some(etcdctl), Some(rusd)) = (tool("etcdutl"), tool("etcd"), tool("etcdctl"), rusd()) else {
-        return skipped::skipped("etcdutl beside the real one", "the tools in tools/bin or rusd aren't built");
+    let (Some(real), Some(etcd), Some(etcdctl), Some(rusd)) =
+        (tool("etcdutl"), tool("etcd"), tool("etcdctl"), rusd())
+    else {
+        return skipped::skipped(
+            "etcdutl beside the real one",
+            "the tools in tools/bin or rusd aren't built",
+        );
     };
     let files = files(&etcd, &etcdctl);
     let (real, ours) = (Side::new(&real, files.path()), Side::new(&rusd, files.path()));
-    let lines = include_str!("../utl.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines =
+        include_str!("../utl.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (mut count, mut different, mut report) = (0, 0, String::new());
     for line in lines {
         let (expected, found) = (real.run(line), ours.run(line));
@@ -51,15 +57,41 @@ fn files(etcd: &Path, etcdctl: &Path) -> TempDir {
     let url = || format!("http://127.0.0.1:{}", ports::free());
     let (clients, peers) = (url(), url());
     let mut server = Command::new(etcd);
-    server.args(["--data-dir", "data", "--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-    server.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers, "--initial-cluster", &format!("default={peers}")]);
-    server.current_dir(directory.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    server.args([
+        "--data-dir",
+        "data",
+        "--listen-client-urls",
+        &clients,
+        "--advertise-client-urls",
+        &clients,
+    ]);
+    server.args([
+        "--listen-peer-urls",
+        &peers,
+        "--initial-advertise-peer-urls",
+        &peers,
+        "--initial-cluster",
+        &format!("default={peers}"),
+    ]);
+    server
+        .current_dir(directory.path())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let mut server = server.spawn().expect("it starts");
     let deadline = Instant::now() + TIMEOUT;
-    let path = format!("{}:{}", etcdctl.parent().expect("a directory").display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!(
+        "{}:{}",
+        etcdctl.parent().expect("a directory").display(),
+        std::env::var("PATH").unwrap_or_default()
+    );
     let shell = |script: &str| {
         let mut command = Command::new("bash");
-        command.args(["-ec", script]).current_dir(directory.path()).env("PATH", &path).env("ETCDCTL_ENDPOINTS", &clients);
+        command
+            .args(["-ec", script])
+            .current_dir(directory.path())
+            .env("PATH", &path)
+            .env("ETCDCTL_ENDPOINTS", &clients);
         command.output().expect("there is a shell")
     };
     let mut is_up = false;
@@ -84,7 +116,12 @@ impl Side {
         let path = directory.path().join("bin");
         std::fs::create_dir(&path).expect("it is new");
         std::os::unix::fs::symlink(program, path.join("etcdutl")).expect("it is new");
-        let copied = Command::new("cp").arg("-r").arg(files.join("data")).arg(files.join("snap.db")).arg(directory.path()).status();
+        let copied = Command::new("cp")
+            .arg("-r")
+            .arg(files.join("data"))
+            .arg(files.join("snap.db"))
+            .arg(directory.path())
+            .status();
         assert!(copied.expect("there is cp").success());
         Self { directory, path }
     }
@@ -92,14 +129,27 @@ impl Side {
     fn run(&self, line: &str) -> String {
         let path = format!("{}:{}", self.path.display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new("timeout");
-        command.arg(TIMEOUT.as_secs().to_string()).args(["bash", "-c", line]).stdin(Stdio::null()).env("PATH", path);
-        let Output { status, stdout, stderr } = command.current_dir(self.directory.path()).output().expect("there is a shell");
+        command
+            .arg(TIMEOUT.as_secs().to_string())
+            .args(["bash", "-c", line])
+            .stdin(Stdio::null())
+            .env("PATH", path);
+        let Output { status, stdout, stderr } =
+            command.current_dir(self.directory.path()).output().expect("there is a shell");
         let stdout = String::from_utf8_lossy(&stdout);
-        let stdout = if stdout.contains("Usage:") { without_descriptions(&stdout) } else { stdout.into_owned() };
+        let stdout = if stdout.contains("Usage:") {
+            without_descriptions(&stdout)
+        } else {
+            stdout.into_owned()
+        };
         let stderr = String::from_utf8_lossy(&stderr);
         let errors: String = match stderr.split_once("Usage:") {
             Some(_) => without_descriptions(&stderr),
-            None => stderr.lines().filter(|line| line.starts_with("Error:") || line.starts_with("Run ")).collect::<Vec<_>>().join("\n"),
+            None => stderr
+                .lines()
+                .filter(|line| line.starts_with("Error:") || line.starts_with("Run "))
+                .collect::<Vec<_>>()
+                .join("\n"),
         };
         format!("{status}\n{stdout}\nstderr:\n{errors}")
     }

@@ -26,13 +26,21 @@ pub fn tool(name: &str) -> Option<PathBuf> {
 
 /// Path of the binary under test.
 pub fn rusd() -> Option<PathBuf> {
-    let built = ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
-    std::env::var_os("RUSD_BIN").map(PathBuf::from).or_else(|| built.into_iter().find(|path| path.exists()))
+    let built =
+        ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
+    std::env::var_os("RUSD_BIN")
+        .map(PathBuf::from)
+        .or_else(|| built.into_iter().find(|path| path.exists()))
 }
 
 /// Runs `rusd status`. Returns its exit code and combined output.
 pub fn run(program: &Path, args: &[&str]) -> (i32, String) {
-    let output = Command::new(program).arg("status").args(args).stdin(Stdio::null()).output().expect("it runs");
+    let output = Command::new(program)
+        .arg("status")
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .expect("it runs");
     let combined = [output.stdout, output.stderr].concat();
     (output.status.code().expect("no signal"), String::from_utf8(combined).expect("valid UTF-8"))
 }
@@ -57,19 +65,33 @@ impl Cluster {
     pub fn start(server: &Path) -> Self {
         let serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir().expect("a directory");
-        let urls = NAMES.map(|name| (name, [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()))));
-        let all: Vec<String> = urls.iter().map(|(name, [peers, _])| format!("{name}={peers}")).collect();
+        let urls = NAMES
+            .map(|name| (name, [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()))));
+        let all: Vec<String> =
+            urls.iter().map(|(name, [peers, _])| format!("{name}={peers}")).collect();
         let members = urls.iter().map(|(name, [peers, clients])| {
-            let log = std::fs::File::create(directory.path().join(format!("{name}.log"))).expect("it is new");
+            let log = std::fs::File::create(directory.path().join(format!("{name}.log")))
+                .expect("it is new");
             let mut command = Command::new(server);
-            command.args(["--name", name, "--initial-cluster", &all.join(",")]).arg("--data-dir").arg(directory.path().join(name));
+            command
+                .args(["--name", name, "--initial-cluster", &all.join(",")])
+                .arg("--data-dir")
+                .arg(directory.path().join(name));
             command.args(["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]);
             command.args(["--listen-client-urls", clients, "--advertise-client-urls", clients]);
-            command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
+            command
+                .stdin(Stdio::null())
+                .stdout(log.try_clone().expect("a second handle"))
+                .stderr(log);
             (*name, command.spawn().expect("it starts"))
         });
         let members = members.collect();
-        Self { members, endpoints: urls.map(|(_, [_, clients])| clients).join(","), directory, _serial: serial }
+        Self {
+            members,
+            endpoints: urls.map(|(_, [_, clients])| clients).join(","),
+            directory,
+            _serial: serial,
+        }
     }
 
     fn program() -> PathBuf {
@@ -86,12 +108,17 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let (code, text) = self.text(&["-w", "json"]);
-            let report: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
+            let report: Value =
+                serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
             assert_eq!(report["is_well"] == true, code == 0, "{text}");
             if predicate(&report) {
                 return report;
             }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}, logs are in {:?}: {report:#}", self.directory.path());
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for {what}, logs are in {:?}: {report:#}",
+                self.directory.path()
+            );
         }
     }
 
@@ -103,7 +130,10 @@ impl Cluster {
             if found == code && text.replace('\n', " ").contains(expected) {
                 return text;
             }
-            assert!(Instant::now() < deadline, "{args:?}: expected {expected:?} and exit code {code}, got {found}: {text}");
+            assert!(
+                Instant::now() < deadline,
+                "{args:?}: expected {expected:?} and exit code {code}, got {found}: {text}"
+            );
         }
     }
 
@@ -112,11 +142,19 @@ impl Cluster {
     pub fn ctl(&self, args: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let output = Command::new(Self::program()).args(["ctl", "--endpoints", &self.endpoints]).args(args).output().expect("it runs");
+            let output = Command::new(Self::program())
+                .args(["ctl", "--endpoints", &self.endpoints])
+                .args(args)
+                .output()
+                .expect("it runs");
             if output.status.success() {
                 return;
             }
-            assert!(Instant::now() < deadline, "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+            assert!(
+                Instant::now() < deadline,
+                "{args:?}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
     }
 
@@ -126,12 +164,21 @@ impl Cluster {
         std::fs::create_dir_all(&bin).expect("it is ours");
         std::os::unix::fs::symlink(Self::program(), bin.join("rusd")).expect("it is new");
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
-        let output = Command::new("sh").args(["-c", command]).env("PATH", path).output().expect("there is a shell");
+        let output = Command::new("sh")
+            .args(["-c", command])
+            .env("PATH", path)
+            .output()
+            .expect("there is a shell");
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     fn member(&mut self, name: &str) -> &mut Child {
-        &mut self.members.iter_mut().find(|(known, _)| *known == name).expect("it is one of three").1
+        &mut self
+            .members
+            .iter_mut()
+            .find(|(known, _)| *known == name)
+            .expect("it is one of three")
+            .1
     }
 
     pub fn kill(&mut self, name: &str) {
@@ -143,6 +190,12 @@ impl Cluster {
     /// Freezes a member with SIGSTOP, so that it accepts connections but never responds.
     pub fn stop(&mut self, name: &str) {
         let member = self.member(name).id().to_string();
-        assert!(Command::new("kill").args(["-STOP", &member]).status().expect("there is kill").success());
+        assert!(
+            Command::new("kill")
+                .args(["-STOP", &member])
+                .status()
+                .expect("there is kill")
+                .success()
+        );
     }
 }

@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 use super::error::ReadError;
-use super::page::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, array};
+use super::page::{
+    BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, array,
+};
 
 /// Pages up to this size are read whole. Larger ones hold large values, which are read on demand.
 const MAX_EAGER_READ_BYTES: u64 = 64 << 10;
@@ -53,7 +55,8 @@ impl PageSource {
         if end > bytes.len() as u64 && end <= MAX_EAGER_READ_BYTES {
             bytes = self.read(at, end)?;
         }
-        let content = if end <= bytes.len() as u64 { Content::Loaded(bytes) } else { Content::InFile(at) };
+        let content =
+            if end <= bytes.len() as u64 { Content::Loaded(bytes) } else { Content::InFile(at) };
         Ok(Page { id, is_leaf: header.flags == LEAF, elements: elements.into(), content })
     }
 }
@@ -92,7 +95,12 @@ impl Page {
             return Err(damage("inline bucket is not a leaf"));
         }
         let (elements, _) = elements(&header, &bytes, bytes.len() as u64)?;
-        Ok(Self { id: 0, is_leaf: true, elements: elements.into(), content: Content::Loaded(bytes) })
+        Ok(Self {
+            id: 0,
+            is_leaf: true,
+            elements: elements.into(),
+            content: Content::Loaded(bytes),
+        })
     }
 
     pub fn len(&self) -> usize {
@@ -115,7 +123,8 @@ impl Page {
     /// Returns a key with its value.
     pub fn record(&self, source: &PageSource, index: usize) -> Result<(Bytes, Bytes), ReadError> {
         let element = &self.elements[index];
-        let mut key = self.bytes(source, element.start, u64::from(element.key) + u64::from(element.value))?;
+        let mut key =
+            self.bytes(source, element.start, u64::from(element.key) + u64::from(element.value))?;
         let value = key.split_off(element.key as usize);
         Ok((key, value))
     }
@@ -140,7 +149,11 @@ impl Page {
 
 /// Returns a page's elements and the end offset of the last. Elements must ascend without overlap,
 /// so no byte is read twice.
-fn elements(header: &Header, bytes: &[u8], page_bytes: u64) -> Result<(Vec<Element>, u64), ReadError> {
+fn elements(
+    header: &Header,
+    bytes: &[u8],
+    page_bytes: u64,
+) -> Result<(Vec<Element>, u64), ReadError> {
     let damage = |what| ReadError::Page { page: header.id, what };
     let is_leaf = match header.flags {
         LEAF => true,
@@ -151,7 +164,8 @@ fn elements(header: &Header, bytes: &[u8], page_bytes: u64) -> Result<(Vec<Eleme
     let mut elements = Vec::with_capacity(usize::from(header.count));
     for index in 0..usize::from(header.count) {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
-        let words: [u8; ELEMENT_BYTES] = array(bytes, at).ok_or(damage("element table exceeds the page"))?;
+        let words: [u8; ELEMENT_BYTES] =
+            array(bytes, at).ok_or(damage("element table exceeds the page"))?;
         let word = |index: usize| array(&words, 4 * index).map_or(0, u32::from_le_bytes);
         let (position, key, value, link) = match is_leaf {
             true => (word(1), word(2), word(3), u64::from(word(0))),

@@ -37,7 +37,12 @@ impl Header {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let flags = u16::from_le_bytes(array(bytes, 8)?);
         let count = u16::from_le_bytes(array(bytes, 10)?);
-        Some(Self { id: u64::from_le_bytes(array(bytes, 0)?), flags, count, overflow: u32::from_le_bytes(array(bytes, 12)?) })
+        Some(Self {
+            id: u64::from_le_bytes(array(bytes, 0)?),
+            flags,
+            count,
+            overflow: u32::from_le_bytes(array(bytes, 12)?),
+        })
     }
 
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
@@ -68,7 +73,13 @@ impl Meta {
         let word = |at| array(bytes, at).map(u64::from_le_bytes);
         let half = |at| array(bytes, at).map(u32::from_le_bytes);
         let is_valid = half(0)? == MAGIC && half(4)? == VERSION && word(56)? == fnv1a(&bytes[..56]);
-        let meta = Self { page_bytes: half(8)?, root: word(16)?, freelist: word(32)?, high_water: word(40)?, transaction: word(48)? };
+        let meta = Self {
+            page_bytes: half(8)?,
+            root: word(16)?,
+            freelist: word(32)?,
+            high_water: word(40)?,
+            transaction: word(48)?,
+        };
         is_valid.then_some(meta)
     }
 
@@ -95,7 +106,9 @@ impl Meta {
 
 /// 64-bit FNV-1a, the checksum of a meta page.
 fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// Returns the `N` bytes at offset `at`, if in bounds.

@@ -85,7 +85,11 @@ impl Database {
     }
 
     fn root(&self) -> Bucket {
-        Bucket { source: Arc::clone(&self.source), tree: Tree::Page(self.root), contents: Contents::Buckets }
+        Bucket {
+            source: Arc::clone(&self.source),
+            tree: Tree::Page(self.root),
+            contents: Contents::Buckets,
+        }
     }
 }
 
@@ -134,7 +138,11 @@ fn acquire_lock(file: &File, lock: Lock) -> Result<(), ReadError> {
         Ok(()) => Ok(()),
         Err(TryLockError::Error(error)) => Err(error.into()),
         // etcd holds an exclusive lock; a reader holds a shared one.
-        Err(TryLockError::WouldBlock) if lock == Lock::Exclusive && file.try_lock_shared().is_ok() => Err(ReadError::LockedByReader),
+        Err(TryLockError::WouldBlock)
+            if lock == Lock::Exclusive && file.try_lock_shared().is_ok() =>
+        {
+            Err(ReadError::LockedByReader)
+        }
         Err(TryLockError::WouldBlock) => Err(ReadError::LockedByEtcd),
     }
 }
@@ -147,16 +155,19 @@ fn newest_meta(file: &File) -> Result<Meta, ReadError> {
     let mut read = |at: u64| -> Result<Option<Meta>, ReadError> {
         match std::os::unix::fs::FileExt::read_exact_at(file, &mut page, at) {
             Ok(()) if Meta::is_big_endian(&page) => Err(ReadError::ByteOrder),
-            Ok(()) => {
-                Ok(Meta::decode(&page).filter(|meta| meta.page_bytes.is_power_of_two() && PAGE_SIZES.contains(&u64::from(meta.page_bytes))))
-            }
+            Ok(()) => Ok(Meta::decode(&page).filter(|meta| {
+                meta.page_bytes.is_power_of_two()
+                    && PAGE_SIZES.contains(&u64::from(meta.page_bytes))
+            })),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error.into()),
         }
     };
     if let Some(first) = read(0)? {
         let second = read(u64::from(first.page_bytes))?;
-        let newer = second.filter(|second| second.transaction > first.transaction && second.page_bytes == first.page_bytes);
+        let newer = second.filter(|second| {
+            second.transaction > first.transaction && second.page_bytes == first.page_bytes
+        });
         return Ok(newer.unwrap_or(first));
     }
     let mut size = *PAGE_SIZES.start();

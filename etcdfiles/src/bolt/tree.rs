@@ -48,12 +48,19 @@ pub struct Pages<W> {
 
 impl<W: Write> Pages<W> {
     /// Emits a page of `used` bytes, header included. Returns its id.
-    pub fn put(&mut self, flags: u16, elements: &[[u8; ELEMENT_BYTES]], body: &[u8], used: u64) -> io::Result<u64> {
+    pub fn put(
+        &mut self,
+        flags: u16,
+        elements: &[[u8; ELEMENT_BYTES]],
+        body: &[u8],
+        used: u64,
+    ) -> io::Result<u64> {
         let id = self.next;
         let pages = used.div_ceil(PAGE_BYTES);
         self.next += pages;
         if let Some(out) = &mut self.out {
-            let header = Header { id, flags, count: elements.len() as u16, overflow: (pages - 1) as u32 };
+            let header =
+                Header { id, flags, count: elements.len() as u16, overflow: (pages - 1) as u32 };
             let mut head = Vec::with_capacity(HEADER_BYTES + elements.len() * ELEMENT_BYTES);
             head.extend_from_slice(&header.encode());
             head.extend(elements.iter().flatten());
@@ -75,7 +82,13 @@ pub struct Tree {
 
 impl Tree {
     /// Appends an element. The caller ensures that keys ascend.
-    pub fn add<W: Write>(&mut self, pages: &mut Pages<W>, flags: u32, key: &[u8], value: Value<'_>) -> io::Result<()> {
+    pub fn add<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        flags: u32,
+        key: &[u8],
+        value: Value<'_>,
+    ) -> io::Result<()> {
         let size = (ELEMENT_BYTES + key.len()) as u64 + value.len();
         if !self.leaf.fits(size) {
             self.end_leaf(pages)?;
@@ -114,7 +127,13 @@ impl Tree {
 
     /// Adds a page to its parent branch. A full branch is cut before its last two children, so that
     /// the next one also has two.
-    fn add_child<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, first: Vec<u8>, id: u64) -> io::Result<()> {
+    fn add_child<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        level: usize,
+        first: Vec<u8>,
+        id: u64,
+    ) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Branch::default());
         }
@@ -128,7 +147,12 @@ impl Tree {
     }
 
     /// Emits a branch page with the first `count` children of a level.
-    fn end_branch<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, count: usize) -> io::Result<()> {
+    fn end_branch<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        level: usize,
+        count: usize,
+    ) -> io::Result<()> {
         let rest = self.levels[level].children.split_off(count);
         let ended = std::mem::replace(&mut self.levels[level].children, rest);
         let ended = Branch { children: ended };
@@ -157,7 +181,9 @@ impl Leaf {
 
     fn fits(&self, size: u64) -> bool {
         let count = self.elements.len();
-        count == 0 || self.used() + size < PAGE_BYTES || (count < MAX_UNSPLIT_ELEMENTS && self.used() < LEAF_BYTES_MAX)
+        count == 0
+            || self.used() + size < PAGE_BYTES
+            || (count < MAX_UNSPLIT_ELEMENTS && self.used() < LEAF_BYTES_MAX)
     }
 
     fn push(&mut self, flags: u32, key: &[u8], value: Value<'_>) {
@@ -222,20 +248,33 @@ mod tests {
     use super::*;
 
     /// Writes a bucket of `count` elements and returns its pages.
-    fn written(path: &Path, count: u32, key: usize, value: impl Fn(u32) -> usize) -> (PageSource, u64) {
+    fn written(
+        path: &Path,
+        count: u32,
+        key: usize,
+        value: impl Fn(u32) -> usize,
+    ) -> (PageSource, u64) {
         let name = |index: u32| [&index.to_be_bytes()[..], &vec![b'k'; key - 4]].concat();
         let mut plan = Plan::new();
         plan.bucket(b"key").expect("in order");
-        (0..count).for_each(|index| plan.element(&name(index), value(index) as u64).expect("in order"));
+        (0..count)
+            .for_each(|index| plan.element(&name(index), value(index) as u64).expect("in order"));
         let file = std::io::BufWriter::new(std::fs::File::create(path).expect("created"));
         let mut writer = Writer::new(plan.finish().expect("planned"), file).expect("begun");
         writer.bucket(b"key").expect("in order");
-        (0..count).for_each(|index| writer.element(&name(index), &vec![b'v'; value(index)]).expect("in order"));
+        (0..count).for_each(|index| {
+            writer.element(&name(index), &vec![b'v'; value(index)]).expect("in order")
+        });
         writer.finish().expect("ended");
         let bytes = std::fs::read(path).expect("read");
         let meta = Meta::decode(&bytes).expect("whole");
-        let source = PageSource { file: std::fs::File::open(path).expect("opened"), page_bytes: PAGE_BYTES, pages: meta.high_water };
-        let (_, bucket) = source.page(meta.root).expect("the root").record(&source, 0).expect("the bucket");
+        let source = PageSource {
+            file: std::fs::File::open(path).expect("opened"),
+            page_bytes: PAGE_BYTES,
+            pages: meta.high_water,
+        };
+        let (_, bucket) =
+            source.page(meta.root).expect("the root").record(&source, 0).expect("the bucket");
         (source, u64::from_le_bytes(*bucket.first_chunk().expect("the root of the bucket")))
     }
 
@@ -244,15 +283,27 @@ mod tests {
         let page = source.page(id).expect("it can be read");
         assert!(page.len() > 0, "page {id} is empty");
         if page.is_leaf {
-            let size = |index| page.record(source, index).map(|(key, value)| ELEMENT_BYTES + key.len() + value.len()).expect("there");
+            let size = |index| {
+                page.record(source, index)
+                    .map(|(key, value)| ELEMENT_BYTES + key.len() + value.len())
+                    .expect("there")
+            };
             let used = HEADER_BYTES + (0..page.len()).map(size).sum::<usize>();
-            assert!(page.len() <= MAX_UNSPLIT_ELEMENTS || (used as u64) < PAGE_BYTES, "leaf {id} has {} elements of {used} bytes", page.len());
+            assert!(
+                page.len() <= MAX_UNSPLIT_ELEMENTS || (used as u64) < PAGE_BYTES,
+                "leaf {id} has {} elements of {used} bytes",
+                page.len()
+            );
             return page.len() as u32;
         }
         assert!(page.len() >= 2, "branch {id} has one child");
         let children = (0..page.len()).map(|index| {
             let child = source.page(page.child(index)).expect("it can be read");
-            assert_eq!(page.key(source, index).expect("there"), child.key(source, 0).expect("there"), "branch {id}, child {index}");
+            assert_eq!(
+                page.key(source, index).expect("there"),
+                child.key(source, 0).expect("there"),
+                "branch {id}, child {index}"
+            );
             check(source, child.id)
         });
         children.sum()
@@ -273,7 +324,9 @@ mod tests {
         for leaves in (1..5).chain(121..127).chain(245..249) {
             (4 * leaves - 1..4 * leaves + 2).for_each(|count| checked(count, 17, &|_| 967));
         }
-        let mixed = |index: u32| [0, 1, 300, 4010, 4096, 5, 7000][index as usize % 7] / (1 + index as usize % 3);
+        let mixed = |index: u32| {
+            [0, 1, 300, 4010, 4096, 5, 7000][index as usize % 7] / (1 + index as usize % 3)
+        };
         (1..40).for_each(|count| checked(count * 37, 17, &mixed));
     }
 }

@@ -109,7 +109,10 @@ impl Records {
                 continue;
             }
             if page.is_bucket(index) != (self.contents == Contents::Buckets) {
-                return Err(ReadError::Page { page: page.id, what: "value in place of a bucket, or bucket in place of a value" });
+                return Err(ReadError::Page {
+                    page: page.id,
+                    what: "value in place of a bucket, or bucket in place of a value",
+                });
             }
             self.last.clear();
             self.last.extend_from_slice(&key);

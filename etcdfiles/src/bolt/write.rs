@@ -19,7 +19,10 @@
 
 use std::io::{self, Write};
 
-use super::page::{FREELIST, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, META, META_BYTES, Meta, PAGE_BYTES, VALUE_BYTES_MAX};
+use super::page::{
+    FREELIST, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, META, META_BYTES, Meta,
+    PAGE_BYTES, VALUE_BYTES_MAX,
+};
 use super::tree::{Pages, Tree, Value};
 
 /// A failure to write a database.
@@ -106,8 +109,13 @@ impl<W: Write> Writer<W> {
     pub fn new(layout: Layout, mut out: W) -> Result<Self, WriteError> {
         for id in 0..2 {
             let header = Header { id, flags: META, count: 0, overflow: 0 };
-            let meta =
-                Meta { page_bytes: PAGE_BYTES as u32, root: layout.root, freelist: 2, high_water: layout.pages, transaction: 2 - id };
+            let meta = Meta {
+                page_bytes: PAGE_BYTES as u32,
+                root: layout.root,
+                freelist: 2,
+                high_water: layout.pages,
+                transaction: 2 - id,
+            };
             let mut page = [0; PAGE_BYTES as usize];
             page[..HEADER_BYTES].copy_from_slice(&header.encode());
             page[HEADER_BYTES..HEADER_BYTES + META_BYTES].copy_from_slice(&meta.encode());
@@ -115,7 +123,8 @@ impl<W: Write> Writer<W> {
         }
         // An empty freelist saves the first reader a full scan to rebuild it.
         let mut page = [0; PAGE_BYTES as usize];
-        page[..HEADER_BYTES].copy_from_slice(&Header { id: 2, flags: FREELIST, count: 0, overflow: 0 }.encode());
+        page[..HEADER_BYTES]
+            .copy_from_slice(&Header { id: 2, flags: FREELIST, count: 0, overflow: 0 }.encode());
         out.write_all(&page)?;
         Ok(Self { layout, buckets: Buckets::new(Some(out)) })
     }
@@ -157,7 +166,13 @@ struct Buckets<W> {
 
 impl<W: Write> Buckets<W> {
     fn new(out: Option<W>) -> Self {
-        Self { pages: Pages { next: 3, out }, root: Tree::default(), open: None, last_key: Vec::new(), elements: 0 }
+        Self {
+            pages: Pages { next: 3, out },
+            root: Tree::default(),
+            open: None,
+            last_key: Vec::new(),
+            elements: 0,
+        }
     }
 
     fn begin(&mut self, name: &[u8]) -> Result<(), WriteError> {
@@ -194,7 +209,12 @@ impl<W: Write> Buckets<W> {
             }
             None => {
                 let empty_leaf = Header { id: 0, flags: LEAF, count: 0, overflow: 0 }.encode();
-                self.root.add(&mut self.pages, IS_BUCKET, &name, Value::Bytes(&[value, empty_leaf].concat()))?;
+                self.root.add(
+                    &mut self.pages,
+                    IS_BUCKET,
+                    &name,
+                    Value::Bytes(&[value, empty_leaf].concat()),
+                )?;
             }
         }
         Ok(())

@@ -20,7 +20,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
-pub use messages::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Owner, Snapshot};
+pub use messages::{
+    ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Owner, Snapshot,
+};
 use segments::{Frame, Frames, Segments};
 
 /// A failure to read a WAL. The messages address the operator who runs the import.
@@ -117,8 +119,14 @@ impl Log {
         let Scan { owner, state, mut snapshots, first, entries, .. } = scan;
         // A snapshot beyond the commit index was never applied.
         snapshots.retain(|(_, snapshot)| snapshot.index <= state.commit);
-        let mut log =
-            Self { segments, owner: owner.ok_or(WalError::NoOwner)?, state, snapshot: Snapshot::default(), first: first.max(1), entries };
+        let mut log = Self {
+            segments,
+            owner: owner.ok_or(WalError::NoOwner)?,
+            state,
+            snapshot: Snapshot::default(),
+            first: first.max(1),
+            entries,
+        };
         for (position, snapshot) in snapshots {
             log.apply_snapshot(position, snapshot)?;
         }
@@ -151,8 +159,12 @@ impl Log {
     /// Returns the lowest index from which the entries up to `index` span at most `bytes` of the
     /// WAL.
     pub fn within(&self, index: u64, bytes: u64) -> u64 {
-        let Some(end) = index.checked_sub(self.first).and_then(|at| self.entries.get(at as usize)) else { return self.first };
-        self.first + self.entries.partition_point(|position| position.saturating_add(bytes) < *end) as u64
+        let Some(end) = index.checked_sub(self.first).and_then(|at| self.entries.get(at as usize))
+        else {
+            return self.first;
+        };
+        self.first
+            + self.entries.partition_point(|position| position.saturating_add(bytes) < *end) as u64
     }
 
     /// Returns the entries from `index` on, in order.
@@ -161,7 +173,9 @@ impl Log {
         let mut frames = self.segments.frames();
         self.entries[skipped..].iter().map(move |position| {
             frames.seek(*position);
-            let frame = frames.next()?.ok_or_else(|| frames.damage(*position, "an entry has disappeared"))?;
+            let frame = frames
+                .next()?
+                .ok_or_else(|| frames.damage(*position, "an entry has disappeared"))?;
             entry(&frames, &frame)
         })
     }
@@ -169,7 +183,12 @@ impl Log {
     /// Drops the entries that a snapshot supersedes: all written before it, unless it was taken
     /// from them.
     fn apply_snapshot(&mut self, position: u64, snapshot: Snapshot) -> Result<(), WalError> {
-        let own = self.indexes().contains(&snapshot.index).then(|| self.entries(snapshot.index).next()).flatten().transpose()?;
+        let own = self
+            .indexes()
+            .contains(&snapshot.index)
+            .then(|| self.entries(snapshot.index).next())
+            .flatten()
+            .transpose()?;
         if own.is_none_or(|entry| entry.term != snapshot.term) && self.first <= snapshot.index {
             let count = (snapshot.index + 1 - self.first).min(self.entries.len() as u64) as usize;
             let older = self.entries.partition_point(|entry| *entry < position).max(count);
@@ -225,7 +244,11 @@ impl Scan {
         }
         let crc = crc32c::crc32c_append(self.crc, &record.data);
         if crc != record.crc {
-            return if frames.is_torn_frame(&frame) { Ok(false) } else { Err(frames.damage(at, "record checksum mismatch")) };
+            return if frames.is_torn_frame(&frame) {
+                Ok(false)
+            } else {
+                Err(frames.damage(at, "record checksum mismatch"))
+            };
         }
         self.crc = crc;
         match record.kind {
@@ -251,7 +274,9 @@ impl Scan {
 
     fn index_entry(&mut self, position: u64, index: u64) -> Result<(), WalError> {
         let next = self.first + self.entries.len() as u64;
-        let is_after_snapshot = || self.snapshots.iter().any(|(_, snapshot)| snapshot.index.checked_add(1) == Some(index));
+        let is_after_snapshot = || {
+            self.snapshots.iter().any(|(_, snapshot)| snapshot.index.checked_add(1) == Some(index))
+        };
         if index > next && !self.entries.is_empty() && !is_after_snapshot() {
             return Err(WalError::Gap { last: next - 1, next: index });
         }
@@ -266,7 +291,8 @@ impl Scan {
 }
 
 fn message<M: Message + Default>(frames: &Frames<'_>, frame: &Frame) -> Result<M, WalError> {
-    M::decode(&frame.record.data[..]).map_err(|_| frames.damage(frame.position, "cannot decode a record"))
+    M::decode(&frame.record.data[..])
+        .map_err(|_| frames.damage(frame.position, "cannot decode a record"))
 }
 
 fn entry(frames: &Frames<'_>, frame: &Frame) -> Result<Entry, WalError> {

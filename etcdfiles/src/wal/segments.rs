@@ -34,7 +34,9 @@ pub fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest = None;
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        newest = newest.max(sequence(&entry.file_name().to_string_lossy()).map(|sequence| (sequence, entry.path())));
+        newest = newest.max(
+            sequence(&entry.file_name().to_string_lossy()).map(|sequence| (sequence, entry.path())),
+        );
     }
     Ok(newest.map(|(_, path)| path))
 }
@@ -54,7 +56,8 @@ impl Segments {
         if found.is_empty() {
             return Err(WalError::NoLog(directory.to_owned()));
         }
-        if let Some(gap) = found.windows(2).find(|pair| pair[0].0.checked_add(1) != Some(pair[1].0)) {
+        if let Some(gap) = found.windows(2).find(|pair| pair[0].0.checked_add(1) != Some(pair[1].0))
+        {
             return Err(WalError::SegmentMissing { after: gap[0].1.clone() });
         }
         let mut start = 0;
@@ -120,7 +123,11 @@ impl Frames<'_> {
                 return Err(self.damage(position, "invalid record length"));
             }
             if record + padding > left - 8 {
-                return if self.is_last() { Ok(None) } else { Err(self.damage(position, "truncated record")) };
+                return if self.is_last() {
+                    Ok(None)
+                } else {
+                    Err(self.damage(position, "truncated record"))
+                };
             }
             let bytes = self.read(position + 8, record + padding)?;
             self.position = position + 8 + record + padding;
@@ -178,7 +185,8 @@ impl Frames<'_> {
     fn read(&mut self, position: u64, length: u64) -> io::Result<Bytes> {
         if position < self.ahead_at || position + length > self.ahead_at + self.ahead.len() as u64 {
             let segment = &self.segments[self.segment];
-            let mut bytes = vec![0; length.max(READAHEAD_BYTES.min(segment.end - position)) as usize];
+            let mut bytes =
+                vec![0; length.max(READAHEAD_BYTES.min(segment.end - position)) as usize];
             segment.file.read_exact_at(&mut bytes, position - segment.start)?;
             (self.ahead, self.ahead_at) = (bytes.into(), position);
         }

@@ -18,7 +18,9 @@ pub fn database(buckets: &Buckets) -> Vec<u8> {
     let mut plan = Plan::new();
     for (name, elements) in buckets {
         plan.bucket(name).expect("in order");
-        elements.iter().for_each(|(key, value)| plan.element(key, value.len() as u64).expect("in order"));
+        elements
+            .iter()
+            .for_each(|(key, value)| plan.element(key, value.len() as u64).expect("in order"));
     }
     let layout = plan.finish().expect("planned");
     let mut writer = Writer::new(layout, Vec::new()).expect("begun");
@@ -52,8 +54,10 @@ pub fn read(database: &Database) -> Result<Buckets, ReadError> {
         let name = name?;
         // In a corrupt database, a lookup may miss a bucket that the listing returned.
         let Some(bucket) = database.bucket(&name)? else { continue };
-        let elements: Result<Elements, ReadError> =
-            bucket.records().map(|record| record.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect();
+        let elements: Result<Elements, ReadError> = bucket
+            .records()
+            .map(|record| record.map(|(key, value)| (key.to_vec(), value.to_vec())))
+            .collect();
         buckets.push((name.to_vec(), elements?));
     }
     Ok(buckets)
@@ -61,7 +65,10 @@ pub fn read(database: &Database) -> Result<Buckets, ReadError> {
 
 /// `RUSD_SEED`, or the process id. It is printed, so a failure can be reproduced.
 pub fn seed() -> u64 {
-    let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = std::env::var("RUSD_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
     seed
 }
@@ -79,8 +86,20 @@ pub fn etcd(records: Elements) -> Buckets {
         (b"term", 2u64.to_be_bytes().to_vec()),
     ];
     let meta = meta.into_iter().map(|(key, value)| (key.to_vec(), value)).collect();
-    let names = ["alarm", "auth", "authRoles", "authUsers", "cluster", "key", "lease", "members", "members_removed", "meta"];
-    let mut buckets: Buckets = names.into_iter().map(|name| (name.as_bytes().to_vec(), Vec::new())).collect();
+    let names = [
+        "alarm",
+        "auth",
+        "authRoles",
+        "authUsers",
+        "cluster",
+        "key",
+        "lease",
+        "members",
+        "members_removed",
+        "meta",
+    ];
+    let mut buckets: Buckets =
+        names.into_iter().map(|name| (name.as_bytes().to_vec(), Vec::new())).collect();
     buckets[5].1 = records;
     buckets[9].1 = meta;
     buckets

@@ -49,7 +49,8 @@ pub enum MemberBinding {
 /// The incarnation is checked first, since removals, data dirs and log positions are meaningless
 /// across incarnations.
 pub fn admit(me: &Caller, caller: &Caller, record: MemberBinding) -> Verdict {
-    let expects_another = caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
+    let expects_another =
+        caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
     match record {
         _ if caller.cluster_id != me.cluster_id => Verdict::OtherCluster,
         _ if !me.is_compatible_with(caller) => Verdict::OtherVersion,
@@ -60,13 +61,19 @@ pub fn admit(me: &Caller, caller: &Caller, record: MemberBinding) -> Verdict {
         // wipe.
         _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
         // Older releases may disagree on the origin of one state. They agree on its data dirs.
-        _ if differ(caller.origin.number(), me.origin.number()) && record != MemberBinding::Member(caller.data_dir_id) => Verdict::OtherHistory,
+        _ if differ(caller.origin.number(), me.origin.number())
+            && record != MemberBinding::Member(caller.data_dir_id) =>
+        {
+            Verdict::OtherHistory
+        }
         MemberBinding::Removed => Verdict::Removed,
         MemberBinding::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
         // A member with an older membership than the caller's is behind, and would never catch up
         // if it rejected the caller.
-        MemberBinding::Unknown if me.membership.is_some() && me.membership >= caller.membership => Verdict::Stranger,
+        MemberBinding::Unknown if me.membership.is_some() && me.membership >= caller.membership => {
+            Verdict::Stranger
+        }
         _ if expects_another => Verdict::WipedHere,
         _ => Verdict::Welcome,
     }
@@ -109,28 +116,72 @@ mod tests {
         assert_eq!(verdict_for(me, call(13, 1, 5)), Verdict::Stranger);
         assert_eq!(verdict_for(me, call(13, 1, 6)), Verdict::Welcome, "we are the ones behind");
         assert_eq!(verdict_for(me, Caller::new(2, 11, 110)), Verdict::OtherCluster);
-        assert_eq!(verdict_for(me, Caller { target_id: 99, ..call(11, 110, 5) }), Verdict::WrongTarget);
-        let to = |target_data_dir_id| Caller { target_id: 10, target_data_dir_id, ..call(11, 110, 5) };
-        assert_eq!((verdict_for(me, to(100)), verdict_for(me, to(0))), (Verdict::Welcome, Verdict::Welcome));
+        assert_eq!(
+            verdict_for(me, Caller { target_id: 99, ..call(11, 110, 5) }),
+            Verdict::WrongTarget
+        );
+        let to =
+            |target_data_dir_id| Caller { target_id: 10, target_data_dir_id, ..call(11, 110, 5) };
+        assert_eq!(
+            (verdict_for(me, to(100)), verdict_for(me, to(0))),
+            (Verdict::Welcome, Verdict::Welcome)
+        );
         assert_eq!(verdict_for(me, to(101)), Verdict::WipedHere);
-        assert_eq!(verdict_for(me, Caller { version: 9, oldest_version: 8, ..call(11, 110, 5) }), Verdict::OtherVersion);
+        assert_eq!(
+            verdict_for(me, Caller { version: 9, oldest_version: 8, ..call(11, 110, 5) }),
+            Verdict::OtherVersion
+        );
     }
 
     #[test]
     fn another_incarnation_is_detected_by_ids_origins_and_data_dirs() {
         let (restored, other) = (Origin::of_snapshot(77), Origin::of_snapshot(78));
-        let me = &Caller { membership: at(1 << 32), origin: restored, incarnation: 100, ..Caller::new(1, 10, 100) };
-        let call = |id, dir, origin| Caller { membership: at(3), origin, ..Caller::new(1, id, dir) };
+        let me = &Caller {
+            membership: at(1 << 32),
+            origin: restored,
+            incarnation: 100,
+            ..Caller::new(1, 10, 100)
+        };
+        let call =
+            |id, dir, origin| Caller { membership: at(3), origin, ..Caller::new(1, id, dir) };
         assert_eq!(verdict_for(me, call(12, 7, restored)), Verdict::Welcome);
-        assert_eq!(verdict_for(me, Caller { incarnation: 7, ..call(12, 7, restored) }), Verdict::OtherHistory, "a second restore of the same backup");
-        assert_eq!(verdict_for(me, call(12, 7, Origin::NONE)), Verdict::Welcome, "it is empty, and adopts this state");
+        assert_eq!(
+            verdict_for(me, Caller { incarnation: 7, ..call(12, 7, restored) }),
+            Verdict::OtherHistory,
+            "a second restore of the same backup"
+        );
+        assert_eq!(
+            verdict_for(me, call(12, 7, Origin::NONE)),
+            Verdict::Welcome,
+            "it is empty, and adopts this state"
+        );
         assert_eq!(verdict_for(me, call(12, 7, Origin::BOOTSTRAPPED)), Verdict::OtherHistory);
-        assert_eq!(verdict_for(me, call(12, 7, other)), Verdict::OtherHistory, "restored from another backup");
-        assert_eq!(verdict_for(me, call(66, 7, Origin::BOOTSTRAPPED)), Verdict::OtherHistory, "a removal in another incarnation doesn't count");
-        assert_eq!(verdict_for(me, call(11, 110, Origin::BOOTSTRAPPED)), Verdict::Welcome, "they have agreed on its data dir");
+        assert_eq!(
+            verdict_for(me, call(12, 7, other)),
+            Verdict::OtherHistory,
+            "restored from another backup"
+        );
+        assert_eq!(
+            verdict_for(me, call(66, 7, Origin::BOOTSTRAPPED)),
+            Verdict::OtherHistory,
+            "a removal in another incarnation doesn't count"
+        );
+        assert_eq!(
+            verdict_for(me, call(11, 110, Origin::BOOTSTRAPPED)),
+            Verdict::Welcome,
+            "they have agreed on its data dir"
+        );
         let old = Caller { target_id: 10, target_data_dir_id: 101, ..call(12, 7, Origin::NONE) };
-        assert_eq!(verdict_for(me, old), Verdict::OtherHistory, "it expects this member's previous data dir");
-        assert_eq!(verdict_for(me, Caller { member_id: 13, ..old }), Verdict::OtherHistory, "and isn't a member any more");
+        assert_eq!(
+            verdict_for(me, old),
+            Verdict::OtherHistory,
+            "it expects this member's previous data dir"
+        );
+        assert_eq!(
+            verdict_for(me, Caller { member_id: 13, ..old }),
+            Verdict::OtherHistory,
+            "and isn't a member any more"
+        );
         let empty = &Caller::new(1, 10, 100);
         assert_eq!(verdict_for(empty, old), Verdict::WipedHere);
         assert_eq!(verdict_for(empty, call(12, 7, restored)), Verdict::Welcome);

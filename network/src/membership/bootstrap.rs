@@ -49,21 +49,44 @@ pub enum BootstrapAction {
 }
 
 /// Decides what the empty member `me` does, given all other initial members.
-pub fn decide_bootstrap(me: u64, others: &[(u64, InitialPeer)], grace: GracePeriod) -> BootstrapAction {
-    let ids = |is: &dyn Fn(InitialPeer) -> bool| others.iter().filter(|(_, it)| is(*it)).map(|(id, _)| *id).collect::<Vec<u64>>();
-    let states = others.iter().filter_map(|(id, it)| if let InitialPeer::Accepts(origin) = it { Some((*id, *origin)) } else { None });
+pub fn decide_bootstrap(
+    me: u64,
+    others: &[(u64, InitialPeer)],
+    grace: GracePeriod,
+) -> BootstrapAction {
+    let ids = |is: &dyn Fn(InitialPeer) -> bool| {
+        others.iter().filter(|(_, it)| is(*it)).map(|(id, _)| *id).collect::<Vec<u64>>()
+    };
+    let states = others.iter().filter_map(|(id, it)| {
+        if let InitialPeer::Accepts(origin) = it { Some((*id, *origin)) } else { None }
+    });
     // A backup takes precedence over a cluster that empty members have bootstrapped meanwhile.
-    if let Some((from, origin)) = states.filter(|(_, origin)| *origin != Origin::NONE).max_by_key(|(_, origin)| origin.is_imported()) {
-        let imported = ids(&|it| matches!(it, InitialPeer::Accepts(origin) if origin.is_imported()));
-        let agree = !origin.is_imported() || imported == ids(&|it| it == InitialPeer::Accepts(origin));
-        return if agree { BootstrapAction::Follow(from, origin) } else { BootstrapAction::Conflict(imported) };
+    if let Some((from, origin)) = states
+        .filter(|(_, origin)| *origin != Origin::NONE)
+        .max_by_key(|(_, origin)| origin.is_imported())
+    {
+        let imported =
+            ids(&|it| matches!(it, InitialPeer::Accepts(origin) if origin.is_imported()));
+        let agree =
+            !origin.is_imported() || imported == ids(&|it| it == InitialPeer::Accepts(origin));
+        return if agree {
+            BootstrapAction::Follow(from, origin)
+        } else {
+            BootstrapAction::Conflict(imported)
+        };
     }
     let missing = ids(&|it| !matches!(it, InitialPeer::Accepts(_)));
     match (grace, ids(&|it| it == InitialPeer::Rejects).first()) {
         (GracePeriod::Unlimited, Some(id)) => BootstrapAction::Exit(*id),
-        _ if others.len() + 1 - missing.len() < quorum(others.len() + 1) => BootstrapAction::Wait(Vec::new()),
-        (GracePeriod::Running | GracePeriod::Unlimited, _) if !missing.is_empty() => BootstrapAction::Wait(missing),
-        _ => BootstrapAction::Bootstrap { first: others.iter().all(|(id, _)| me < *id || missing.contains(id)) },
+        _ if others.len() + 1 - missing.len() < quorum(others.len() + 1) => {
+            BootstrapAction::Wait(Vec::new())
+        }
+        (GracePeriod::Running | GracePeriod::Unlimited, _) if !missing.is_empty() => {
+            BootstrapAction::Wait(missing)
+        }
+        _ => BootstrapAction::Bootstrap {
+            first: others.iter().all(|(id, _)| me < *id || missing.contains(id)),
+        },
     }
 }
 
@@ -85,20 +108,45 @@ mod tests {
 
     #[test]
     fn an_empty_member_bootstraps_only_if_no_initial_member_has_data() {
-        let (empty, bootstrapped) = (InitialPeer::Accepts(Origin::NONE), InitialPeer::Accepts(Origin::BOOTSTRAPPED));
+        let (empty, bootstrapped) =
+            (InitialPeer::Accepts(Origin::NONE), InitialPeer::Accepts(Origin::BOOTSTRAPPED));
         let (old, new) = (Origin::of_snapshot(70), Origin::of_snapshot(71));
         for (others, grace, expected) in [
             ([empty, empty], GracePeriod::Unlimited, BootstrapAction::Bootstrap { first: false }),
             ([InitialPeer::Absent, empty], GracePeriod::Running, BootstrapAction::Wait(vec![1])),
-            ([InitialPeer::Absent, empty], GracePeriod::Elapsed, BootstrapAction::Bootstrap { first: true }),
+            (
+                [InitialPeer::Absent, empty],
+                GracePeriod::Elapsed,
+                BootstrapAction::Bootstrap { first: true },
+            ),
             ([InitialPeer::Absent, empty], GracePeriod::Unlimited, BootstrapAction::Wait(vec![1])),
             ([InitialPeer::Rejects, empty], GracePeriod::Unlimited, BootstrapAction::Exit(1)),
-            ([InitialPeer::Absent, InitialPeer::Rejects], GracePeriod::Elapsed, BootstrapAction::Wait(vec![])),
-            ([empty, bootstrapped], GracePeriod::Unlimited, BootstrapAction::Follow(3, Origin::BOOTSTRAPPED)),
-            ([InitialPeer::Accepts(old), bootstrapped], GracePeriod::Running, BootstrapAction::Follow(1, old)),
-            ([InitialPeer::Accepts(old), InitialPeer::Accepts(new)], GracePeriod::Elapsed, BootstrapAction::Conflict(vec![1, 3])),
+            (
+                [InitialPeer::Absent, InitialPeer::Rejects],
+                GracePeriod::Elapsed,
+                BootstrapAction::Wait(vec![]),
+            ),
+            (
+                [empty, bootstrapped],
+                GracePeriod::Unlimited,
+                BootstrapAction::Follow(3, Origin::BOOTSTRAPPED),
+            ),
+            (
+                [InitialPeer::Accepts(old), bootstrapped],
+                GracePeriod::Running,
+                BootstrapAction::Follow(1, old),
+            ),
+            (
+                [InitialPeer::Accepts(old), InitialPeer::Accepts(new)],
+                GracePeriod::Elapsed,
+                BootstrapAction::Conflict(vec![1, 3]),
+            ),
         ] {
-            assert_eq!(decide_bootstrap(2, &[(1, others[0]), (3, others[1])], grace), expected, "{others:?}, {grace:?}");
+            assert_eq!(
+                decide_bootstrap(2, &[(1, others[0]), (3, others[1])], grace),
+                expected,
+                "{others:?}, {grace:?}"
+            );
         }
     }
 }

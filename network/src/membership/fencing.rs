@@ -37,7 +37,14 @@ impl Rejection {
     /// The rejection that `peer` sends with this verdict.
     pub fn by(peer: &Caller, verdict: Verdict) -> Self {
         let Caller { data_dir_id, origin, incarnation, serving_voters, .. } = *peer;
-        Self { verdict, data_dir_id, membership: peer.membership.unwrap_or_default(), origin, incarnation, serving_voters }
+        Self {
+            verdict,
+            data_dir_id,
+            membership: peer.membership.unwrap_or_default(),
+            origin,
+            incarnation,
+            serving_voters,
+        }
     }
 
     /// The rejection of this member that follows from rejecting `caller` with this verdict. A
@@ -140,9 +147,15 @@ impl Rejections {
         let Some(applied) = local_view.applied else {
             // A member without state has nothing to lose, so one rejection is enough.
             let claims = |verdict| self.0.values().any(|rejection| rejection.verdict == verdict);
-            return if claims(Verdict::Removed) { Some(FencingReason::Removed) } else { claims(Verdict::Wiped).then_some(FencingReason::Wiped) };
+            return if claims(Verdict::Removed) {
+                Some(FencingReason::Removed)
+            } else {
+                claims(Verdict::Wiped).then_some(FencingReason::Wiped)
+            };
         };
-        self.removed(local_view, applied).or_else(|| self.quorum_impossible(local_view)).or_else(|| self.loses_split_brain(local_view))
+        self.removed(local_view, applied)
+            .or_else(|| self.quorum_impossible(local_view))
+            .or_else(|| self.loses_split_brain(local_view))
     }
 
     /// A removal is proven by a peer whose data dir id is on record here, and whose membership is
@@ -153,10 +166,15 @@ impl Rejections {
     /// peer may have been forced while the others were alive, so they get time to reconnect.
     fn removed(&self, local_view: &LocalView<'_>, applied: LogPosition) -> Option<FencingReason> {
         let proofs = self.0.iter().filter(|(peer, rejection)| {
-            let is_known = rejection.data_dir_id != 0 && rejection.data_dir_id == (local_view.data_dir_of)(**peer);
+            let is_known = rejection.data_dir_id != 0
+                && rejection.data_dir_id == (local_view.data_dir_of)(**peer);
             rejection.verdict == Verdict::Removed && is_known && rejection.membership > applied
         });
-        let is_behind = proofs.map(|(_, rejection)| rejection.membership.index > applied.index.max(local_view.last_index)).max()?;
+        let is_behind = proofs
+            .map(|(_, rejection)| {
+                rejection.membership.index > applied.index.max(local_view.last_index)
+            })
+            .max()?;
         let is_due = match is_behind {
             true => !local_view.had_a_leader || local_view.leaderless >= Leaderless::Briefly,
             false => !local_view.had_a_leader && local_view.leaderless == Leaderless::Long,
@@ -167,20 +185,29 @@ impl Rejections {
     /// The voters that don't reject this member are too few for a quorum. A freshly restored member
     /// waits longer, since the others may be restored one at a time.
     fn quorum_impossible(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
-        if local_view.leaderless < if local_view.is_new() { Leaderless::Long } else { Leaderless::Briefly } {
+        if local_view.leaderless
+            < if local_view.is_new() { Leaderless::Long } else { Leaderless::Briefly }
+        {
             return None;
         }
         // `Stranger` proves nothing: a new member learns of old voters first, and they may not know
         // it.
-        let is_final = |verdict| matches!(verdict, Verdict::Removed | Verdict::Wiped | Verdict::OtherHistory);
+        let is_final =
+            |verdict| matches!(verdict, Verdict::Removed | Verdict::Wiped | Verdict::OtherHistory);
         let rejections = local_view.voters.iter().filter_map(|id| Some((*id, self.0.get(id)?)));
         // A restore reassigns the initial member ids to their addresses. `WrongTarget` alone may
         // just be a wrong URL.
-        let against: Vec<_> = rejections.filter(|(_, it)| is_final(it.verdict) || it.verdict == Verdict::WrongTarget).collect();
-        if !against.iter().any(|(_, it)| is_final(it.verdict)) || local_view.voters.len() - against.len() >= quorum(local_view.voters.len()) {
+        let against: Vec<_> = rejections
+            .filter(|(_, it)| is_final(it.verdict) || it.verdict == Verdict::WrongTarget)
+            .collect();
+        if !against.iter().any(|(_, it)| is_final(it.verdict))
+            || local_view.voters.len() - against.len() >= quorum(local_view.voters.len())
+        {
             return None;
         }
-        let removes = |(id, it): &(u64, &Rejection)| it.verdict == Verdict::Removed && !differ(it.data_dir_id, (local_view.data_dir_of)(*id));
+        let removes = |(id, it): &(u64, &Rejection)| {
+            it.verdict == Verdict::Removed && !differ(it.data_dir_id, (local_view.data_dir_of)(*id))
+        };
         Some(match against.iter().all(removes) {
             true => FencingReason::Removed,
             false => FencingReason::OtherIncarnation(against.iter().map(|(id, _)| *id).collect()),
@@ -192,9 +219,11 @@ impl Rejections {
     fn loses_split_brain(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
         let me = Rejection::by(&local_view.me, Verdict::Welcome);
         let yields = local_view.is_new() && local_view.voters == [local_view.me.member_id];
-        let mut rivals =
-            self.0.iter().filter(|(_, it)| matches!(it.verdict, Verdict::OtherHistory | Verdict::Wiped) && it.serving_voters > 0);
-        let (peer, _) = rivals.find(|(_, rival)| yields || (me.serving_voters > 0 && rank(rival) > rank(&me)))?;
+        let mut rivals = self.0.iter().filter(|(_, it)| {
+            matches!(it.verdict, Verdict::OtherHistory | Verdict::Wiped) && it.serving_voters > 0
+        });
+        let (peer, _) = rivals
+            .find(|(_, rival)| yields || (me.serving_voters > 0 && rank(rival) > rank(&me)))?;
         Some(FencingReason::SplitBrain(*peer))
     }
 }
@@ -234,8 +263,12 @@ impl Acknowledged {
     /// its current leader reports as `acknowledged`.
     pub fn fence(acknowledged: LogPosition, last: Option<LogPosition>) -> Option<FencingReason> {
         (last < Some(acknowledged)).then(|| {
-            let ends = last.map_or_else(|| "is empty".into(), |last| format!("ends at index {}", last.index));
-            FencingReason::RolledBack(format!("its log {ends}, but it acknowledged index {} to the leader", acknowledged.index))
+            let ends = last
+                .map_or_else(|| "is empty".into(), |last| format!("ends at index {}", last.index));
+            FencingReason::RolledBack(format!(
+                "its log {ends}, but it acknowledged index {} to the leader",
+                acknowledged.index
+            ))
         })
     }
 }
@@ -245,14 +278,28 @@ mod tests {
     use super::*;
 
     fn rejection(verdict: Verdict, data_dir_id: u64, term: u64, index: u64) -> Rejection {
-        Rejection::by(&Caller { membership: Some(LogPosition { term, index }), ..Caller::new(1, 0, data_dir_id) }, verdict)
+        Rejection::by(
+            &Caller {
+                membership: Some(LogPosition { term, index }),
+                ..Caller::new(1, 0, data_dir_id)
+            },
+            verdict,
+        )
     }
 
     /// Member 1 has just started, has data dir id N * 10 on record for member N, and has applied
     /// entry 100 of term 2.
     fn local_view(voters: &[u64], leaderless: Leaderless) -> LocalView<'_> {
         let applied = Some(LogPosition { term: 2, index: 100 });
-        LocalView { me: Caller::new(1, 1, 10), voters, applied, last_index: 100, data_dir_of: &|id| id * 10, had_a_leader: false, leaderless }
+        LocalView {
+            me: Caller::new(1, 1, 10),
+            voters,
+            applied,
+            last_index: 100,
+            data_dir_of: &|id| id * 10,
+            had_a_leader: false,
+            leaderless,
+        }
     }
 
     fn fence(local_view: &LocalView<'_>, rejections: &[(u64, Rejection)]) -> Option<FencingReason> {
@@ -262,11 +309,16 @@ mod tests {
     #[test]
     fn one_rejection_fences_only_a_member_without_state() {
         let empty = LocalView { applied: None, ..local_view(&[2], Leaderless::Long) };
-        let [wiped, removed, elsewhere] = [Verdict::Wiped, Verdict::Removed, Verdict::OtherCluster].map(|it| rejection(it, 20, 2, 5));
+        let [wiped, removed, elsewhere] = [Verdict::Wiped, Verdict::Removed, Verdict::OtherCluster]
+            .map(|it| rejection(it, 20, 2, 5));
         assert_eq!(fence(&empty, &[(2, wiped)]), Some(FencingReason::Wiped));
         assert_eq!(fence(&empty, &[(2, wiped), (3, removed)]), Some(FencingReason::Removed));
         assert_eq!(fence(&empty, &[(2, elsewhere)]), None);
-        assert_eq!(fence(&local_view(&[1, 2, 3], Leaderless::Long), &[(2, wiped)]), None, "the peer's data may be older than a restore");
+        assert_eq!(
+            fence(&local_view(&[1, 2, 3], Leaderless::Long), &[(2, wiped)]),
+            None,
+            "the peer's data may be older than a restore"
+        );
     }
 
     #[test]
@@ -274,53 +326,119 @@ mod tests {
         // Whether it exits at once, and after a long time without a leader.
         let exits = |last_index, data_dir_id, term, index| {
             let claim = [(2, rejection(Verdict::Removed, data_dir_id, term, index))];
-            [Leaderless::No, Leaderless::Long].map(|waited| fence(&LocalView { last_index, ..local_view(&[1, 2, 3], waited) }, &claim).is_some())
+            [Leaderless::No, Leaderless::Long].map(|waited| {
+                fence(&LocalView { last_index, ..local_view(&[1, 2, 3], waited) }, &claim).is_some()
+            })
         };
         assert_eq!((exits(100, 20, 2, 101), exits(100, 20, 3, 101)), ([true; 2], [true; 2]));
-        assert_eq!(exits(100, 20, 3, 90), [false, true], "a member with a shorter log forced a new cluster");
+        assert_eq!(
+            exits(100, 20, 3, 90),
+            [false, true],
+            "a member with a shorter log forced a new cluster"
+        );
         assert_eq!(exits(101, 20, 3, 101), [false, true], "it isn't applied yet");
-        assert_eq!(exits(100, 20, 2, 100), [false; 2], "this member has applied more, and no removal");
-        assert_eq!(exits(100, 21, 2, 101), [false; 2], "another data dir: no member that this one knows");
+        assert_eq!(
+            exits(100, 20, 2, 100),
+            [false; 2],
+            "this member has applied more, and no removal"
+        );
+        assert_eq!(
+            exits(100, 21, 2, 101),
+            [false; 2],
+            "another data dir: no member that this one knows"
+        );
         assert_eq!(exits(100, 0, 2, 101), [false; 2], "an older release doesn't identify itself");
     }
 
     #[test]
     fn a_quorum_of_another_incarnation_fences_this_member() {
-        let decide = |voters: &[u64], rejections: &[(u64, Rejection)]| fence(&local_view(voters, Leaderless::Briefly), rejections);
-        let [other, removed, moved, stranger, elsewhere] =
-            [Verdict::OtherHistory, Verdict::Removed, Verdict::WrongTarget, Verdict::Stranger, Verdict::OtherCluster]
-                .map(|it| rejection(it, 0, 2, 0));
+        let decide = |voters: &[u64], rejections: &[(u64, Rejection)]| {
+            fence(&local_view(voters, Leaderless::Briefly), rejections)
+        };
+        let [other, removed, moved, stranger, elsewhere] = [
+            Verdict::OtherHistory,
+            Verdict::Removed,
+            Verdict::WrongTarget,
+            Verdict::Stranger,
+            Verdict::OtherCluster,
+        ]
+        .map(|it| rejection(it, 0, 2, 0));
         assert_eq!(decide(&[1, 2, 3], &[(2, other)]), None);
         assert_eq!(decide(&[1, 2, 3], &[(2, other), (9, other)]), None, "9 has no vote");
-        assert_eq!(decide(&[1, 2, 3], &[(2, other), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
+        assert_eq!(
+            decide(&[1, 2, 3], &[(2, other), (3, removed)]),
+            Some(FencingReason::OtherIncarnation(vec![2, 3]))
+        );
         assert_eq!(decide(&[1, 2, 3], &[(2, removed), (3, removed)]), Some(FencingReason::Removed));
         let unknown = Rejection { data_dir_id: 21, ..removed };
-        assert_eq!(decide(&[1, 2, 3], &[(2, unknown), (3, removed)]), Some(FencingReason::OtherIncarnation(vec![2, 3])), "its data must stay");
+        assert_eq!(
+            decide(&[1, 2, 3], &[(2, unknown), (3, removed)]),
+            Some(FencingReason::OtherIncarnation(vec![2, 3])),
+            "its data must stay"
+        );
         assert_eq!(decide(&[1, 2], &[(2, other)]), Some(FencingReason::OtherIncarnation(vec![2])));
         assert_eq!(decide(&[1, 2, 3, 4, 5], &[(2, other), (3, other)]), None);
-        assert_eq!(decide(&[1, 2, 3], &[(2, other), (3, moved)]), Some(FencingReason::OtherIncarnation(vec![2, 3])));
-        assert_eq!(decide(&[1, 2, 3], &[(2, moved), (3, moved)]), None, "perhaps only the addresses are wrong");
-        assert_eq!(decide(&[2, 3, 4], &[(2, stranger), (4, moved)]), None, "a new member at the address of 4");
+        assert_eq!(
+            decide(&[1, 2, 3], &[(2, other), (3, moved)]),
+            Some(FencingReason::OtherIncarnation(vec![2, 3]))
+        );
+        assert_eq!(
+            decide(&[1, 2, 3], &[(2, moved), (3, moved)]),
+            None,
+            "perhaps only the addresses are wrong"
+        );
+        assert_eq!(
+            decide(&[2, 3, 4], &[(2, stranger), (4, moved)]),
+            None,
+            "a new member at the address of 4"
+        );
         assert_eq!(decide(&[1], &[(2, removed)]), None, "it is the whole cluster");
         assert_eq!(decide(&[2], &[(2, removed)]), Some(FencingReason::Removed), "a learner");
-        assert_eq!(decide(&[1, 2, 3], &[(2, elsewhere), (3, elsewhere)]), None, "its flags name the wrong cluster");
+        assert_eq!(
+            decide(&[1, 2, 3], &[(2, elsewhere), (3, elsewhere)]),
+            None,
+            "its flags name the wrong cluster"
+        );
     }
 
     #[test]
     fn of_two_incarnations_that_serve_exactly_one_yields() {
-        let yields = |(origin, serving_voters, incarnation), (rivals_origin, rivals_voters, rivals_incarnation)| {
+        let yields = |(origin, serving_voters, incarnation),
+                      (rivals_origin, rivals_voters, rivals_incarnation)| {
             let me = Caller { origin, serving_voters, incarnation, ..Caller::new(1, 1, 10) };
-            let rival = Caller { origin: rivals_origin, serving_voters: rivals_voters, incarnation: rivals_incarnation, ..me };
-            fence(&LocalView { me, ..local_view(&[1], Leaderless::No) }, &[(2, Rejection::by(&rival, Verdict::OtherHistory))]).is_some()
+            let rival = Caller {
+                origin: rivals_origin,
+                serving_voters: rivals_voters,
+                incarnation: rivals_incarnation,
+                ..me
+            };
+            fence(
+                &LocalView { me, ..local_view(&[1], Leaderless::No) },
+                &[(2, Rejection::by(&rival, Verdict::OtherHistory))],
+            )
+            .is_some()
         };
         let (founded, restored) = (Origin::BOOTSTRAPPED, Origin::of_snapshot(77));
-        let ascending = [(founded, 1, 9), (founded, 3, 5), (founded, 3, 6), (Origin::IMPORTED, 3, 4), (restored, 1, 3), (restored, 3, 2)];
+        let ascending = [
+            (founded, 1, 9),
+            (founded, 3, 5),
+            (founded, 3, 6),
+            (Origin::IMPORTED, 3, 4),
+            (restored, 1, 3),
+            (restored, 3, 2),
+        ];
         for (at, lower) in ascending.into_iter().enumerate() {
             for higher in &ascending[at + 1..] {
-                assert!(yields(lower, *higher) && !yields(*higher, lower), "{lower:?} and {higher:?}");
+                assert!(
+                    yields(lower, *higher) && !yields(*higher, lower),
+                    "{lower:?} and {higher:?}"
+                );
             }
         }
-        assert!(!yields((founded, 1, 9), (restored, 0, 2)), "a peer without a quorum stops no cluster");
+        assert!(
+            !yields((founded, 1, 9), (restored, 0, 2)),
+            "a peer without a quorum stops no cluster"
+        );
     }
 
     #[test]

@@ -20,13 +20,13 @@
 //! | [`Voters`] | When does a new voter get its vote, and which changes are safe? |
 
 mod admission;
-mod fencing;
 mod bootstrap;
+mod fencing;
 mod voters;
 
 pub use admission::{MemberBinding, Verdict, admit};
-pub use fencing::{Acknowledged, FencingReason, LocalView, Leaderless, Rejection, Rejections};
-pub use bootstrap::{BootstrapAction, InitialPeer, GracePeriod, decide_bootstrap, votes_for};
+pub use bootstrap::{BootstrapAction, GracePeriod, InitialPeer, decide_bootstrap, votes_for};
+pub use fencing::{Acknowledged, FencingReason, Leaderless, LocalView, Rejection, Rejections};
 pub use voters::{UnsafeChange, Voters, is_voter};
 
 /// The quorum size for this number of voters.

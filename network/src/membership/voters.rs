@@ -52,7 +52,8 @@ impl Voters<'_> {
 
     /// Whether a voter, or a learner, may be added.
     pub fn may_add(&self, learner: bool) -> Result<(), UnsafeChange> {
-        let (voters, started) = (self.voters().count(), self.voters().filter(|record| is_started(record)).count());
+        let (voters, started) =
+            (self.voters().count(), self.voters().filter(|record| is_started(record)).count());
         let grows_from_one = voters == 1 && started == 1;
         if !learner && !grows_from_one && started < quorum(voters + 1) {
             return Err(UnsafeChange::NotEnoughStarted);
@@ -76,19 +77,31 @@ impl Voters<'_> {
             return Ok(());
         }
         let voters = self.voters().count();
-        if self.connected_voters().saturating_sub(1) < quorum(voters - 1) { Err(UnsafeChange::Unhealthy) } else { Ok(()) }
+        if self.connected_voters().saturating_sub(1) < quorum(voters - 1) {
+            Err(UnsafeChange::Unhealthy)
+        } else {
+            Ok(())
+        }
     }
 
     fn others_keep_a_quorum(&self, id: u64) -> Result<(), UnsafeChange> {
         let others = || self.voters().filter(|record| record.id != id);
         let started = others().filter(|record| is_started(record)).count();
-        if started < quorum(others().count()) { Err(UnsafeChange::NotEnoughStarted) } else { Ok(()) }
+        if started < quorum(others().count()) {
+            Err(UnsafeChange::NotEnoughStarted)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a learner may become a voter. It counts as started.
     pub fn may_promote(&self) -> Result<(), UnsafeChange> {
         let started = self.voters().filter(|record| is_started(record)).count();
-        if started + 1 < quorum(self.voters().count() + 1) { Err(UnsafeChange::NotEnoughStarted) } else { Ok(()) }
+        if started + 1 < quorum(self.voters().count() + 1) {
+            Err(UnsafeChange::NotEnoughStarted)
+        } else {
+            Ok(())
+        }
     }
 
     /// The ids of the members that vote in Raft.
@@ -110,14 +123,25 @@ impl Voters<'_> {
 
     /// Returns the pending voter to promote now. `removal` is a member that is about to be removed:
     /// if the others need the vote for a quorum, the promotion comes first.
-    pub fn due_promotion(&self, caught_up: &dyn Fn(u64) -> bool, removal: Option<u64>) -> Option<u64> {
-        let pending = || self.members.iter().filter(|record| record.pending_voter).map(|record| record.id);
-        let best = pending().filter(|id| Some(*id) != removal).max_by_key(|id| (caught_up(*id), (self.linked)(*id)))?;
+    pub fn due_promotion(
+        &self,
+        caught_up: &dyn Fn(u64) -> bool,
+        removal: Option<u64>,
+    ) -> Option<u64> {
+        let pending =
+            || self.members.iter().filter(|record| record.pending_voter).map(|record| record.id);
+        let best = pending()
+            .filter(|id| Some(*id) != removal)
+            .max_by_key(|id| (caught_up(*id), (self.linked)(*id)))?;
         if self.vote_is_free() {
             return Some(best);
         }
-        let is_needed = pending().count() > 1 || (removal.is_some() && !self.has_quorum(self.effective_voters().filter(|id| Some(*id) != removal)));
-        ((is_needed || (caught_up(best) && (self.linked)(best))) && self.has_quorum(self.effective_voters().chain([best]))).then_some(best)
+        let is_needed = pending().count() > 1
+            || (removal.is_some()
+                && !self.has_quorum(self.effective_voters().filter(|id| Some(*id) != removal)));
+        ((is_needed || (caught_up(best) && (self.linked)(best)))
+            && self.has_quorum(self.effective_voters().chain([best])))
+        .then_some(best)
     }
 }
 
@@ -141,10 +165,12 @@ mod tests {
         check(Voters { members, connected: &connected, linked: &connected })
     }
     fn add(members: &[MemberRecord], up: &[u64], learner: bool) -> String {
-        with_view(members, up, |view| view.may_add(learner)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+        with_view(members, up, |view| view.may_add(learner))
+            .map_or_else(|error| format!("{error:?}"), |()| "ok".into())
     }
     fn remove(members: &[MemberRecord], up: &[u64], id: u64) -> String {
-        with_view(members, up, |view| view.may_remove(id, 1)).map_or_else(|error| format!("{error:?}"), |()| "ok".into())
+        with_view(members, up, |view| view.may_remove(id, 1))
+            .map_or_else(|error| format!("{error:?}"), |()| "ok".into())
     }
     const UNHEALTHY: &str = "Unhealthy";
     const NOT_STARTED: &str = "NotEnoughStarted";
@@ -180,7 +206,8 @@ mod tests {
 
     #[test]
     fn promoting() {
-        let may = |members: &[MemberRecord]| with_view(members, &[], |view| view.may_promote()).is_ok();
+        let may =
+            |members: &[MemberRecord]| with_view(members, &[], |view| view.may_promote()).is_ok();
         assert!(may(&[member(1, "a"), learner(2)]));
         assert!(!may(&[member(1, "a"), member(2, ""), member(3, ""), learner(4)]));
     }
@@ -195,13 +222,21 @@ mod tests {
         assert_eq!(due(&second, &[2], true, None), Some(2));
         assert_eq!(due(&second, &[2], false, None), None);
         assert_eq!(due(&second, &[], true, None), None, "with a dead second voter nothing commits");
-        assert_eq!(due(&[a.clone(), b.clone(), pending(3, "")], &[2], false, None), Some(3), "two of three, as two of two");
+        assert_eq!(
+            due(&[a.clone(), b.clone(), pending(3, "")], &[2], false, None),
+            Some(3),
+            "two of three, as two of two"
+        );
         let fourth = [a, b, c, pending(4, "d")];
         assert_eq!(due(&fourth, &[2, 4], true, None), Some(4));
         assert_eq!(due(&fourth, &[4], true, None), None, "two of four are no quorum");
         assert_eq!(due(&fourth, &[2, 4], false, Some(3)), None, "a and b can remove the dead c");
         assert_eq!(due(&fourth, &[2, 4], false, Some(2)), Some(4), "a alone can't remove b");
         let fifth = [&fourth[..], &[pending(5, "")]].concat();
-        assert_eq!(due(&fifth, &[2, 3, 4], false, None), Some(4), "a, d and the fifth are a majority");
+        assert_eq!(
+            due(&fifth, &[2, 3, 4], false, None),
+            Some(4),
+            "a, d and the fifth are a majority"
+        );
     }
 }

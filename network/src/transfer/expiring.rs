@@ -30,7 +30,9 @@ impl<T: Send + 'static> ExpiringSlot<T> {
         let timer = tokio::spawn(async move {
             tokio::time::sleep(ttl).await;
             // A value that was stored since then has its own timer.
-            let expired = slot.upgrade().and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
+            let expired = slot
+                .upgrade()
+                .and_then(|slot| slot.lock().take_if(|kept| kept.timer.id() == tokio::task::id()));
             discard(expired);
         });
         let before = kept.replace(TimedValue { value, timer: timer.abort_handle() });

@@ -7,9 +7,9 @@
 //! and resumes from it where that is safe (`rusd_storage::transfer::Progress`). Nothing is kept
 //! after corruption or a disk error.
 
-mod progress_log;
 mod expiring;
 mod partial;
+mod progress_log;
 mod receive;
 mod send;
 

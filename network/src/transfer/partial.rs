@@ -38,7 +38,9 @@ impl PartialSnapshot {
 
     /// Keeps the complete frames that have arrived.
     pub(super) async fn keep(&self, receiver: Receiver) {
-        if let Ok(Some(receiver)) = tokio::task::spawn_blocking(move || receiver.interrupted()).await {
+        if let Ok(Some(receiver)) =
+            tokio::task::spawn_blocking(move || receiver.interrupted()).await
+        {
             self.kept.put(receiver, RESUME_WINDOW);
         }
     }
@@ -79,7 +81,11 @@ impl ActiveTransfer<'_> {
 
     /// Returns the next part, or `None` at the end of the stream. An error means that the transfer
     /// was interrupted.
-    pub async fn next(&mut self, parts: &mut Streaming<pb::SnapshotPart>, idle_timeout: Duration) -> Result<Option<pb::SnapshotPart>, Status> {
+    pub async fn next(
+        &mut self,
+        parts: &mut Streaming<pb::SnapshotPart>,
+        idle_timeout: Duration,
+    ) -> Result<Option<pb::SnapshotPart>, Status> {
         tokio::select! {
             biased;
             Ok(()) = self.interrupted.changed() => Err(Status::aborted("superseded by a new snapshot transfer")),

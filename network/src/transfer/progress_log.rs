@@ -1,6 +1,6 @@
 //! Progress reporting while a snapshot is received. The first and the last log line are etcd's.
 
-use rusd_storage::progress::{ProgressTracker, LogBackoff};
+use rusd_storage::progress::{LogBackoff, ProgressTracker};
 
 /// A transfer in progress. Dropping it clears the reported progress.
 pub struct ReceiveProgress<'a> {
@@ -13,7 +13,13 @@ pub struct ReceiveProgress<'a> {
 impl<'a> ReceiveProgress<'a> {
     /// Starts reporting a transfer from a member. If it is resumed, `received_bytes` of its `bytes`
     /// are already here.
-    pub fn begin(progress: &'a ProgressTracker, from: u64, index: u64, received_bytes: u64, bytes: u64) -> Self {
+    pub fn begin(
+        progress: &'a ProgressTracker,
+        from: u64,
+        index: u64,
+        received_bytes: u64,
+        bytes: u64,
+    ) -> Self {
         let from = format!("{from:x}");
         tracing::info!(
             remote_snapshot_sender_id = from,

@@ -1,7 +1,7 @@
 //! The receiving side of a snapshot transfer: verifies the chunks and writes them to disk.
 
-use super::progress_log::ReceiveProgress;
 use super::expiring::discard;
+use super::progress_log::ReceiveProgress;
 use super::{MAX_BUFFERED_CHUNKS, PartialSnapshot, Snapshot};
 use crate::{PeerMetrics, codec, pb};
 use pb::snapshot_part::Part;
@@ -52,7 +52,8 @@ pub async fn receive(
     active.set_sender(vote);
     let receiver = context.begin(size_bytes, resumes).await?;
     let index = meta.last_log_id.as_ref().map_or(0, |last| last.index + 1);
-    let mut progress_log = ReceiveProgress::begin(context.progress, context.from, index, receiver.bytes(), size_bytes);
+    let mut progress_log =
+        ReceiveProgress::begin(context.progress, context.from, index, receiver.bytes(), size_bytes);
     let writer = ChunkWriter::start(receiver);
     let keep = async |writer: ChunkWriter| {
         let receiver = writer.end().await?;
@@ -69,7 +70,9 @@ pub async fn receive(
             Ok(Some(part)) => part.part,
             broken => {
                 keep(writer).await?;
-                return Err(broken.err().unwrap_or_else(|| Status::aborted("the snapshot ended early")));
+                return Err(broken
+                    .err()
+                    .unwrap_or_else(|| Status::aborted("the snapshot ended early")));
             }
         };
         match part {
@@ -103,7 +106,9 @@ pub async fn receive(
     // The state machine would reject it too, but any error there is fatal to this member.
     if meta.last_log_id.as_ref().map(position).unwrap_or_default() != contained {
         discard(snapshot);
-        return Err(Status::invalid_argument("snapshot header and content have different log positions"));
+        return Err(Status::invalid_argument(
+            "snapshot header and content have different log positions",
+        ));
     }
     progress_log.saved();
     Ok(Some((vote, Snapshot { meta, snapshot })))
@@ -139,7 +144,9 @@ impl ChunkWriter {
     /// Returns the receiver once it has written all chunks.
     async fn end(self) -> Result<Receiver, Status> {
         drop(self.chunks);
-        self.thread.await.unwrap_or_else(|_| Err(Status::internal("failed to receive the snapshot")))
+        self.thread
+            .await
+            .unwrap_or_else(|_| Err(Status::internal("failed to receive the snapshot")))
     }
 }
 
@@ -150,7 +157,11 @@ fn failed(error: StorageError) -> Status {
 impl ReceiveContext<'_> {
     /// Returns the part kept from an interrupted transfer, if the sender resumes it. Otherwise
     /// removes that part and starts a new transfer.
-    async fn begin(&self, size_bytes: u64, resumes: Option<pb::SnapshotPosition>) -> Result<Receiver, Status> {
+    async fn begin(
+        &self,
+        size_bytes: u64,
+        resumes: Option<pb::SnapshotPosition>,
+    ) -> Result<Receiver, Status> {
         let engine = self.engine.clone();
         let receiver = match resumes {
             None => {
@@ -161,10 +172,13 @@ impl ReceiveContext<'_> {
                 };
                 blocking(begin).await?
             }
-            Some(wanted) => self
-                .partial
-                .take_exactly(codec::progress_from(wanted))
-                .ok_or_else(|| Status::failed_precondition("cannot resume the snapshot transfer: the received part is missing"))?,
+            Some(wanted) => {
+                self.partial.take_exactly(codec::progress_from(wanted)).ok_or_else(|| {
+                    Status::failed_precondition(
+                        "cannot resume the snapshot transfer: the received part is missing",
+                    )
+                })?
+            }
         };
         if let Some(free) = self.engine.free_bytes()
             && let Err(status) = check_free_space(free, size_bytes, receiver.bytes())
@@ -174,7 +188,11 @@ impl ReceiveContext<'_> {
         }
         if resumes.is_some() {
             self.metrics.received_snapshots.resumed.inc();
-            tracing::info!(revision = receiver.progress().revision, spared_bytes = receiver.bytes(), "snapshot transfer resumed");
+            tracing::info!(
+                revision = receiver.progress().revision,
+                spared_bytes = receiver.bytes(),
+                "snapshot transfer resumed"
+            );
         }
         Ok(receiver)
     }
@@ -183,13 +201,17 @@ impl ReceiveContext<'_> {
 /// Checks that the disk has space for the rest of the snapshot. The sender retries automatically,
 /// so space that is freed later is noticed.
 fn check_free_space(free: u64, size_bytes: u64, received_bytes: u64) -> Result<(), Status> {
-    let needed = size_bytes.saturating_add(size_bytes / 4).saturating_sub(received_bytes).saturating_add(MARGIN_BYTES);
+    let needed = size_bytes
+        .saturating_add(size_bytes / 4)
+        .saturating_sub(received_bytes)
+        .saturating_add(MARGIN_BYTES);
     if size_bytes == 0 || free >= needed {
         return Ok(());
     }
     let mib = |bytes: u64| bytes >> 20;
     let message = format!(
-        "not enough disk space: receiving the snapshot needs {} MiB, {} MiB are free; free some space, the transfer is retried",
+        "not enough disk space: receiving the snapshot needs {} MiB, {} MiB are free; free some \
+         space, the transfer is retried",
         mib(needed),
         mib(free)
     );
@@ -197,7 +219,9 @@ fn check_free_space(free: u64, size_bytes: u64, received_bytes: u64) -> Result<(
     Err(Status::resource_exhausted(message))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, StorageError> + Send + 'static) -> Result<T, Status> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(failed(error)),
@@ -221,12 +245,22 @@ mod tests {
         let content = [&[1][..], &2_u64.to_le_bytes(), &9_u64.to_le_bytes(), &[0; 4]].concat();
         let chunks = [content, [&[3][..], &[0; 16]].concat()];
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
-        let chunks = chunks.map(|data| Part::Chunk(SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.into() }));
+        let chunks = chunks.map(|data| {
+            Part::Chunk(SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.into() })
+        });
         let vote = Some(pb::Vote { term: 3, voted_for: 7, committed: true });
         let membership = Some(StoredMembership::default());
-        let head = Part::Head(SnapshotHead { vote, last: Some(last), membership, ..SnapshotHead::default() });
-        let parts = [head].into_iter().chain(chunks).chain([Part::End(SnapshotEnd { chunks: 2, bytes })]);
-        let parts = stream::iter(parts.map(|part| Ok(SnapshotPart { part: Some(part) })).collect::<Vec<_>>());
+        let head = Part::Head(SnapshotHead {
+            vote,
+            last: Some(last),
+            membership,
+            ..SnapshotHead::default()
+        });
+        let parts =
+            [head].into_iter().chain(chunks).chain([Part::End(SnapshotEnd { chunks: 2, bytes })]);
+        let parts = stream::iter(
+            parts.map(|part| Ok(SnapshotPart { part: Some(part) })).collect::<Vec<_>>(),
+        );
         let mut codec = ProstCodec::<SnapshotPart, SnapshotPart>::default();
         let body = EncodeBody::new_client(codec.encoder(), parts, None, None);
         Streaming::new_request(codec.decoder(), body, None, None)
@@ -235,14 +269,29 @@ mod tests {
     #[tokio::test]
     async fn a_head_that_names_another_position_than_the_content_is_refused() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (engine, _) = Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("a new store");
-        let (partial, metrics, progress) = (PartialSnapshot::default(), PeerMetrics::default(), ProgressTracker::default());
+        let (engine, _) = Engine::open(directory.path(), Options::default(), &mut |_| Ok(()))
+            .expect("a new store");
+        let (partial, metrics, progress) =
+            (PartialSnapshot::default(), PeerMetrics::default(), ProgressTracker::default());
         let refused = Err("snapshot header and content have different log positions".to_owned());
-        for (term, index, expected) in [(2, 9, Ok(true)), (2, 8, refused.clone()), (1, 9, refused)] {
+        for (term, index, expected) in [(2, 9, Ok(true)), (2, 8, refused.clone()), (1, 9, refused)]
+        {
             let idle_timeout = Duration::from_secs(60);
-            let context = ReceiveContext { from: 7, progress: &progress, engine: &engine, partial: &partial, metrics: &metrics, idle_timeout };
+            let context = ReceiveContext {
+                from: 7,
+                progress: &progress,
+                engine: &engine,
+                partial: &partial,
+                metrics: &metrics,
+                idle_timeout,
+            };
             let received = receive(empty(LogPosition { term, index }), context, |_, _| true).await;
-            assert_eq!(received.map(|snapshot| snapshot.is_some()).map_err(|status| status.message().to_owned()), expected);
+            assert_eq!(
+                received
+                    .map(|snapshot| snapshot.is_some())
+                    .map_err(|status| status.message().to_owned()),
+                expected
+            );
         }
     }
 
@@ -250,13 +299,17 @@ mod tests {
     fn a_snapshot_that_would_fill_the_disk_is_rejected_with_a_remedy() {
         let gib = 1 << 30;
         assert!(check_free_space(2 * gib, gib, 0).is_ok());
-        assert!(check_free_space(gib + gib / 4, gib, gib / 2).is_ok(), "half of it is there already");
+        assert!(
+            check_free_space(gib + gib / 4, gib, gib / 2).is_ok(),
+            "half of it is there already"
+        );
         assert!(check_free_space(0, 0, 0).is_ok(), "a sender that omits the size");
         let refused = check_free_space(gib + gib / 4, gib, 0).expect_err("it would leave nothing");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             refused.message(),
-            "not enough disk space: receiving the snapshot needs 1312 MiB, 1280 MiB are free; free some space, the transfer is retried"
+            "not enough disk space: receiving the snapshot needs 1312 MiB, 1280 MiB are free; \
+             free some space, the transfer is retried"
         );
     }
 }

@@ -1,6 +1,6 @@
 //! The sending side of a snapshot transfer: queries the receiver's progress, then streams the rest.
 
-use super::{MAX_BUFFERED_CHUNKS, RESUME_WINDOW, ExpiringSlot, Snapshot};
+use super::{ExpiringSlot, MAX_BUFFERED_CHUNKS, RESUME_WINDOW, Snapshot};
 use crate::channel::{Client, PeerLinks};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::{codec, pb};
@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt, future, stream};
 use parking_lot::Mutex;
 use pb::snapshot_part::Part;
 use rusd_storage::raft::types::Vote;
-use rusd_storage::transfer::{SnapshotGuard, Outgoing, Progress, SnapshotPayload};
+use rusd_storage::transfer::{Outgoing, Progress, SnapshotGuard, SnapshotPayload};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,11 +42,21 @@ impl SentCounter {
 }
 
 /// Sends the whole snapshot, or what the receiver lacks of it. Returns the receiver's vote.
-pub async fn send(links: &PeerLinks, target: u64, client: Client, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
+pub async fn send(
+    links: &PeerLinks,
+    target: u64,
+    client: Client,
+    vote: Vote,
+    snapshot: Snapshot,
+) -> Result<Vote, Status> {
     let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else {
         return Err(Status::internal("a received snapshot cannot be forwarded"));
     };
-    let head = pb::SnapshotHead { bytes: outgoing.size_estimate(), pruned: true, ..codec::head_to(&vote, &snapshot.meta) };
+    let head = pb::SnapshotHead {
+        bytes: outgoing.size_estimate(),
+        pruned: true,
+        ..codec::head_to(&vote, &snapshot.meta)
+    };
     tracing::info!(
         remote_peer_id = format!("{target:x}"),
         snapshot_index = outgoing.position().index + 1,
@@ -54,7 +64,8 @@ pub async fn send(links: &PeerLinks, target: u64, client: Client, vote: Vote, sn
         "sending database snapshot"
     );
     let mut attempt = SendAttempt::new(links, target, &outgoing);
-    let result = resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
+    let result =
+        resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
     if let Err(status) = &result {
         attempt.keep_for_resume(links, target, status);
     }
@@ -89,12 +100,20 @@ struct ReceiverState {
 }
 
 /// Queries what the receiver has. An older release lacks this RPC, and counts as having nothing.
-async fn query_progress(links: &PeerLinks, target: u64, mut client: Client, vote: &Vote) -> Result<ReceiverState, Status> {
-    let request = links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
+async fn query_progress(
+    links: &PeerLinks,
+    target: u64,
+    mut client: Client,
+    vote: &Vote,
+) -> Result<ReceiverState, Status> {
+    let request =
+        links.request(target, pb::SnapshotProgressRequest { vote: Some(codec::vote_to(vote)) });
     // The receiver may first have to clean up a transfer whose connection is gone.
     let timeout = links.timeouts.stall.saturating_mul(2);
     let response = tokio::time::timeout(timeout, client.snapshot_progress(request)).await;
-    match response.map_err(|_| Status::deadline_exceeded(format!("no response within {timeout:?}")))? {
+    match response
+        .map_err(|_| Status::deadline_exceeded(format!("no response within {timeout:?}")))?
+    {
         Ok(response) => {
             let response = response.into_inner();
             let applied = response.applied.map(|at| LogPosition { term: at.term, index: at.index });
@@ -105,7 +124,13 @@ async fn query_progress(links: &PeerLinks, target: u64, mut client: Client, vote
     }
 }
 
-async fn send_parts(links: &PeerLinks, target: u64, mut client: Client, outgoing: Outgoing, head: pb::SnapshotHead) -> Result<Vote, Status> {
+async fn send_parts(
+    links: &PeerLinks,
+    target: u64,
+    mut client: Client,
+    outgoing: Outgoing,
+    head: pb::SnapshotHead,
+) -> Result<Vote, Status> {
     let progress = Arc::new(AtomicU64::new(0));
     let sent = SentCounter { chunks: 0, bytes: 0, progress: progress.clone() };
     let call = client.install_snapshot(links.request(target, parts(outgoing, head, sent)));
@@ -152,16 +177,31 @@ struct SendAttempt {
 
 impl SendAttempt {
     fn new(links: &PeerLinks, target: u64, outgoing: &Outgoing) -> Self {
-        let (hold, in_flight, position) = (outgoing.hold(), InFlight::new(links), outgoing.position());
-        let before = links.interrupted.0.lock().get(&target).and_then(ExpiringSlot::take).filter(|before| before.position == position);
-        let (reached, until) = before.map_or((None, Instant::now()), |before| (before.from.or(before.reached), before.until));
+        let (hold, in_flight, position) =
+            (outgoing.hold(), InFlight::new(links), outgoing.position());
+        let before = links
+            .interrupted
+            .0
+            .lock()
+            .get(&target)
+            .and_then(ExpiringSlot::take)
+            .filter(|before| before.position == position);
+        let (reached, until) = before.map_or((None, Instant::now()), |before| {
+            (before.from.or(before.reached), before.until)
+        });
         Self { _hold: hold, _in_flight: in_flight, position, from: None, reached, until }
     }
 
     /// Keeps the snapshot for the next attempt, but not indefinitely if the receiver makes no
     /// progress.
     fn keep_for_resume(mut self, links: &PeerLinks, target: u64, status: &Status) {
-        if matches!(status.code(), Code::ResourceExhausted | Code::DataLoss | Code::InvalidArgument | Code::FailedPrecondition) {
+        if matches!(
+            status.code(),
+            Code::ResourceExhausted
+                | Code::DataLoss
+                | Code::InvalidArgument
+                | Code::FailedPrecondition
+        ) {
             return;
         }
         let now = Instant::now();
@@ -190,7 +230,11 @@ async fn stalled(progress: Arc<AtomicU64>, idle_timeout: Duration) {
     }
 }
 
-fn parts(outgoing: Outgoing, head: pb::SnapshotHead, sent: SentCounter) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
+fn parts(
+    outgoing: Outgoing,
+    head: pb::SnapshotHead,
+    sent: SentCounter,
+) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
     let (read, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || read_ahead(outgoing, &read));
     let head = stream::once(future::ready(part(Part::Head(head))));
@@ -207,7 +251,9 @@ fn parts(outgoing: Outgoing, head: pb::SnapshotHead, sent: SentCounter) -> impl 
 fn read_ahead(mut outgoing: Outgoing, read: &mpsc::Sender<Option<pb::SnapshotChunk>>) {
     loop {
         let chunk = match outgoing.next_chunk() {
-            Ok(chunk) => chunk.map(|data| pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data }),
+            Ok(chunk) => {
+                chunk.map(|data| pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data })
+            }
             Err(error) => return tracing::error!("failed to read the snapshot: {error}"),
         };
         let is_end = chunk.is_none();

@@ -42,10 +42,18 @@ impl Model for Scenario {
             Property::always(ONE_SERVES, one_serves),
             Property::always(MAJORITY, a_majority_commits),
             Property::always(NO_MIX, |_, state: &State| state.violation != Some(Violation::Mixed)),
-            Property::always(LAST_COPY, |_, state: &State| state.violation != Some(Violation::LastCopyDiscarded)),
-            Property::always(NO_EXIT, |_, state: &State| state.violation != Some(Violation::HealthyExit)),
-            Property::always(NO_BOOTSTRAP, |_, state: &State| state.violation != Some(Violation::BootstrappedBesideData)),
-            Property::always(SAFE_CHANGE, |_, state: &State| state.violation != Some(Violation::FatalChange)),
+            Property::always(LAST_COPY, |_, state: &State| {
+                state.violation != Some(Violation::LastCopyDiscarded)
+            }),
+            Property::always(NO_EXIT, |_, state: &State| {
+                state.violation != Some(Violation::HealthyExit)
+            }),
+            Property::always(NO_BOOTSTRAP, |_, state: &State| {
+                state.violation != Some(Violation::BootstrappedBesideData)
+            }),
+            Property::always(SAFE_CHANGE, |_, state: &State| {
+                state.violation != Some(Violation::FatalChange)
+            }),
         ]
     }
 }
@@ -53,9 +61,11 @@ impl Model for Scenario {
 /// If members of two incarnations each have a leader and one pings the other, one must be fenced.
 fn one_serves(scenario: &Scenario, state: &State) -> bool {
     let network = scenario.network(state);
-    let serving: Vec<usize> = (0..scenario.hosts).filter(|host| network.leaders[*host].is_some()).collect();
+    let serving: Vec<usize> =
+        (0..scenario.hosts).filter(|host| network.leaders[*host].is_some()).collect();
     let is_split = |(one, other): (usize, usize)| {
-        let pings = network.member(one).peers.iter().any(|id| host_of(*id) == other) && network.are_connected(one, other);
+        let pings = network.member(one).peers.iter().any(|id| host_of(*id) == other)
+            && network.are_connected(one, other);
         pings && !same_incarnation(&network.disk(one).log, &network.disk(other).log)
     };
     let mut pairs = serving.iter().flat_map(|one| serving.iter().map(move |other| (*one, *other)));
@@ -68,11 +78,19 @@ fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
     let network = scenario.network(state);
     (0..scenario.hosts).filter(|host| network.members[*host].is_some()).all(|host| {
         let (member, log) = (network.member(host), &network.disk(host).log);
-        let is_behind =
-            state.hosts.iter().flat_map(|host| &host.disk).any(|other| other.log.len() > log.len() && other.log.starts_with(log));
+        let is_behind = state
+            .hosts
+            .iter()
+            .flat_map(|host| &host.disk)
+            .any(|other| other.log.len() > log.len() && other.log.starts_with(log));
         let runs = |id: &&u64| {
-            let disk = network.are_connected(host, host_of(**id)).then(|| network.disk(host_of(**id)));
-            disk.is_some_and(|disk| disk.id == **id && [0, disk.data_dir].contains(&member.data_dir_of(**id)) && log.starts_with(&disk.log))
+            let disk =
+                network.are_connected(host, host_of(**id)).then(|| network.disk(host_of(**id)));
+            disk.is_some_and(|disk| {
+                disk.id == **id
+                    && [0, disk.data_dir].contains(&member.data_dir_of(**id))
+                    && log.starts_with(&disk.log)
+            })
         };
         let listed = member.listed();
         let running: Vec<&u64> = listed.iter().filter(runs).collect();
@@ -84,15 +102,31 @@ fn a_majority_commits(scenario: &Scenario, state: &State) -> bool {
 }
 
 /// Empty hosts, of which the first `initial_members` list each other in `--initial-cluster`.
-fn empty(hosts: usize, initial_members: usize, kinds: &'static [EventKind], events: u8, crashes: u8) -> Scenario {
+fn empty(
+    hosts: usize,
+    initial_members: usize,
+    kinds: &'static [EventKind],
+    events: u8,
+    crashes: u8,
+) -> Scenario {
     let more: u8 = std::env::var("MODEL_EVENTS").map_or(0, |more| more.parse().expect("a number"));
-    Scenario { hosts, initial_members, kinds, events: events + more, crashes, before: Vec::new(), is_orchestrated: false, without: None }
+    Scenario {
+        hosts,
+        initial_members,
+        kinds,
+        events: events + more,
+        crashes,
+        before: Vec::new(),
+        is_orchestrated: false,
+        without: None,
+    }
 }
 
 /// The initial members have bootstrapped the cluster, and it has grown to `members`.
 fn running(members: usize, scenario: Scenario) -> Scenario {
     let bootstrap = (0..scenario.initial_members).map(Action::Start).chain([Action::Bootstrap(0)]);
-    let growth = (scenario.initial_members..members).flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
+    let growth = (scenario.initial_members..members)
+        .flat_map(|host| [Action::Add(0, host), Action::Start(host), Action::Lead(0)]);
     Scenario { before: bootstrap.chain(growth).collect(), ..scenario }
 }
 
@@ -101,19 +135,37 @@ fn check(scenario: &Scenario, faults: &[(DisabledRule, &str)]) {
     let search = |without| Scenario { without, ..scenario.clone() }.checker();
     let checked = search(None).spawn_bfs().join();
     println!("{} states", checked.unique_state_count());
-    let broken: Vec<_> = checked.discoveries().into_iter().map(|(property, path)| (property, path.into_actions())).collect();
+    let broken: Vec<_> = checked
+        .discoveries()
+        .into_iter()
+        .map(|(property, path)| (property, path.into_actions()))
+        .collect();
     assert_eq!(broken, []);
     for (without, property) in faults {
-        let property = checked.model().properties().into_iter().map(|it| it.name).find(|name| name == property).expect("a property");
-        let found = search(Some(*without)).finish_when(stateright::HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
-        let path = found.discovery(property).unwrap_or_else(|| panic!("without {without:?} it still holds that {property}"));
+        let property = checked
+            .model()
+            .properties()
+            .into_iter()
+            .map(|it| it.name)
+            .find(|name| name == property)
+            .expect("a property");
+        let found = search(Some(*without))
+            .finish_when(stateright::HasDiscoveries::AnyOf([property].into()))
+            .spawn_bfs()
+            .join();
+        let path = found
+            .discovery(property)
+            .unwrap_or_else(|| panic!("without {without:?} it still holds that {property}"));
         println!("without {without:?}, not {property:?}: {:?}", path.into_actions());
     }
 }
 
 #[test]
 fn three_initial_members_are_wiped_and_restored() {
-    check(&empty(3, 3, &[EventKind::Wipe, EventKind::Restore, EventKind::Partition], 2, 2), &[(DisabledRule::IncarnationIds, NO_MIX)]);
+    check(
+        &empty(3, 3, &[EventKind::Wipe, EventKind::Restore, EventKind::Partition], 2, 2),
+        &[(DisabledRule::IncarnationIds, NO_MIX)],
+    );
 }
 
 #[test]
@@ -123,20 +175,36 @@ fn a_second_bootstrap_removes_members_of_the_first() {
 
 #[test]
 fn pods_lose_their_volumes() {
-    let pods = Scenario { is_orchestrated: true, ..empty(3, 3, &[EventKind::Wipe, EventKind::Partition], 3, 2) };
+    let pods = Scenario {
+        is_orchestrated: true,
+        ..empty(3, 3, &[EventKind::Wipe, EventKind::Partition], 3, 2)
+    };
     check(&pods, &[(DisabledRule::UnanimousBootstrap, NO_BOOTSTRAP)]);
 }
 
 #[test]
 fn a_cluster_that_grew_from_one_member_has_every_fault() {
-    let kinds = &[EventKind::Wipe, EventKind::Restore, EventKind::Rollback, EventKind::Change, EventKind::Partition];
+    let kinds = &[
+        EventKind::Wipe,
+        EventKind::Restore,
+        EventKind::Rollback,
+        EventKind::Change,
+        EventKind::Partition,
+    ];
     check(&running(3, empty(3, 1, kinds, 2, 2)), &[(DisabledRule::Precedence, ONE_SERVES)]);
 }
 
 #[test]
 fn members_of_three_are_replaced() {
     let replaced = running(3, empty(4, 3, &[EventKind::Change], 2, 2));
-    check(&replaced, &[(DisabledRule::TolerantJoin, NO_EXIT), (DisabledRule::FreeVotes, MAJORITY), (DisabledRule::FreeVotes, SAFE_CHANGE)]);
+    check(
+        &replaced,
+        &[
+            (DisabledRule::TolerantJoin, NO_EXIT),
+            (DisabledRule::FreeVotes, MAJORITY),
+            (DisabledRule::FreeVotes, SAFE_CHANGE),
+        ],
+    );
 }
 
 #[test]
@@ -146,6 +214,12 @@ fn three_members_grow_to_five() {
 
 #[test]
 fn five_members_have_every_fault() {
-    let kinds = &[EventKind::Wipe, EventKind::Restore, EventKind::Rollback, EventKind::Change, EventKind::Partition];
+    let kinds = &[
+        EventKind::Wipe,
+        EventKind::Restore,
+        EventKind::Rollback,
+        EventKind::Change,
+        EventKind::Partition,
+    ];
     check(&running(5, empty(5, 5, kinds, 3, 0)), &[]);
 }

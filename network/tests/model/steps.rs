@@ -1,8 +1,11 @@
 //! The model's transitions: the members' own steps, and a bounded number of faults and operator
 //! actions.
 
-use crate::world::{Disk, Entry, Host, Member, Network, DisabledRule, initial_id, host_of};
-use rusd_network::membership::{Acknowledged, BootstrapAction, FencingReason, InitialPeer, Verdict, GracePeriod, decide_bootstrap};
+use crate::world::{DisabledRule, Disk, Entry, Host, Member, Network, host_of, initial_id};
+use rusd_network::membership::{
+    Acknowledged, BootstrapAction, FencingReason, GracePeriod, InitialPeer, Verdict,
+    decide_bootstrap,
+};
 
 /// A kind of fault or operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +92,9 @@ impl Scenario {
             has_rolled_back: false,
             violation: None,
         };
-        let step = |state: State, action: &Action| self.step(&state, *action).unwrap_or_else(|| panic!("{action:?} in {state:?}"));
+        let step = |state: State, action: &Action| {
+            self.step(&state, *action).unwrap_or_else(|| panic!("{action:?} in {state:?}"))
+        };
         State { events: self.events, crashes: self.crashes, ..self.before.iter().fold(empty, step) }
     }
 
@@ -97,8 +102,12 @@ impl Scenario {
         let (network, mut actions) = (self.network(state), Vec::new());
         let may = |kind| state.events > 0 && self.kinds.contains(&kind);
         for (at, host) in state.hosts.iter().enumerate() {
-            let (leads, is_empty) = (network.can_lead(at), host.disk.as_ref().is_none_or(|disk| disk.log.is_empty()));
-            let has_just_added = matches!(host.disk.as_ref().and_then(|disk| disk.log.last()), Some(Entry::Add { .. }));
+            let (leads, is_empty) =
+                (network.can_lead(at), host.disk.as_ref().is_none_or(|disk| disk.log.is_empty()));
+            let has_just_added = matches!(
+                host.disk.as_ref().and_then(|disk| disk.log.last()),
+                Some(Entry::Add { .. })
+            );
             let each = [
                 (Action::Start(at), !host.is_up && !host.is_fenced),
                 (Action::Crash(at), host.is_up && state.crashes > 0),
@@ -111,18 +120,35 @@ impl Scenario {
                 (Action::Rollback(at), may(EventKind::Rollback) && !is_empty),
                 (Action::Partition(at), may(EventKind::Partition) || host.is_partitioned),
             ];
-            actions.extend(each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)));
+            actions.extend(
+                each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)),
+            );
             // The members with the longest log are symmetric, so one represents all.
             if leads && network.leaders[at] == Some(at) && !network.disk(at).lags {
                 actions.extend(
-                    network.followers(at).into_iter().filter(|to| network.disk(*to).log.is_empty()).map(|to| Action::SendFirst(at, to)),
+                    network
+                        .followers(at)
+                        .into_iter()
+                        .filter(|to| network.disk(*to).log.is_empty())
+                        .map(|to| Action::SendFirst(at, to)),
                 );
                 // A voter publishes itself sooner than an operator can change the members.
-                let is_unpublished = |id: &u64| network.is_linked(at, *id) && network.member(at).data_dir_of(*id) == 0;
-                if may(EventKind::Change) && !network.member(at).voters().iter().any(is_unpublished) {
+                let is_unpublished = |id: &u64| {
+                    network.is_linked(at, *id) && network.member(at).data_dir_of(*id) == 0
+                };
+                if may(EventKind::Change) && !network.member(at).voters().iter().any(is_unpublished)
+                {
                     let ids = network.member(at).listed();
-                    actions.extend((0..self.hosts).filter(|new| ids.iter().all(|id| host_of(*id) != *new)).map(|new| Action::Add(at, new)));
-                    actions.extend(ids.into_iter().filter(|id| host_of(*id) != at).map(|id| Action::Remove(at, id)));
+                    actions.extend(
+                        (0..self.hosts)
+                            .filter(|new| ids.iter().all(|id| host_of(*id) != *new))
+                            .map(|new| Action::Add(at, new)),
+                    );
+                    actions.extend(
+                        ids.into_iter()
+                            .filter(|id| host_of(*id) != at)
+                            .map(|id| Action::Remove(at, id)),
+                    );
                 }
             }
         }
@@ -148,36 +174,66 @@ impl Scenario {
             Action::Bootstrap(at) => self.bootstrap(&network, &mut next, at)?,
             Action::Lead(at) => {
                 self.replicate(&mut next, at);
-                for host in network.followers(at).into_iter().filter(|host| network.member(at).data_dir_of(network.disk(*host).id) == 0) {
-                    self.commit(&mut next, at, Entry::Publish { id: network.disk(host).id, data_dir: network.disk(host).data_dir });
+                for host in network
+                    .followers(at)
+                    .into_iter()
+                    .filter(|host| network.member(at).data_dir_of(network.disk(*host).id) == 0)
+                {
+                    self.commit(
+                        &mut next,
+                        at,
+                        Entry::Publish {
+                            id: network.disk(host).id,
+                            data_dir: network.disk(host).data_dir,
+                        },
+                    );
                 }
                 self.promote(&mut next, at, true, None);
             }
             Action::SendFirst(from, to) => next.log(to).push(network.disk(from).log[0]),
             Action::Fence(at) => self.fence(&network, &mut next, at)?,
-            Action::Wipe(at) => next.hosts[at] = Host { is_partitioned: state.hosts[at].is_partitioned, ..Host::default() },
-            Action::Restore(at) => {
-                next.new_disk(at, initial_id(at), false, vec![Entry::Begin { initial_members: self.initial_members, is_restored: true }])
+            Action::Wipe(at) => {
+                next.hosts[at] =
+                    Host { is_partitioned: state.hosts[at].is_partitioned, ..Host::default() }
             }
+            Action::Restore(at) => next.new_disk(
+                at,
+                initial_id(at),
+                false,
+                vec![Entry::Begin { initial_members: self.initial_members, is_restored: true }],
+            ),
             Action::Rollback(at) => self.roll_back(&network, &mut next, at)?,
             Action::Add(at, host) => {
                 network.with_voters(at, |voters| voters.may_add(false)).ok()?;
-                let is_free = self.without != Some(DisabledRule::FreeVotes) && network.with_voters(at, |voters| voters.vote_is_free());
+                let is_free = self.without != Some(DisabledRule::FreeVotes)
+                    && network.with_voters(at, |voters| voters.vote_is_free());
                 let id = 10 * (1 + network.disk(at).log.len() as u64) + host as u64;
-                next.hosts[host] = Host { is_partitioned: state.hosts[host].is_partitioned, ..Host::default() };
+                next.hosts[host] =
+                    Host { is_partitioned: state.hosts[host].is_partitioned, ..Host::default() };
                 self.commit(&mut next, at, Entry::Add { id, is_pending: !is_free });
                 self.promote(&mut next, at, false, None);
             }
             Action::Remove(at, id) => {
-                network.with_voters(at, |voters| voters.may_remove(id, network.disk(at).id)).ok()?;
+                network
+                    .with_voters(at, |voters| voters.may_remove(id, network.disk(at).id))
+                    .ok()?;
                 self.promote(&mut next, at, false, Some(id));
                 self.commit(&mut next, at, Entry::Remove(id));
                 self.promote(&mut next, at, false, None);
             }
             Action::Partition(at) => next.hosts[at].is_partitioned ^= true,
         }
-        let is_event = matches!(action, Action::Wipe(_) | Action::Restore(_) | Action::Rollback(_) | Action::Add(..) | Action::Remove(..));
-        next.events -= u8::from(is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_partitioned));
+        let is_event = matches!(
+            action,
+            Action::Wipe(_)
+                | Action::Restore(_)
+                | Action::Rollback(_)
+                | Action::Add(..)
+                | Action::Remove(..)
+        );
+        next.events -= u8::from(
+            is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_partitioned),
+        );
         (next != *state).then_some(next)
     }
 
@@ -185,24 +241,40 @@ impl Scenario {
     /// initial id. It may have reached no peer in time, so an earlier start doesn't stop it here.
     fn identity(&self, network: &Network<'_>, at: usize) -> Option<(u64, bool)> {
         let records = network.members.iter().flatten().flat_map(|member| &member.records);
-        let kept = records.filter(|record| host_of(record.id) == at && record.id != initial_id(at) && record.data_dir_id == 0);
-        kept.map(|record| (record.id, true)).max().or((at < self.initial_members).then_some((initial_id(at), false)))
+        let kept = records.filter(|record| {
+            host_of(record.id) == at && record.id != initial_id(at) && record.data_dir_id == 0
+        });
+        kept.map(|record| (record.id, true))
+            .max()
+            .or((at < self.initial_members).then_some((initial_id(at), false)))
     }
 
     fn bootstrap(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let member = Some(network.member(at)).filter(|_| !network.disk(at).joins)?;
         let initial_peer = |id: &u64| match network.call(at, *id) {
-            Some(Verdict::Welcome) => (*id, InitialPeer::Accepts(network.member(host_of(*id)).me.origin)),
+            Some(Verdict::Welcome) => {
+                (*id, InitialPeer::Accepts(network.member(host_of(*id)).me.origin))
+            }
             Some(_) => (*id, InitialPeer::Rejects),
             None => (*id, InitialPeer::Absent),
         };
         let others: Vec<_> = member.peers.iter().map(initial_peer).collect();
-        let waited = if self.is_orchestrated && self.without != Some(DisabledRule::UnanimousBootstrap) { GracePeriod::Unlimited } else { GracePeriod::Elapsed };
-        (decide_bootstrap(member.me.member_id, &others, waited) == BootstrapAction::Bootstrap { first: true }).then_some(())?;
-        if self.is_orchestrated && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty()) {
+        let waited =
+            if self.is_orchestrated && self.without != Some(DisabledRule::UnanimousBootstrap) {
+                GracePeriod::Unlimited
+            } else {
+                GracePeriod::Elapsed
+            };
+        (decide_bootstrap(member.me.member_id, &others, waited)
+            == BootstrapAction::Bootstrap { first: true })
+        .then_some(())?;
+        if self.is_orchestrated
+            && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty())
+        {
             next.violation = Some(Violation::BootstrappedBesideData);
         }
-        next.log(at).push(Entry::Begin { initial_members: self.initial_members, is_restored: false });
+        next.log(at)
+            .push(Entry::Begin { initial_members: self.initial_members, is_restored: false });
         // Nothing is applied before it is committed, and the first leader publishes itself at once.
         *next = self.step(next, Action::Lead(at))?;
         Some(())
@@ -229,12 +301,27 @@ impl Scenario {
         self.replicate(state, leader);
     }
 
-    fn promote(&self, state: &mut State, leader: usize, may_be_caught_up: bool, removal: Option<u64>) {
+    fn promote(
+        &self,
+        state: &mut State,
+        leader: usize,
+        may_be_caught_up: bool,
+        removal: Option<u64>,
+    ) {
         loop {
             let network = self.network(state);
-            let caught_up = |id| may_be_caught_up && network.member(leader).data_dir_of(id) != 0 && network.is_linked(leader, id);
-            let due = network.with_voters(leader, |voters| voters.due_promotion(&caught_up, removal));
-            let Some(id) = due.filter(|id| self.without != Some(DisabledRule::FreeVotes) || caught_up(*id)) else { return };
+            let caught_up = |id| {
+                may_be_caught_up
+                    && network.member(leader).data_dir_of(id) != 0
+                    && network.is_linked(leader, id)
+            };
+            let due =
+                network.with_voters(leader, |voters| voters.due_promotion(&caught_up, removal));
+            let Some(id) =
+                due.filter(|id| self.without != Some(DisabledRule::FreeVotes) || caught_up(*id))
+            else {
+                return;
+            };
             self.commit(state, leader, Entry::Promote(id));
         }
     }
@@ -242,8 +329,14 @@ impl Scenario {
     /// Raft survives a lost entry only if a quorum still has it. A leader that knows what the
     /// member had acknowledged fences it; a later one lets it catch up.
     fn roll_back(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
-        let (disk, before) = (network.disk(at), Member::of(network.disk(at), self.initial_members, None));
-        let holds = |id: &&u64| next.hosts[host_of(**id)].disk.as_ref().is_some_and(|other| other.log.starts_with(&disk.log));
+        let (disk, before) =
+            (network.disk(at), Member::of(network.disk(at), self.initial_members, None));
+        let holds = |id: &&u64| {
+            next.hosts[host_of(**id)]
+                .disk
+                .as_ref()
+                .is_some_and(|other| other.log.starts_with(&disk.log))
+        };
         let voters = before.voters();
         let holders = voters.iter().filter(|id| **id != disk.id).filter(holds).count();
         (holders > voters.len() / 2 && !disk.lags && disk.log.len() > 1).then_some(())?;
@@ -259,9 +352,19 @@ impl Scenario {
 
     fn fence(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
         let (why, disk) = (network.fence(at)?, network.disk(at));
-        let others = || network.hosts.iter().enumerate().filter(|(host, _)| *host != at).filter_map(|(_, host)| host.disk.as_ref());
+        let others = || {
+            network
+                .hosts
+                .iter()
+                .enumerate()
+                .filter(|(host, _)| *host != at)
+                .filter_map(|(_, host)| host.disk.as_ref())
+        };
         let must_delete = matches!(why, FencingReason::Removed | FencingReason::Wiped);
-        if must_delete && !disk.log.is_empty() && !others().any(|other| other.log.starts_with(&disk.log)) {
+        if must_delete
+            && !disk.log.is_empty()
+            && !others().any(|other| other.log.starts_with(&disk.log))
+        {
             next.violation = Some(Violation::LastCopyDiscarded);
         }
         let is_same_incarnation = |other: &&Disk| same_incarnation(&other.log, &disk.log);
@@ -273,14 +376,17 @@ impl Scenario {
             })
         };
         // A member with a leader may yield only to an incarnation that serves, one without to any.
-        let is_wiped = |other: &Disk| ![0, other.data_dir].contains(&network.member(at).data_dir_of(other.id));
+        let is_wiped =
+            |other: &Disk| ![0, other.data_dir].contains(&network.member(at).data_dir_of(other.id));
         let is_rival = |host: usize| {
             network.are_connected(at, host)
                 && !network.disk(host).log.is_empty()
-                && (!same_incarnation(&network.disk(host).log, &disk.log) || is_wiped(network.disk(host)))
+                && (!same_incarnation(&network.disk(host).log, &disk.log)
+                    || is_wiped(network.disk(host)))
         };
         let is_unserved = network.leaders[at].is_none() || disk.log.len() == 1;
-        let has_rival = (0..self.hosts).any(|host| is_rival(host) && (is_unserved || network.leaders[host].is_some()));
+        let has_rival = (0..self.hosts)
+            .any(|host| is_rival(host) && (is_unserved || network.leaders[host].is_some()));
         if !has_rival && !others().filter(is_same_incarnation).any(is_out) {
             next.violation = Some(Violation::HealthyExit);
         }
@@ -301,7 +407,17 @@ impl State {
 
     fn new_disk(&mut self, at: usize, id: u64, joins: bool, log: Vec<Entry>) {
         self.disks[at] += 1;
-        let disk = Disk { id, data_dir: 100 * u64::from(self.disks[at]) + at as u64, joins, log, lags: false };
-        self.hosts[at] = Host { disk: Some(disk), is_partitioned: self.hosts[at].is_partitioned, ..Host::default() };
+        let disk = Disk {
+            id,
+            data_dir: 100 * u64::from(self.disks[at]) + at as u64,
+            joins,
+            log,
+            lags: false,
+        };
+        self.hosts[at] = Host {
+            disk: Some(disk),
+            is_partitioned: self.hosts[at].is_partitioned,
+            ..Host::default()
+        };
     }
 }

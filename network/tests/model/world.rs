@@ -5,7 +5,9 @@
 use rusd_network::Caller;
 use rusd_network::caller::DataDirBindings;
 use rusd_network::membership::{FencingReason, is_voter};
-use rusd_network::membership::{LocalView, Leaderless, MemberBinding, Rejection, Rejections, Verdict, Voters, admit};
+use rusd_network::membership::{
+    Leaderless, LocalView, MemberBinding, Rejection, Rejections, Verdict, Voters, admit,
+};
 use rusd_storage::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
@@ -90,7 +92,8 @@ pub struct Member {
 impl Member {
     /// Applies a disk's log to the real membership state.
     pub fn of(disk: &Disk, initial_members: usize, without: Option<DisabledRule>) -> Self {
-        let (mut cluster, mut origin, mut applied, mut membership) = (Cluster::default(), Origin::NONE, None, None);
+        let (mut cluster, mut origin, mut applied, mut membership) =
+            (Cluster::default(), Origin::NONE, None, None);
         let mut before_last = None;
         let urls = |id| vec![host_of(id).to_string()];
         for (entry, offset) in disk.log.iter().zip(0..) {
@@ -99,13 +102,21 @@ impl Member {
             }
             let change = match *entry {
                 Entry::Begin { initial_members, is_restored } => {
-                    origin = if is_restored { Origin::of_snapshot(77) } else { Origin::BOOTSTRAPPED };
-                    (0..initial_members).map(initial_id).for_each(|id| drop(cluster.add_bootstrap_member(id, &urls(id), false)));
+                    origin =
+                        if is_restored { Origin::of_snapshot(77) } else { Origin::BOOTSTRAPPED };
+                    (0..initial_members)
+                        .map(initial_id)
+                        .for_each(|id| drop(cluster.add_bootstrap_member(id, &urls(id), false)));
                     None
                 }
                 Entry::Publish { id, data_dir } => {
                     cluster
-                        .publish(&PublishMember { id, name: "m".into(), data_dir_id: data_dir, ..Default::default() })
+                        .publish(&PublishMember {
+                            id,
+                            name: "m".into(),
+                            data_dir_id: data_dir,
+                            ..Default::default()
+                        })
                         .expect("it is unbound");
                     None
                 }
@@ -120,20 +131,34 @@ impl Member {
                 Entry::Remove(id) => Some(Change::Remove(id)),
             };
             cluster.change(&ChangeMember { change }).expect("it was checked");
-            applied = Some(LogPosition { term: 1, index: offset + if origin.is_imported() { IMPORTS_BEGIN } else { 0 } });
+            applied = Some(LogPosition {
+                term: 1,
+                index: offset + if origin.is_imported() { IMPORTS_BEGIN } else { 0 },
+            });
             membership = if matches!(entry, Entry::Publish { .. }) { membership } else { applied };
         }
-        let incarnation = if without == Some(DisabledRule::IncarnationIds) { 0 } else { cluster.incarnation() };
+        let incarnation =
+            if without == Some(DisabledRule::IncarnationIds) { 0 } else { cluster.incarnation() };
         let records = cluster.members();
         let (cluster, applied, membership) = before_last.unwrap_or((cluster, applied, membership));
-        let bindings = if without == Some(DisabledRule::IncarnationIds) { DataDirBindings::default() } else { DataDirBindings::of(&records) };
+        let bindings = if without == Some(DisabledRule::IncarnationIds) {
+            DataDirBindings::default()
+        } else {
+            DataDirBindings::of(&records)
+        };
         let peers = match disk.log.is_empty() && !disk.joins {
             true => (0..initial_members).map(initial_id).collect(),
             false => records.iter().map(|record| record.id).collect::<Vec<_>>(),
         };
         let peers = peers.into_iter().filter(|id| *id != disk.id).collect();
         Self {
-            me: Caller { membership, origin, incarnation, bindings, ..Caller::new(1, disk.id, disk.data_dir) },
+            me: Caller {
+                membership,
+                origin,
+                incarnation,
+                bindings,
+                ..Caller::new(1, disk.id, disk.data_dir)
+            },
             cluster,
             records,
             applied,
@@ -175,16 +200,29 @@ pub struct Network<'a> {
 
 impl<'a> Network<'a> {
     pub fn of(hosts: &'a [Host], initial_members: usize, without: Option<DisabledRule>) -> Self {
-        let member = |host: &Host| host.disk.as_ref().filter(|_| host.is_up).map(|disk| Member::of(disk, initial_members, without));
-        let mut network = Self { hosts, members: hosts.iter().map(member).collect(), leaders: vec![None; hosts.len()], without };
+        let member = |host: &Host| {
+            host.disk
+                .as_ref()
+                .filter(|_| host.is_up)
+                .map(|disk| Member::of(disk, initial_members, without))
+        };
+        let mut network = Self {
+            hosts,
+            members: hosts.iter().map(member).collect(),
+            leaders: vec![None; hosts.len()],
+            without,
+        };
         for leader in (0..hosts.len()).filter(|host| network.can_lead(*host)).collect::<Vec<_>>() {
             for host in network.followers(leader) {
                 network.leaders[host].get_or_insert(leader);
             }
         }
         for host in 0..hosts.len() {
-            let voters = network.leaders[host].map_or(0, |leader| network.member(leader).voters().len() as u64);
-            if let Some(member) = network.members[host].as_mut().filter(|_| without != Some(DisabledRule::Precedence)) {
+            let voters = network.leaders[host]
+                .map_or(0, |leader| network.member(leader).voters().len() as u64);
+            if let Some(member) =
+                network.members[host].as_mut().filter(|_| without != Some(DisabledRule::Precedence))
+            {
                 member.me.serving_voters = voters;
             }
         }
@@ -200,14 +238,17 @@ impl<'a> Network<'a> {
     }
 
     pub fn are_connected(&self, one: usize, other: usize) -> bool {
-        self.members[one].is_some() && self.members[other].is_some() && self.hosts[one].is_partitioned == self.hosts[other].is_partitioned
+        self.members[one].is_some()
+            && self.members[other].is_some()
+            && self.hosts[one].is_partitioned == self.hosts[other].is_partitioned
     }
 
     /// The verdict of the host of `id` on an RPC from `from`; `None` if it is unreachable.
     pub fn call(&self, from: usize, id: u64) -> Option<Verdict> {
         self.are_connected(from, host_of(id)).then(|| {
             let (caller, target) = (self.member(from), self.member(host_of(id)));
-            let call = Caller { target_id: id, target_data_dir_id: caller.data_dir_of(id), ..caller.me };
+            let call =
+                Caller { target_id: id, target_data_dir_id: caller.data_dir_of(id), ..caller.me };
             admit(&target.me, &call, target.record(call.member_id))
         })
     }
@@ -219,13 +260,20 @@ impl<'a> Network<'a> {
     /// The hosts that accept this one's entries, itself included.
     pub fn followers(&self, leader: usize) -> Vec<usize> {
         let ids = self.member(leader).records.iter().map(|record| record.id);
-        let takes = |id: &u64| self.is_linked(leader, *id) && self.disk(host_of(*id)).log.len() <= self.disk(leader).log.len();
+        let takes = |id: &u64| {
+            self.is_linked(leader, *id)
+                && self.disk(host_of(*id)).log.len() <= self.disk(leader).log.len()
+        };
         ids.filter(takes).map(host_of).collect()
     }
 
     /// Whether a quorum would elect this host.
     pub fn can_lead(&self, host: usize) -> bool {
-        let Some(voters) = self.members[host].as_ref().map(Member::voters).filter(|voters| voters.contains(&self.disk(host).id)) else {
+        let Some(voters) = self.members[host]
+            .as_ref()
+            .map(Member::voters)
+            .filter(|voters| voters.contains(&self.disk(host).id))
+        else {
             return false;
         };
         let followers = self.followers(host);
@@ -242,8 +290,18 @@ impl<'a> Network<'a> {
     /// waited long enough.
     pub fn fence(&self, host: usize) -> Option<FencingReason> {
         let (member, mut rejections) = (self.members[host].as_ref()?, Rejections::default());
-        for (from, caller) in self.members.iter().enumerate().filter_map(|(from, caller)| Some((from, caller.as_ref()?))) {
-            for verdict in caller.peers.iter().filter(|id| host_of(**id) == host).filter_map(|id| self.call(from, *id)) {
+        for (from, caller) in self
+            .members
+            .iter()
+            .enumerate()
+            .filter_map(|(from, caller)| Some((from, caller.as_ref()?)))
+        {
+            for verdict in caller
+                .peers
+                .iter()
+                .filter(|id| host_of(**id) == host)
+                .filter_map(|id| self.call(from, *id))
+            {
                 if let Some(implied) = Rejection::implied_by(&caller.me, verdict) {
                     rejections.set(caller.me.member_id, Some(implied));
                 }
@@ -252,7 +310,9 @@ impl<'a> Network<'a> {
         for id in &member.peers {
             let verdict = match self.call(host, *id) {
                 None | Some(Verdict::Welcome) => continue,
-                Some(Verdict::Stranger) if self.without == Some(DisabledRule::TolerantJoin) => Verdict::OtherHistory,
+                Some(Verdict::Stranger) if self.without == Some(DisabledRule::TolerantJoin) => {
+                    Verdict::OtherHistory
+                }
                 Some(verdict) => verdict,
             };
             rejections.set(*id, Some(Rejection::by(&self.member(host_of(*id)).me, verdict)));

@@ -122,7 +122,11 @@ pub struct PercentileStats {
 
 impl fmt::Display for PercentileStats {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} samples, median {}, 90 % {}, 99 % {}, 99.9 % {}", self.samples, self.p50, self.p90, self.p99, self.p99_9)
+        write!(
+            out,
+            "{} samples, median {}, 90 % {}, 99 % {}, 99.9 % {}",
+            self.samples, self.p50, self.p90, self.p99, self.p99_9
+        )
     }
 }
 
@@ -154,7 +158,12 @@ mod tests {
         let around = |bit: u32| [1u64 << bit, (1 << bit) + (1 << bit) / 3, u64::MAX >> (63 - bit)];
         for value in (0..64).flat_map(around).chain(0..5000) {
             let bucket = bucket(value);
-            assert!(bucket < BUCKETS && least(bucket) <= value && value - least(bucket) <= least(bucket) / 4, "{value}: {bucket}");
+            assert!(
+                bucket < BUCKETS
+                    && least(bucket) <= value
+                    && value - least(bucket) <= least(bucket) / 4,
+                "{value}: {bucket}"
+            );
             assert!(bucket + 1 == BUCKETS || least(bucket + 1) > value, "{value}: {bucket}");
         }
     }

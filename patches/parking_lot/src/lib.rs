@@ -18,7 +18,8 @@
 //! condition, including errors.
 
 pub use current::{
-    MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard, WaitTimeoutResult,
+    MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard,
+    RwLockWriteGuard, WaitTimeoutResult,
 };
 use std::any::TypeId;
 use std::cell::Cell;
@@ -103,7 +104,11 @@ impl Condvar {
             }
             return 0;
         }
-        if self.particular.load(Ordering::SeqCst) == 0 { usize::from(self.condvar.notify_one()) } else { self.condvar.notify_all() }
+        if self.particular.load(Ordering::SeqCst) == 0 {
+            usize::from(self.condvar.notify_one())
+        } else {
+            self.condvar.notify_all()
+        }
     }
 
     /// Waits for at most `LOOK_AGAIN`. As with any condition variable, the caller must recheck its
@@ -115,7 +120,11 @@ impl Condvar {
     }
 
     /// Waits for at most `timeout`.
-    pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> WaitTimeoutResult {
+    pub fn wait_for<T: ?Sized>(
+        &self,
+        guard: &mut MutexGuard<'_, T>,
+        timeout: Duration,
+    ) -> WaitTimeoutResult {
         self.particular.fetch_add(1, Ordering::SeqCst);
         let result = self.condvar.wait_for(guard, timeout);
         self.particular.fetch_sub(1, Ordering::SeqCst);
@@ -124,7 +133,11 @@ impl Condvar {
 
     /// Waits as an interchangeable worker. If the guard holds a task queue, it is recorded as
     /// sled's. That queue must be a static, as sled's only one is.
-    pub fn wait_until<T: 'static>(&self, guard: &mut MutexGuard<'_, T>, deadline: Instant) -> WaitTimeoutResult {
+    pub fn wait_until<T: 'static>(
+        &self,
+        guard: &mut MutexGuard<'_, T>,
+        deadline: Instant,
+    ) -> WaitTimeoutResult {
         if TypeId::of::<T>() == TypeId::of::<VecDeque<Task>>() {
             POOL.get_or_init(|| {
                 let queue = std::ptr::from_ref(MutexGuard::mutex(guard)).cast();
@@ -153,7 +166,9 @@ mod tests {
             loop {
                 match queue.pop_front() {
                     Some(task) => MutexGuard::unlocked(&mut queue, task),
-                    None => drop(CONDVAR.wait_until(&mut queue, Instant::now() + Duration::from_secs(600))),
+                    None => drop(
+                        CONDVAR.wait_until(&mut queue, Instant::now() + Duration::from_secs(600)),
+                    ),
                 }
             }
         });
@@ -162,7 +177,9 @@ mod tests {
         }
         let (done, by) = std::sync::mpsc::channel();
         let give = |done: std::sync::mpsc::Sender<_>| {
-            QUEUE.lock().push_back(Box::new(move || done.send(std::thread::current().id()).expect("somebody listens")));
+            QUEUE.lock().push_back(Box::new(move || {
+                done.send(std::thread::current().id()).expect("somebody listens")
+            }));
             CONDVAR.notify_all();
         };
         here(|| give(done.clone()));
@@ -171,7 +188,9 @@ mod tests {
         let (inner, queued) = (done.clone(), done.clone());
         here(|| {
             QUEUE.lock().push_back(Box::new(move || {
-                QUEUE.lock().push_back(Box::new(move || inner.send(std::thread::current().id()).expect("somebody listens")));
+                QUEUE.lock().push_back(Box::new(move || {
+                    inner.send(std::thread::current().id()).expect("somebody listens")
+                }));
                 CONDVAR.notify_all();
             }));
             CONDVAR.notify_all();
@@ -194,7 +213,8 @@ mod tests {
                     loop {
                         let mut queue = pool.0.lock();
                         while queue.is_empty() {
-                            pool.1.wait_until(&mut queue, Instant::now() + Duration::from_secs(600));
+                            pool.1
+                                .wait_until(&mut queue, Instant::now() + Duration::from_secs(600));
                         }
                         let task: u32 = queue.pop_front().expect("looked");
                         drop(queue);

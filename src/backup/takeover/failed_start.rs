@@ -21,9 +21,11 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
     if !snap.is_dir() || wal::exists(wal).map_err(failed("look for the log beside"))? {
         return Ok(());
     }
-    let names = std::fs::read_dir(&snap).map_err(failed("list"))?.flatten().map(|entry| entry.file_name());
+    let names =
+        std::fs::read_dir(&snap).map_err(failed("list"))?.flatten().map(|entry| entry.file_name());
     // `db.tmp.*` is left by an unfinished defragmentation.
-    if !names.into_iter().all(|name| name == "db" || name.to_string_lossy().starts_with("db.tmp.")) {
+    if !names.into_iter().all(|name| name == "db" || name.to_string_lossy().starts_with("db.tmp."))
+    {
         return Ok(());
     }
     // Hold the lock until the directory is gone, so that etcd can't start on it meanwhile.
@@ -41,7 +43,8 @@ fn is_empty_database(database: &Database) -> Result<bool, ContentsError> {
         return Ok(true);
     }
     let contents = contents::read(database)?;
-    let has_keys = database.bucket(schema::KEY)?.is_some_and(|keys| keys.records().next().is_some());
+    let has_keys =
+        database.bucket(schema::KEY)?.is_some_and(|keys| keys.records().next().is_some());
     Ok(contents.consistent_index == 0 && contents.image.members.is_empty() && !has_keys)
 }
 
@@ -60,10 +63,14 @@ mod tests {
             plan.bucket(name).expect("in order");
             element.iter().for_each(|key| plan.element(key, 8).expect("in order"));
         }
-        let mut writer = Writer::new(plan.finish().expect("it fits"), fs::File::create(path).expect("a file")).expect("written");
+        let mut writer =
+            Writer::new(plan.finish().expect("it fits"), fs::File::create(path).expect("a file"))
+                .expect("written");
         for (name, element) in buckets {
             writer.bucket(name).expect("as planned");
-            element.iter().for_each(|key| writer.element(key, &7u64.to_be_bytes()).expect("as planned"));
+            element
+                .iter()
+                .for_each(|key| writer.element(key, &7u64.to_be_bytes()).expect("as planned"));
         }
         writer.finish().expect("written");
     }
@@ -71,7 +78,11 @@ mod tests {
     #[test]
     fn only_empty_leftovers_are_removed() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (member, snap, wal) = (directory.path().join("member"), directory.path().join("member/snap"), directory.path().join("member/wal"));
+        let (member, snap, wal) = (
+            directory.path().join("member"),
+            directory.path().join("member/snap"),
+            directory.path().join("member/wal"),
+        );
         let is_removed = || {
             clear(&member, &wal).expect("a healthy disk");
             !snap.exists()

@@ -1,7 +1,7 @@
 //! Reads from etcd's WAL what its database lacks: the member's identity, its durable vote and
 //! commit index, and the unapplied entries.
 
-use super::requests::{self, RequestError, ApplyRules};
+use super::requests::{self, ApplyRules, RequestError};
 use crate::backup::contents::{Contents, MemberJson};
 use crate::backup::import::Entry;
 use prost::Message;
@@ -20,7 +20,8 @@ pub enum LogError {
     #[error(transparent)]
     Wal(#[from] WalError),
     #[error(
-        "term mismatch: entry {index} has term {log} in the log, but {database} in the database; they come from different members or points in time"
+        "term mismatch: entry {index} has term {log} in the log, but {database} in the \
+         database; they come from different members or points in time"
     )]
     TermMismatch { index: u64, log: u64, database: u64 },
     #[error("entries {from} to {to} are neither in the database nor in the log")]
@@ -28,11 +29,13 @@ pub enum LogError {
     #[error("cannot import log entry {index}: {error}")]
     Request { index: u64, error: RequestError },
     #[error(
-        "log entry {0} is an unapplied membership change; start this etcd once more, and stop it with SIGTERM"
+        "log entry {0} is an unapplied membership change; start this etcd once more, and stop \
+         it with SIGTERM"
     )]
     MembersChange(u64),
     #[error(
-        "membership differs between the database and the log, a bug of early etcd 3.5 releases. Save a snapshot, and restore it with `rusd snapshot restore`"
+        "membership differs between the database and the log, a bug of early etcd 3.5 releases. \
+         Save a snapshot, and restore it with `rusd snapshot restore`"
     )]
     MembersDiffer,
 }
@@ -42,7 +45,9 @@ pub fn applied(log: &Log, contents: &Contents) -> Result<LogPosition, LogError> 
     let (index, database) = (contents.consistent_index, contents.term);
     let term = term_of(log, index)?;
     match term {
-        Some(log) if database != 0 && log != database => Err(LogError::TermMismatch { index, log, database }),
+        Some(log) if database != 0 && log != database => {
+            Err(LogError::TermMismatch { index, log, database })
+        }
         _ => Ok(LogPosition { term: term.unwrap_or(database), index }),
     }
 }
@@ -67,7 +72,11 @@ pub fn is_restored(log: &Log, applied: LogPosition, members: usize) -> bool {
 /// Returns the last position known to be committed. The commit index on disk lags behind what the
 /// member has acknowledged. If this member is the only voter (`is_only_voter`), it is the quorum,
 /// so all that it has written is committed.
-pub fn committed(log: &Log, applied: LogPosition, is_only_voter: bool) -> Result<LogPosition, LogError> {
+pub fn committed(
+    log: &Log,
+    applied: LogPosition,
+    is_only_voter: bool,
+) -> Result<LogPosition, LogError> {
     let last = log.indexes().end.saturating_sub(1);
     let index = if is_only_voter { last } else { log.state().commit.min(last) };
     match term_of(log, index)? {
@@ -83,7 +92,11 @@ pub fn unapplied_count(log: &Log, applied: LogPosition) -> i64 {
 
 /// Returns the tail of the applied log, for lagging followers: the position before it, and the
 /// entries. It starts after the last membership change or other entry that can't be converted.
-pub fn kept(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<(LogPosition, Vec<Entry>), LogError> {
+pub fn kept(
+    log: &Log,
+    applied: LogPosition,
+    rules: ApplyRules,
+) -> Result<(LogPosition, Vec<Entry>), LogError> {
     let (mut floor, mut kept) = (applied, Vec::new());
     if !log.indexes().contains(&applied.index) {
         return Ok((floor, kept));
@@ -105,7 +118,11 @@ pub fn kept(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<(LogPo
 
 /// Returns the unapplied entries as commands, including those not known to be committed: the next
 /// election decides on them, as after a restart of etcd.
-pub fn entries(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
+pub fn entries(
+    log: &Log,
+    applied: LogPosition,
+    rules: ApplyRules,
+) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
     let (from, indexes) = (applied.index + 1, log.indexes());
     if indexes.start > from && !indexes.is_empty() {
         return Err(LogError::Missing { from, to: indexes.start - 1 });
@@ -117,7 +134,10 @@ pub fn entries(log: &Log, applied: LogPosition, rules: ApplyRules) -> Result<imp
     }))
 }
 
-fn command(entry: rusd_etcdfiles::wal::Entry, rules: ApplyRules) -> Result<Option<EncodedProposal>, LogError> {
+fn command(
+    entry: rusd_etcdfiles::wal::Entry,
+    rules: ApplyRules,
+) -> Result<Option<EncodedProposal>, LogError> {
     let index = entry.index;
     if entry.kind != EntryKind::Normal as i32 {
         return Err(LogError::MembersChange(index));
@@ -131,22 +151,38 @@ fn command(entry: rusd_etcdfiles::wal::Entry, rules: ApplyRules) -> Result<Optio
 pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
     let initial = log.snapshot().members.clone();
     // Snapshots of 3.4 have no membership.
-    if (initial.is_none() && log.snapshot().index > 0) || log.indexes().start > log.snapshot().index + 1 {
+    if (initial.is_none() && log.snapshot().index > 0)
+        || log.indexes().start > log.snapshot().index + 1
+    {
         return Ok(());
     }
     let initial = initial.unwrap_or_default();
-    let mut membership = LogMembership { voters: initial.voters.into_iter().collect(), learners: initial.learners.into_iter().collect() };
+    let mut membership = LogMembership {
+        voters: initial.voters.into_iter().collect(),
+        learners: initial.learners.into_iter().collect(),
+    };
     for entry in log.entries(log.snapshot().index + 1) {
         let entry = entry?;
         if entry.index > contents.consistent_index {
             break;
         }
         if entry.kind == EntryKind::ConfChange as i32 {
-            let undecodable = |_| LogError::Request { index: entry.index, error: RequestError::Undecodable };
-            membership.change(&ConfChange::decode(entry.data).map_err(undecodable)?, &contents.image.members);
+            let undecodable =
+                |_| LogError::Request { index: entry.index, error: RequestError::Undecodable };
+            membership.change(
+                &ConfChange::decode(entry.data).map_err(undecodable)?,
+                &contents.image.members,
+            );
         }
     }
-    let ids = |learners: bool| contents.image.members.iter().filter(move |member| member.is_learner == learners).map(|member| member.id);
+    let ids = |learners: bool| {
+        contents
+            .image
+            .members
+            .iter()
+            .filter(move |member| member.is_learner == learners)
+            .map(|member| member.id)
+    };
     match membership.voters.into_iter().eq(ids(false).collect::<BTreeSet<_>>())
         && membership.learners.into_iter().eq(ids(true).collect::<BTreeSet<_>>())
     {
@@ -171,7 +207,9 @@ impl LogMembership {
                 self.learners.remove(&change.member);
                 self.voters.insert(change.member);
             }
-            ConfChangeKind::AddLearner if !was_rejected(change, now) => drop(self.learners.insert(change.member)),
+            ConfChangeKind::AddLearner if !was_rejected(change, now) => {
+                drop(self.learners.insert(change.member))
+            }
             _ => {}
         }
     }
@@ -180,7 +218,11 @@ impl LogMembership {
 /// Whether etcd rejected this change at apply time: a member with a duplicate peer URL is in the
 /// log, but was never added.
 fn was_rejected(change: &ConfChange, now: &[MemberRecord]) -> bool {
-    let Ok(MemberJson { peer_urls, .. }) = serde_json::from_slice(&change.context) else { return false };
-    let is_taken = |member: &MemberRecord| member.id != change.member && member.peer_urls.iter().any(|url| peer_urls.contains(url));
+    let Ok(MemberJson { peer_urls, .. }) = serde_json::from_slice(&change.context) else {
+        return false;
+    };
+    let is_taken = |member: &MemberRecord| {
+        member.id != change.member && member.peer_urls.iter().any(|url| peer_urls.contains(url))
+    };
     !now.iter().any(|member| member.id == change.member) && now.iter().any(is_taken)
 }

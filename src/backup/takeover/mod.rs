@@ -16,15 +16,15 @@
 //! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched: rename it back to return to etcd |
 //! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
 
+mod failed_start;
 mod log;
 mod requests;
-mod failed_start;
 
 use super::contents::{self, Contents, ContentsError};
 use super::fingerprint;
 use super::import::{self, AddError, Entry, NullSink};
 use crate::config::text::os_error_text;
-use crate::identity::{self, InitialMember, IdentityError, StoredIdentity};
+use crate::identity::{self, IdentityError, InitialMember, StoredIdentity};
 pub use log::LogError;
 use requests::ApplyRules;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
@@ -33,7 +33,7 @@ use rusd_storage::cluster::Origin;
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::sync_directory;
 use rusd_storage::error::advice;
-use rusd_storage::raft::{self, ImportEnd, Import, OpenedStore, ResultSink};
+use rusd_storage::raft::{self, Import, ImportEnd, OpenedStore, ResultSink};
 use rusd_storage::{LogPosition, StorageError};
 use std::fs::TryLockError;
 use std::io;
@@ -68,14 +68,16 @@ pub enum TakeOverError {
     #[error("another rusd is taking over {}, or has done so and still runs", .0.display())]
     Claimed(PathBuf),
     #[error(
-        "conflicting member directories: {}, which has replaced an etcd, and {}, which has appeared since. Move away the unwanted one, most likely the second", new.display(), member.display()
+        "conflicting member directories: {}, which has replaced an etcd, and {}, which has \
+         appeared since. Move away the unwanted one, most likely the second", new.display(), member.display()
     )]
     Two { member: PathBuf, new: PathBuf },
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     #[error("the log belongs to member {0:x}, which is not in the database")]
     Unknown(u64),
-    #[error("missing snapshot: the database ends at entry {database}, and the leader's snapshot that should replace it is not at {}", path.display())]
+    #[error("missing snapshot: the database ends at entry {database}, and the leader's snapshot \
+         that should replace it is not at {}", path.display())]
     NoSnapshot { database: u64, path: PathBuf },
 }
 
@@ -194,11 +196,14 @@ impl TakeOver {
         if !self.holds_etcd() && !self.staging_dir().exists() {
             return Ok(());
         }
-        let failed = |error| TakeOverError::Io { action: "open", path: self.data_dir.clone(), error };
+        let failed =
+            |error| TakeOverError::Io { action: "open", path: self.data_dir.clone(), error };
         let directory = std::fs::File::open(&self.data_dir).map_err(failed)?;
         match directory.try_lock() {
             Ok(()) => std::mem::forget(directory),
-            Err(TryLockError::WouldBlock) => return Err(TakeOverError::Claimed(self.data_dir.clone())),
+            Err(TryLockError::WouldBlock) => {
+                return Err(TakeOverError::Claimed(self.data_dir.clone()));
+            }
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
         Ok(())
@@ -230,10 +235,18 @@ impl TakeOver {
         if member.is_dir() {
             // Before the first rename the staged data is disposable. After it, only an etcd started
             // by mistake creates this directory.
-            return if aside(&self.data_dir).next().is_some() { Err(TakeOverError::Two { member, new }) } else { Ok(()) };
+            return if aside(&self.data_dir).next().is_some() {
+                Err(TakeOverError::Two { member, new })
+            } else {
+                Ok(())
+            };
         }
         if member.exists() {
-            std::fs::remove_file(&member).map_err(|error| TakeOverError::Io { action: "remove", path: member.clone(), error })?;
+            std::fs::remove_file(&member).map_err(|error| TakeOverError::Io {
+                action: "remove",
+                path: member.clone(),
+                error,
+            })?;
         }
         rename(&new, &member)
     }
@@ -249,7 +262,11 @@ impl TakeOver {
                 identity::block_etcd(&member)?;
             }
         }
-        sync_directory(&self.data_dir).map_err(|error| TakeOverError::Io { action: "sync", path: self.data_dir.clone(), error })
+        sync_directory(&self.data_dir).map_err(|error| TakeOverError::Io {
+            action: "sync",
+            path: self.data_dir.clone(),
+            error,
+        })
     }
 
     /// Takes over etcd's data, if there is any. Blocks until all of it is read and written.
@@ -263,7 +280,9 @@ impl TakeOver {
         }
         let database = self.lock()?;
         tracing::info!(data_dir = %self.data_dir.display(), bytes = database.bytes(), "taking over the data of an etcd");
-        let taken = self.ready(self.base(import::options()), database).and_then(|ready| ready.open(Arc::new(NullSink)));
+        let taken = self
+            .ready(self.base(import::options()), database)
+            .and_then(|ready| ready.open(Arc::new(NullSink)));
         match taken {
             Ok(opened) => opened.engine.close()?,
             Err(error) => {
@@ -284,7 +303,11 @@ impl TakeOver {
     ///
     /// # Errors
     /// The data can't be taken over.
-    pub fn ready(&self, mut base: StagedKeys, database: Database) -> Result<PreparedTakeover, TakeOverError> {
+    pub fn ready(
+        &self,
+        mut base: StagedKeys,
+        database: Database,
+    ) -> Result<PreparedTakeover, TakeOverError> {
         let member = self.member();
         let log = Log::open(&self.wal())?;
         let newest = newest(&member, &database, &log)?;
@@ -298,12 +321,24 @@ impl TakeOver {
         }
         let revision = base.catch_up(&newest)?;
         let origin = match log::is_restored(&log, applied, contents.image.members.len()) {
-            true => fingerprint::origin(&newest, revision.max(contents.image.compact_revision), &contents.image)?,
+            true => fingerprint::origin(
+                &newest,
+                revision.max(contents.image.compact_revision),
+                &contents.image,
+            )?,
             false => Origin::IMPORTED,
         };
-        let voters = contents.image.members.iter().filter(|member| !member.is_learner).map(|member| member.id);
+        let voters = contents
+            .image
+            .members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|member| member.id);
         let committed = log::committed(&log, applied, voters.eq([stored.member_id]))?;
-        let rules = ApplyRules { ttl_min_secs: self.ttl_min_secs, same_apply_rules: contents.storage_version.starts_with("3.7.") };
+        let rules = ApplyRules {
+            ttl_min_secs: self.ttl_min_secs,
+            same_apply_rules: contents.storage_version.starts_with("3.7."),
+        };
         let (floor, kept) = log::kept(&log, applied, rules)?;
         let (at, hard_state) = (import::position(applied), log.state());
         let end = ImportEnd {
@@ -314,7 +349,18 @@ impl TakeOver {
             committed: import::position(committed),
         };
         let import = base.import.expect("it has just caught up");
-        Ok(PreparedTakeover { stored, revision, import, end, kept, log, applied, rules, takeover: self.clone(), _lock: database })
+        Ok(PreparedTakeover {
+            stored,
+            revision,
+            import,
+            end,
+            kept,
+            log,
+            applied,
+            rules,
+            takeover: self.clone(),
+            _lock: database,
+        })
     }
 }
 
@@ -325,7 +371,8 @@ impl PreparedTakeover {
     /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
     /// if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self { stored, revision, import, end, kept, log, applied, rules, takeover, _lock } = self;
+        let Self { stored, revision, import, end, kept, log, applied, rules, takeover, _lock } =
+            self;
         let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
         let entries = entries.map(|entry| match entry {
             Ok((at, command)) => Ok((import::position(at), command)),
@@ -369,8 +416,11 @@ fn stored(log: &Log, contents: &Contents) -> Result<StoredIdentity, TakeOverErro
     if !image.members.iter().any(|member| member.id == owner.member) {
         return Err(TakeOverError::Unknown(owner.member));
     }
-    let known =
-        image.members.iter().map(|member| InitialMember { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() });
+    let known = image.members.iter().map(|member| InitialMember {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+    });
     Ok(StoredIdentity::of_running_cluster(owner.member, owner.cluster, known.collect()))
 }
 
@@ -384,12 +434,14 @@ fn free_name(data_dir: &Path) -> PathBuf {
 }
 
 fn names(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let names = std::iter::once("member.etcd".to_owned()).chain((2..).map(|number| format!("member.etcd.{number}")));
+    let names = std::iter::once("member.etcd".to_owned())
+        .chain((2..).map(|number| format!("member.etcd.{number}")));
     names.map(|name| data_dir.join(name))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
-    let renamed = std::fs::rename(from, to).and_then(|()| sync_directory(to.parent().unwrap_or(Path::new("."))));
+    let renamed = std::fs::rename(from, to)
+        .and_then(|()| sync_directory(to.parent().unwrap_or(Path::new("."))));
     renamed.map_err(|error| TakeOverError::Io { action: "rename", path: from.into(), error })
 }
 
@@ -400,7 +452,9 @@ fn discard(path: &Path) -> Result<(), TakeOverError> {
         return Ok(());
     }
     match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(TakeOverError::Io { action: "remove", path: path.into(), error }),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(TakeOverError::Io { action: "remove", path: path.into(), error })
+        }
         _ => Ok(()),
     }
 }
@@ -413,7 +467,8 @@ mod tests {
     #[test]
     fn staged_data_becomes_the_member_only_if_there_is_none() {
         let directory = tempfile::tempdir().expect("a directory");
-        let takeover = TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
+        let takeover =
+            TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
         let (member, new) = (takeover.member(), takeover.staging_dir());
         let make = |path: &Path| {
             let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];

@@ -14,7 +14,8 @@ use prost::{DecodeError, Message};
 use rusd_storage::command::lease_checkpoint::Item;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{
-    self, EntryPayloadKind, EncodedProposal, LeaseGrant, LeaseRevoke, Proposal, PublishMember, SetClusterVersion, SetDowngrade, InvalidProposal,
+    self, EncodedProposal, EntryPayloadKind, InvalidProposal, LeaseGrant, LeaseRevoke, Proposal,
+    PublishMember, SetClusterVersion, SetDowngrade,
 };
 
 /// Why an entry can't be imported. Skipping it would make this member's state diverge.
@@ -29,11 +30,13 @@ pub enum RequestError {
     #[error(transparent)]
     Unfit(#[from] InvalidProposal),
     #[error(
-        "rusd would apply it differently than this etcd; start the etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
+        "rusd would apply it differently than this etcd; start the etcd once more, and stop it \
+         with SIGTERM, so that nothing is left to apply"
     )]
     ApplyDiffers,
     #[error(
-        "it holds a plaintext password, as logged by etcd 3.4; start this etcd once more, and stop it with SIGTERM, so that nothing is left to apply"
+        "it holds a plaintext password, as logged by etcd 3.4; start this etcd once more, and \
+         stop it with SIGTERM, so that nothing is left to apply"
     )]
     PlainPassword,
     #[error("it writes {0:?} with the unsupported etcd v2 API")]
@@ -176,7 +179,9 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
         4 => Command::Put(etcd::PutRequest::decode(data)?.try_into()?),
         5 => Command::DeleteRange(etcd::DeleteRangeRequest::decode(data)?.try_into()?),
         6 => Command::Txn(pb::txn(etcd::TxnRequest::decode(data)?, usize::MAX)?),
-        7 => Command::Compact(command::Compact { revision: etcd::CompactionRequest::decode(data)?.revision }),
+        7 => Command::Compact(command::Compact {
+            revision: etcd::CompactionRequest::decode(data)?.revision,
+        }),
         8 => {
             let etcd::LeaseGrantRequest { id, ttl } = etcd::LeaseGrantRequest::decode(data)?;
             Command::LeaseGrant(LeaseGrant { id, ttl_secs: ttl.max(ttl_min_secs) })
@@ -185,13 +190,19 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
         10 => return alarm(etcd::AlarmRequest::decode(data)?),
         11 => {
             let checkpoints = etcd::LeaseCheckpointRequest::decode(data)?.checkpoints;
-            let items = checkpoints.into_iter().map(|one| Item { id: one.id, remaining_ttl_secs: one.remaining_ttl, granted: 0 });
+            let items = checkpoints.into_iter().map(|one| Item {
+                id: one.id,
+                remaining_ttl_secs: one.remaining_ttl,
+                granted: 0,
+            });
             Command::LeaseCheckpoint(command::LeaseCheckpoint { items: items.collect() })
         }
         // Mostly reads. Tokens don't outlive the members that hold them, and the last one is for
         // etcd's own tests.
         3 | 1012 | 1013 | 1102 | 1106 | 1107 | 1202 | 9900 => return Ok(None),
-        1300 => Command::SetClusterVersion(SetClusterVersion { version: ClusterVersion::decode(data)?.version }),
+        1300 => Command::SetClusterVersion(SetClusterVersion {
+            version: ClusterVersion::decode(data)?.version,
+        }),
         1301 => {
             let MemberAttributes { member, attributes } = MemberAttributes::decode(data)?;
             let Attributes { name, client_urls } = attributes.unwrap_or_default();
@@ -199,7 +210,9 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
         }
         1302 => {
             let Downgrade { enabled, target } = Downgrade::decode(data)?;
-            Command::SetDowngrade(SetDowngrade { target: if enabled { target } else { String::new() } })
+            Command::SetDowngrade(SetDowngrade {
+                target: if enabled { target } else { String::new() },
+            })
         }
         1000..1300 => auth(number, data)?,
         _ => return Err(RequestError::Unknown(number)),
@@ -227,7 +240,11 @@ fn alarm(request: etcd::AlarmRequest) -> Result<Option<Command>, RequestError> {
         Ok(AlarmAction::Deactivate) => command::alarm::Action::Deactivate,
         Err(_) => return Err(RequestError::Undecodable),
     };
-    Ok(Some(Command::Alarm(command::Alarm { action: action as i32, member_id: request.member_id, r#type: request.alarm })))
+    Ok(Some(Command::Alarm(command::Alarm {
+        action: action as i32,
+        member_id: request.member_id,
+        r#type: request.alarm,
+    })))
 }
 
 fn publish(id: u64, name: String, client_urls: Vec<String>) -> Command {
@@ -241,12 +258,16 @@ fn auth(number: u32, data: Bytes) -> Result<Command, RequestError> {
         1000 => Command::AuthEnable(command::AuthEnable {}),
         1011 => Command::AuthDisable(command::AuthDisable {}),
         1100 => {
-            let etcd::AuthUserAddRequest { name, password, options, hashed_password } = etcd::AuthUserAddRequest::decode(data)?;
+            let etcd::AuthUserAddRequest { name, password, options, hashed_password } =
+                etcd::AuthUserAddRequest::decode(data)?;
             let no_password = options.is_some_and(|options| options.no_password);
-            let password_hash = if no_password { Bytes::new() } else { hash(&password, &hashed_password)? };
+            let password_hash =
+                if no_password { Bytes::new() } else { hash(&password, &hashed_password)? };
             Command::UserAdd(command::UserAdd { name, password_hash, no_password })
         }
-        1101 => Command::UserDelete(command::UserDelete { name: etcd::AuthUserDeleteRequest::decode(data)?.name }),
+        1101 => Command::UserDelete(command::UserDelete {
+            name: etcd::AuthUserDeleteRequest::decode(data)?.name,
+        }),
         1103 => {
             let etcd::AuthUserChangePasswordRequest { name, password, hashed_password } =
                 etcd::AuthUserChangePasswordRequest::decode(data)?;
@@ -254,22 +275,34 @@ fn auth(number: u32, data: Bytes) -> Result<Command, RequestError> {
             Command::UserChangePassword(command::UserChangePassword { name, password_hash })
         }
         1104 => {
-            let etcd::AuthUserGrantRoleRequest { user, role } = etcd::AuthUserGrantRoleRequest::decode(data)?;
+            let etcd::AuthUserGrantRoleRequest { user, role } =
+                etcd::AuthUserGrantRoleRequest::decode(data)?;
             Command::UserGrantRole(command::UserGrantRole { user, role })
         }
         1105 => {
-            let etcd::AuthUserRevokeRoleRequest { name, role } = etcd::AuthUserRevokeRoleRequest::decode(data)?;
+            let etcd::AuthUserRevokeRoleRequest { name, role } =
+                etcd::AuthUserRevokeRoleRequest::decode(data)?;
             Command::UserRevokeRole(command::UserRevokeRole { user: name, role })
         }
-        1200 => Command::RoleAdd(command::RoleAdd { name: etcd::AuthRoleAddRequest::decode(data)?.name }),
-        1201 => Command::RoleDelete(command::RoleDelete { name: etcd::AuthRoleDeleteRequest::decode(data)?.role }),
+        1200 => Command::RoleAdd(command::RoleAdd {
+            name: etcd::AuthRoleAddRequest::decode(data)?.name,
+        }),
+        1201 => Command::RoleDelete(command::RoleDelete {
+            name: etcd::AuthRoleDeleteRequest::decode(data)?.role,
+        }),
         1203 => {
-            let etcd::AuthRoleGrantPermissionRequest { name, perm } = etcd::AuthRoleGrantPermissionRequest::decode(data)?;
-            let permission = perm.map(|perm| command::Permission { kind: perm.perm_type, key: perm.key, range_end: perm.range_end });
+            let etcd::AuthRoleGrantPermissionRequest { name, perm } =
+                etcd::AuthRoleGrantPermissionRequest::decode(data)?;
+            let permission = perm.map(|perm| command::Permission {
+                kind: perm.perm_type,
+                key: perm.key,
+                range_end: perm.range_end,
+            });
             Command::RoleGrantPermission(command::RoleGrantPermission { name, permission })
         }
         1204 => {
-            let etcd::AuthRoleRevokePermissionRequest { role, key, range_end } = etcd::AuthRoleRevokePermissionRequest::decode(data)?;
+            let etcd::AuthRoleRevokePermissionRequest { role, key, range_end } =
+                etcd::AuthRoleRevokePermissionRequest::decode(data)?;
             Command::RoleRevokePermission(command::RoleRevokePermission { role, key, range_end })
         }
         _ => return Err(RequestError::Unknown(number)),
@@ -294,10 +327,13 @@ fn v2_request(request: V2Request) -> Result<Option<Command>, RequestError> {
     let member = path.strip_prefix("/0/members/").and_then(|rest| rest.strip_suffix("/attributes"));
     match member.map(|id| u64::from_str_radix(id, 16)) {
         Some(Ok(id)) if method == "PUT" => {
-            let MemberJson { name, client_urls, .. } = serde_json::from_str(&value).map_err(|_| RequestError::Undecodable)?;
+            let MemberJson { name, client_urls, .. } =
+                serde_json::from_str(&value).map_err(|_| RequestError::Undecodable)?;
             Ok(Some(publish(id, name, client_urls)))
         }
-        None if method == "PUT" && path == "/0/version" => Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: value }))),
+        None if method == "PUT" && path == "/0/version" => {
+            Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: value })))
+        }
         _ => Err(RequestError::V2Api(path)),
     }
 }
@@ -325,24 +361,46 @@ mod tests {
 
     #[test]
     fn requests_keep_their_meaning_and_their_user() {
-        let put = etcd::PutRequest { key: "k".into(), value: "v".into(), lease: 3, ..Default::default() };
+        let put =
+            etcd::PutRequest { key: "k".into(), value: "v".into(), lease: 3, ..Default::default() };
         let found = decoded(entry(4, &put)).expect("fine").expect("a change");
         assert_eq!((&found.user[..], found.auth_revision, found.origin), ("ann", 7, 0));
         assert_eq!(found.command, Some(Command::Put(put.try_into().expect("fine"))));
 
-        let command_of = |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));
+        let command_of =
+            |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));
         let grant = etcd::LeaseGrantRequest { id: 5, ttl: 1 };
-        assert_eq!(command_of(entry(8, &grant)), Ok(Some(Command::LeaseGrant(LeaseGrant { id: 5, ttl_secs: TTL_MIN }))));
-        let add = etcd::AuthUserAddRequest { name: "u".into(), hashed_password: STANDARD.encode("$2a$x"), ..Default::default() };
-        let expected = command::UserAdd { name: "u".into(), password_hash: "$2a$x".into(), no_password: false };
+        assert_eq!(
+            command_of(entry(8, &grant)),
+            Ok(Some(Command::LeaseGrant(LeaseGrant { id: 5, ttl_secs: TTL_MIN })))
+        );
+        let add = etcd::AuthUserAddRequest {
+            name: "u".into(),
+            hashed_password: STANDARD.encode("$2a$x"),
+            ..Default::default()
+        };
+        let expected = command::UserAdd {
+            name: "u".into(),
+            password_hash: "$2a$x".into(),
+            no_password: false,
+        };
         assert_eq!(command_of(entry(1100, &add)), Ok(Some(Command::UserAdd(expected))));
         let plain = etcd::AuthUserAddRequest { password: "secret".into(), ..add };
         assert!(command_of(entry(1100, &plain)).expect_err("3.4").contains("a plaintext password"));
-        let named = MemberAttributes { member: 9, attributes: Some(Attributes { name: "n".into(), client_urls: vec!["http://c".into()] }) };
-        assert_eq!(command_of(entry(1301, &named)), Ok(Some(publish(9, "n".into(), vec!["http://c".into()]))));
+        let named = MemberAttributes {
+            member: 9,
+            attributes: Some(Attributes { name: "n".into(), client_urls: vec!["http://c".into()] }),
+        };
+        assert_eq!(
+            command_of(entry(1301, &named)),
+            Ok(Some(publish(9, "n".into(), vec!["http://c".into()])))
+        );
         for (enabled, target) in [(true, "3.6.0"), (false, "")] {
             let request_entry = entry(1302, &Downgrade { enabled, target: "3.6.0".into() });
-            assert_eq!(command_of(request_entry), Ok(Some(Command::SetDowngrade(SetDowngrade { target: target.into() }))));
+            assert_eq!(
+                command_of(request_entry),
+                Ok(Some(Command::SetDowngrade(SetDowngrade { target: target.into() })))
+            );
         }
     }
 
@@ -352,10 +410,20 @@ mod tests {
         assert_eq!(decoded(entry(3, &etcd::RangeRequest::default())), Ok(None));
         assert_eq!(decoded(entry(10, &etcd::AlarmRequest::default())), Ok(None));
         for number in [12, 1001, 1299, 1303] {
-            assert_eq!(decoded(entry(number, &V2Request::default())), Err(format!("its kind {number} is unknown")));
+            assert_eq!(
+                decoded(entry(number, &V2Request::default())),
+                Err(format!("its kind {number} is unknown"))
+            );
         }
-        assert!(decoded(entry(4, &etcd::PutRequest::default())).expect_err("no key").starts_with("etcd can't have accepted it ("));
-        let whole = entry(4, &etcd::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() });
+        assert!(
+            decoded(entry(4, &etcd::PutRequest::default()))
+                .expect_err("no key")
+                .starts_with("etcd can't have accepted it (")
+        );
+        let whole = entry(
+            4,
+            &etcd::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() },
+        );
         for end in 1..whole.len() {
             assert!(decoded(whole.slice(..end)).is_err(), "cut at {end}");
         }
@@ -366,30 +434,60 @@ mod tests {
         let older = ApplyRules { same_apply_rules: false, ..RULES };
         let put = |prev_kv| etcd::PutRequest { key: "k".into(), prev_kv, ..Default::default() };
         let op = |request| etcd::RequestOp { request: Some(request) };
-        let plain = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(false)))], ..Default::default() };
-        let with_prev_kv = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestPut(put(true)))], ..Default::default() };
+        let plain = etcd::TxnRequest {
+            success: vec![op(etcd::request_op::Request::RequestPut(put(false)))],
+            ..Default::default()
+        };
+        let with_prev_kv = etcd::TxnRequest {
+            success: vec![op(etcd::request_op::Request::RequestPut(put(true)))],
+            ..Default::default()
+        };
         let nested = pb::NestedTxn::from(rusd_storage::command::Nested(plain.clone()));
-        let nested = etcd::TxnRequest { success: vec![op(etcd::request_op::Request::RequestTxn(nested))], ..Default::default() };
+        let nested = etcd::TxnRequest {
+            success: vec![op(etcd::request_op::Request::RequestTxn(nested))],
+            ..Default::default()
+        };
         for (txn, fits) in [(plain, true), (with_prev_kv, false), (nested, false)] {
             assert!(command(entry(6, &txn), RULES).is_ok());
             assert_eq!(command(entry(6, &txn), older).is_ok(), fits);
         }
-        assert!(command(entry(1203, &etcd::AuthRoleGrantPermissionRequest::default()), RULES).is_err());
+        assert!(
+            command(entry(1203, &etcd::AuthRoleGrantPermissionRequest::default()), RULES).is_err()
+        );
     }
 
     #[test]
     fn members_of_3_5_use_the_v2_api() {
-        let request = |method: &str, path: &str, value: &str| V2Request { method: method.into(), path: path.into(), value: value.into() };
-        let named = request("PUT", "/0/members/8e9e05c52164694d/attributes", r#"{"name":"a","clientURLs":["http://c"]}"#);
+        let request = |method: &str, path: &str, value: &str| V2Request {
+            method: method.into(),
+            path: path.into(),
+            value: value.into(),
+        };
+        let named = request(
+            "PUT",
+            "/0/members/8e9e05c52164694d/attributes",
+            r#"{"name":"a","clientURLs":["http://c"]}"#,
+        );
         let expected = Some(publish(0x8e9e_05c5_2164_694d, "a".into(), vec!["http://c".into()]));
-        let command_of = |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));
+        let command_of =
+            |data| decoded(data).map(|found| found.and_then(|proposal| proposal.command));
         assert_eq!(command_of(entry(2, &named)), Ok(expected.clone()));
         // Unwrapped, it has its id and arbitrary numeric fields after the value.
-        let bare: Bytes = [&[0x08, 0x05][..], &named.encode_to_vec(), &[0x28, 0, 0x32, 0, 0x38, 0, 0x48, 0]].concat().into();
+        let bare: Bytes =
+            [&[0x08, 0x05][..], &named.encode_to_vec(), &[0x28, 0, 0x32, 0, 0x38, 0, 0x48, 0]]
+                .concat()
+                .into();
         assert_eq!(command_of(bare), Ok(expected));
         let version = request("PUT", "/0/version", "3.5.0");
-        assert_eq!(command_of(entry(2, &version)), Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: "3.5.0".into() }))));
+        assert_eq!(
+            command_of(entry(2, &version)),
+            Ok(Some(Command::SetClusterVersion(SetClusterVersion { version: "3.5.0".into() })))
+        );
         assert_eq!(command_of(entry(2, &request("SYNC", "", ""))), Ok(None));
-        assert!(command_of(entry(2, &request("PUT", "/1/k", "v"))).expect_err("user data").contains("etcd v2 API"));
+        assert!(
+            command_of(entry(2, &request("PUT", "/1/k", "v")))
+                .expect_err("user data")
+                .contains("etcd v2 API")
+        );
     }
 }

@@ -11,24 +11,33 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
         (_, Value::Null) => return Ok(None),
         (FlagKind::Bool, Value::Bool(on)) => on.to_string(),
         (FlagKind::Bool, _) => return Err(wrong()),
-        (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int | FlagKind::Duration, Value::Number(number)) => {
-            let whole =
-                number.as_i128().filter(|whole| fits(flag.kind, *whole)).ok_or_else(|| format!("number {}", go_number(number)))?;
+        (
+            FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int | FlagKind::Duration,
+            Value::Number(number),
+        ) => {
+            let whole = number
+                .as_i128()
+                .filter(|whole| fits(flag.kind, *whole))
+                .ok_or_else(|| format!("number {}", go_number(number)))?;
             let unit = if flag.kind == FlagKind::Duration { "ns" } else { "" };
             format!("{whole}{unit}")
         }
-        (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int | FlagKind::Duration, _) => return Err(wrong()),
+        (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int | FlagKind::Duration, _) => {
+            return Err(wrong());
+        }
         (_, Value::Array(items)) if is_list(flag) => {
-            let items = items.iter().map(|item| item.as_str().ok_or_else(|| found(item).to_owned()));
+            let items =
+                items.iter().map(|item| item.as_str().ok_or_else(|| found(item).to_owned()));
             items.collect::<Result<Vec<_>, _>>()?.join(",")
         }
         (_, Value::String(text)) if !is_list(flag) => text.clone(),
         _ => return Err(wrong()),
     };
     // An empty string is unset for lists and for fields that etcd parses in a separate step.
-    let is_text = matches!(flag.kind, FlagKind::Text | FlagKind::Word(_) | FlagKind::File | FlagKind::Dir)
-        && flag.name != "host-whitelist"
-        && !is_list(flag);
+    let is_text =
+        matches!(flag.kind, FlagKind::Text | FlagKind::Word(_) | FlagKind::File | FlagKind::Dir)
+            && flag.name != "host-whitelist"
+            && !is_list(flag);
     Ok(Some(text).filter(|text| is_text || !text.is_empty()))
 }
 
@@ -36,7 +45,9 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
 fn go_number(number: &serde_json::Number) -> String {
     let text = number.to_string();
     match text.split_once('e') {
-        Some((digits, exponent)) if exponent.bytes().all(|digit| digit.is_ascii_digit()) => format!("{digits}e+{exponent}"),
+        Some((digits, exponent)) if exponent.bytes().all(|digit| digit.is_ascii_digit()) => {
+            format!("{digits}e+{exponent}")
+        }
         _ => text,
     }
 }
@@ -70,7 +81,9 @@ pub fn found(value: &Value) -> &'static str {
 
 /// Returns the Go field path of a top-level key.
 pub fn go_field(flag: &Flag) -> String {
-    let is_in_config_json = matches!(flag.kind, FlagKind::Urls | FlagKind::Origins | FlagKind::Gates) || flag.name == "host-whitelist";
+    let is_in_config_json =
+        matches!(flag.kind, FlagKind::Urls | FlagKind::Origins | FlagKind::Gates)
+            || flag.name == "host-whitelist";
     let is_in_config_json = is_in_config_json && flag.name != "listen-metrics-urls";
     format!("configYAML.{}.{}", if is_in_config_json { "configJSON" } else { "Config" }, flag.name)
 }

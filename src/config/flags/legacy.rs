@@ -36,7 +36,8 @@ pub(super) const DEPRECATED: &[(&str, &str)] = &[
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     (
         "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
+         enforced, ignoring user input.",
     ),
 ];
 
@@ -47,25 +48,52 @@ pub(super) const LEGACY_FLAGS: &[(&str, LegacyFlag)] = &[
     ("experimental-enable-lease-checkpoint", LegacyFlag::Gate("LeaseCheckpoint")),
     ("experimental-enable-lease-checkpoint-persist", LegacyFlag::Gate("LeaseCheckpointPersist")),
     ("experimental-stop-grpc-service-on-defrag", LegacyFlag::Gate("StopGRPCServiceOnDefrag")),
-    ("experimental-txn-mode-write-with-shared-buffer", LegacyFlag::Gate("TxnModeWriteWithSharedBuffer")),
+    (
+        "experimental-txn-mode-write-with-shared-buffer",
+        LegacyFlag::Gate("TxnModeWriteWithSharedBuffer"),
+    ),
     ("experimental-corrupt-check-time", LegacyFlag::Renamed("corrupt-check-time")),
     ("experimental-compact-hash-check-time", LegacyFlag::Renamed("compact-hash-check-time")),
-    ("experimental-watch-progress-notify-interval", LegacyFlag::Renamed("watch-progress-notify-interval")),
+    (
+        "experimental-watch-progress-notify-interval",
+        LegacyFlag::Renamed("watch-progress-notify-interval"),
+    ),
     ("experimental-compaction-batch-limit", LegacyFlag::Renamed("compaction-batch-limit")),
     ("experimental-compaction-sleep-interval", LegacyFlag::Renamed("compaction-sleep-interval")),
     ("experimental-warning-apply-duration", LegacyFlag::Renamed("warning-apply-duration")),
-    ("experimental-warning-unary-request-duration", LegacyFlag::Renamed("warning-unary-request-duration")),
-    ("experimental-bootstrap-defrag-threshold-megabytes", LegacyFlag::Renamed("bootstrap-defrag-threshold-megabytes")),
-    ("experimental-peer-skip-client-san-verification", LegacyFlag::Renamed("peer-skip-client-san-verification")),
+    (
+        "experimental-warning-unary-request-duration",
+        LegacyFlag::Renamed("warning-unary-request-duration"),
+    ),
+    (
+        "experimental-bootstrap-defrag-threshold-megabytes",
+        LegacyFlag::Renamed("bootstrap-defrag-threshold-megabytes"),
+    ),
+    (
+        "experimental-peer-skip-client-san-verification",
+        LegacyFlag::Renamed("peer-skip-client-san-verification"),
+    ),
     ("experimental-memory-mlock", LegacyFlag::Renamed("memory-mlock")),
     ("experimental-max-learners", LegacyFlag::Renamed("max-learners")),
     ("experimental-downgrade-check-time", LegacyFlag::Renamed("downgrade-check-time")),
     ("experimental-snapshot-catchup-entries", LegacyFlag::Renamed("snapshot-catchup-entries")),
     ("experimental-enable-distributed-tracing", LegacyFlag::Renamed("enable-distributed-tracing")),
-    ("experimental-distributed-tracing-address", LegacyFlag::Renamed("distributed-tracing-address")),
-    ("experimental-distributed-tracing-service-name", LegacyFlag::Renamed("distributed-tracing-service-name")),
-    ("experimental-distributed-tracing-instance-id", LegacyFlag::Renamed("distributed-tracing-instance-id")),
-    ("experimental-distributed-tracing-sampling-rate", LegacyFlag::Renamed("distributed-tracing-sampling-rate")),
+    (
+        "experimental-distributed-tracing-address",
+        LegacyFlag::Renamed("distributed-tracing-address"),
+    ),
+    (
+        "experimental-distributed-tracing-service-name",
+        LegacyFlag::Renamed("distributed-tracing-service-name"),
+    ),
+    (
+        "experimental-distributed-tracing-instance-id",
+        LegacyFlag::Renamed("distributed-tracing-instance-id"),
+    ),
+    (
+        "experimental-distributed-tracing-sampling-rate",
+        LegacyFlag::Renamed("distributed-tracing-sampling-rate"),
+    ),
     ("experimental-enable-v2v3", LegacyFlag::Removed(Text)),
     ("enable-v2", LegacyFlag::Removed(Bool)),
     ("proxy", LegacyFlag::Removed(OneOf(&["off"]))),

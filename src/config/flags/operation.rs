@@ -1,7 +1,7 @@
 //! Operational flags: metrics, logging, tracing, corruption checks, backups and the web UI.
 
-use super::Support::Implemented;
 use super::FlagKind::{Bool, Dir, Duration, File, Int, OneOf, Text, Uint, Urls, Word};
+use super::Support::Implemented;
 use super::{Flag, flag};
 
 /// Flags for metrics and profiles.
@@ -11,33 +11,43 @@ pub const MONITORING: &[Flag] = &[
         Bool,
         "false",
         Implemented,
-        "Serve CPU profiles to `go tool pprof http://HOST:PORT/debug/pprof/profile`. etcd's other profiles describe the Go runtime and are not available.",
+        "Serve CPU profiles to `go tool pprof http://HOST:PORT/debug/pprof/profile`. etcd's \
+         other profiles describe the Go runtime and are not available.",
     ),
     flag(
         "metrics",
         Word(&["basic", "extensive"]),
         "basic",
         Implemented,
-        "Level of detail of the Prometheus metrics. extensive adds gRPC latency histograms, user names and the largest key prefixes.",
+        "Level of detail of the Prometheus metrics. extensive adds gRPC latency histograms, \
+         user names and the largest key prefixes.",
     ),
     flag(
         "listen-metrics-urls",
         Urls,
         "",
         Implemented,
-        "Comma-separated extra URLs on which to serve metrics and health checks. Set it if monitoring must not reach the client port.",
+        "Comma-separated extra URLs on which to serve metrics and health checks. Set it if \
+         monitoring must not reach the client port.",
     ),
 ];
 
 /// Flags for logging.
 pub const LOGGING: &[Flag] = &[
-    flag("logger", Word(&["zap"]), "zap", Implemented, "Logging library whose format to follow; zap is the only one that etcd supports."),
+    flag(
+        "logger",
+        Word(&["zap"]),
+        "zap",
+        Implemented,
+        "Logging library whose format to follow; zap is the only one that etcd supports.",
+    ),
     flag(
         "log-outputs",
         Word(&["default", "stderr", "stdout", "systemd/journal"]),
         "default",
         Implemented,
-        "Comma-separated log destinations: stderr (the default), stdout or file paths. systemd/journal can't be combined with others.",
+        "Comma-separated log destinations: stderr (the default), stdout or file paths. \
+         systemd/journal can't be combined with others.",
     ),
     flag(
         "log-level",
@@ -51,7 +61,8 @@ pub const LOGGING: &[Flag] = &[
         Word(&["json", "console"]),
         "json",
         Implemented,
-        "Format of the log: structured (json) or human-readable (console). If the flag is not set, a terminal gets human-readable lines.",
+        "Format of the log: structured (json) or human-readable (console). If the flag is not \
+         set, a terminal gets human-readable lines.",
     ),
     flag(
         "enable-log-rotation",
@@ -63,16 +74,20 @@ pub const LOGGING: &[Flag] = &[
     flag(
         "log-rotation-config-json",
         Text,
-        "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}",
+        "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \
+         \"compress\": false}",
         Implemented,
-        "Settings for --enable-log-rotation: rotate at maxsize MiB, and delete old files after maxage days or beyond maxbackups files (0 keeps them). compress gzips old files, and localtime names them by local time.",
+        "Settings for --enable-log-rotation: rotate at maxsize MiB, and delete old files after \
+         maxage days or beyond maxbackups files (0 keeps them). compress gzips old files, and \
+         localtime names them by local time.",
     ),
     flag(
         "warning-unary-request-duration",
         Duration,
         "300ms",
         Implemented,
-        "Latency above which a request is logged as slow, with its client; 0 means 300ms. Raise it if a slow disk or network floods the log.",
+        "Latency above which a request is logged as slow, with its client; 0 means 300ms. Raise \
+         it if a slow disk or network floods the log.",
     ),
 ];
 
@@ -83,7 +98,8 @@ pub const TRACING: &[Flag] = &[
         Bool,
         "false",
         Implemented,
-        "Export request spans to an OpenTelemetry collector. Use it to break down the latency of requests that cross several services.",
+        "Export request spans to an OpenTelemetry collector. Use it to break down the latency \
+         of requests that cross several services.",
     ),
     flag(
         "distributed-tracing-address",
@@ -92,14 +108,27 @@ pub const TRACING: &[Flag] = &[
         Implemented,
         "Host and port of the collector, which must accept OTLP over gRPC.",
     ),
-    flag("distributed-tracing-service-name", Text, "etcd", Implemented, "Service name attached to spans. Use the same one on all members."),
-    flag("distributed-tracing-instance-id", Text, "", Implemented, "Instance ID attached to spans. Use a different one on each member."),
+    flag(
+        "distributed-tracing-service-name",
+        Text,
+        "etcd",
+        Implemented,
+        "Service name attached to spans. Use the same one on all members.",
+    ),
+    flag(
+        "distributed-tracing-instance-id",
+        Text,
+        "",
+        Implemented,
+        "Instance ID attached to spans. Use a different one on each member.",
+    ),
     flag(
         "distributed-tracing-sampling-rate",
         Int,
         "0",
         Implemented,
-        "Number of requests per million to trace, besides those that the client has sampled. Lower it to reduce the load on the collector.",
+        "Number of requests per million to trace, besides those that the client has sampled. \
+         Lower it to reduce the load on the collector.",
     ),
 ];
 
@@ -110,7 +139,8 @@ pub const FEATURES: &[Flag] = &[
         Duration,
         "0s",
         Implemented,
-        "Interval at which the leader checks for corruption by comparing the data of all members. With 0 it checks rarely and incrementally.",
+        "Interval at which the leader checks for corruption by comparing the data of all \
+         members. With 0 it checks rarely and incrementally.",
     ),
     flag(
         "compact-hash-check-time",
@@ -124,35 +154,40 @@ pub const FEATURES: &[Flag] = &[
         Int,
         "1000",
         Implemented,
-        "Number of keys per compaction batch; 0 means 1000 and a negative value means no limit. Lower it if compaction raises request latency.",
+        "Number of keys per compaction batch; 0 means 1000 and a negative value means no limit. \
+         Lower it if compaction raises request latency.",
     ),
     flag(
         "peer-skip-client-san-verification",
         Bool,
         "false",
         Implemented,
-        "Accept a peer's client certificate even if its subject alternative names (SANs) don't match the peer's host.",
+        "Accept a peer's client certificate even if its subject alternative names (SANs) don't \
+         match the peer's host.",
     ),
     flag(
         "watch-progress-notify-interval",
         Duration,
         "10m",
         Implemented,
-        "Interval at which an idle watch that requested progress notifications is sent the current revision.",
+        "Interval at which an idle watch that requested progress notifications is sent the \
+         current revision.",
     ),
     flag(
         "warning-apply-duration",
         Duration,
         "100ms",
         Implemented,
-        "Latency above which an apply or a read is logged and counted as slow. Raise it if a slow disk floods the log.",
+        "Latency above which an apply or a read is logged and counted as slow. Raise it if a \
+         slow disk floods the log.",
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
         Uint,
         "0",
         Implemented,
-        "Defragment the store at startup if that frees at least this many MiB; 0 disables it. Set it after large deletions.",
+        "Defragment the store at startup if that frees at least this many MiB; 0 disables it. \
+         Set it after large deletions.",
     ),
     flag(
         "max-learners",
@@ -166,21 +201,24 @@ pub const FEATURES: &[Flag] = &[
         Duration,
         "10ms",
         Implemented,
-        "Delay between two compaction batches; 0 means 10ms. Raise it if compaction raises request latency.",
+        "Delay between two compaction batches; 0 means 10ms. Raise it if compaction raises \
+         request latency.",
     ),
     flag(
         "downgrade-check-time",
         Duration,
         "5s",
         Implemented,
-        "Interval at which the leader checks whether a downgrade is complete, and ends it if so; 0 disables the check.",
+        "Interval at which the leader checks whether a downgrade is complete, and ends it if \
+         so; 0 disables the check.",
     ),
     flag(
         "snapshot-catchup-entries",
         Uint,
         "5000",
         Implemented,
-        "Number of Raft log entries kept after a purge. Raise it if lagging followers often need a full snapshot.",
+        "Number of Raft log entries kept after a purge. Raise it if lagging followers often \
+         need a full snapshot.",
     ),
 ];
 
@@ -191,14 +229,16 @@ pub const UNSAFE: &[Flag] = &[
         Bool,
         "false",
         Implemented,
-        "Restart as a single-member cluster with this member's data, removing all other members. Use it for one start only, after permanent quorum loss.",
+        "Restart as a single-member cluster with this member's data, removing all other \
+         members. Use it for one start only, after permanent quorum loss.",
     ),
     flag(
         "unsafe-no-fsync",
         Bool,
         "false",
         Implemented,
-        "Acknowledge writes without fsync, so a host crash or power loss can lose them. For tests only.",
+        "Acknowledge writes without fsync, so a host crash or power loss can lose them. For \
+         tests only.",
     ),
 ];
 
@@ -209,51 +249,64 @@ pub const RUSD_ONLY: &[Flag] = &[
         Uint,
         "0",
         Implemented,
-        "Memory in bytes for caching values, with the rest read from disk; 0 means a quarter of the process's memory limit. Lower it if other processes need the memory.",
+        "Memory in bytes for caching values, with the rest read from disk; 0 means a quarter of \
+         the process's memory limit. Lower it if other processes need the memory.",
     ),
     flag(
         "rusd-backup-dir",
         Dir,
         "",
         Implemented,
-        "Directory for periodic snapshot backups, each verified after it is written. Put it on a different disk than the data.",
+        "Directory for periodic snapshot backups, each verified after it is written. Put it on \
+         a different disk than the data.",
     ),
     flag("rusd-backup-interval", Duration, "1h", Implemented, "Interval between backups."),
-    flag("rusd-backup-keep", Uint, "24", Implemented, "Number of backups to keep; older ones are deleted."),
+    flag(
+        "rusd-backup-keep",
+        Uint,
+        "24",
+        Implemented,
+        "Number of backups to keep; older ones are deleted.",
+    ),
     flag(
         "rusd-backup-by",
         OneOf(&["leader", "all"]),
         "leader",
         Implemented,
-        "Members that write backups: only the leader, or all of them. In both cases, set the backup flags on every member.",
+        "Members that write backups: only the leader, or all of them. In both cases, set the \
+         backup flags on every member.",
     ),
     flag(
         "rusd-take-over",
         Bool,
         "false",
         Implemented,
-        "Migrate live: start next to the etcd that is running on this data directory and take over when it stops. Has no effect if no etcd is running.",
+        "Migrate live: start next to the etcd that is running on this data directory and take \
+         over when it stops. Has no effect if no etcd is running.",
     ),
     flag(
         "rusd-take-over-user",
         Text,
         "",
         Implemented,
-        "NAME:PASSWORD of a user with the root role, for --rusd-take-over from an etcd with authentication enabled.",
+        "NAME:PASSWORD of a user with the root role, for --rusd-take-over from an etcd with \
+         authentication enabled.",
     ),
     flag(
         "rusd-ui",
         OneOf(&["auto", "on", "off"]),
         "auto",
         Implemented,
-        "Serve the web UI, which shows members and keys, at /ui on the client port. With auto, remote browsers get it only if the port uses TLS or authentication is enabled.",
+        "Serve the web UI, which shows members and keys, at /ui on the client port. With auto, \
+         remote browsers get it only if the port uses TLS or authentication is enabled.",
     ),
     flag(
         "rusd-ui-edit",
         Bool,
         "false",
         Implemented,
-        "Show controls to put and delete keys in the web UI. Permissions depend on users and roles, not on this flag.",
+        "Show controls to put and delete keys in the web UI. Permissions depend on users and \
+         roles, not on this flag.",
     ),
 ];
 
@@ -266,5 +319,11 @@ pub const OTHER: &[Flag] = &[
         Implemented,
         "Read all settings from this YAML or JSON file, ignoring other flags and ETCD_* variables.",
     ),
-    flag("version", Bool, "false", Implemented, "Print the version of rusd and the etcd version that it is compatible with."),
+    flag(
+        "version",
+        Bool,
+        "false",
+        Implemented,
+        "Print the version of rusd and the etcd version that it is compatible with.",
+    ),
 ];

@@ -1,7 +1,7 @@
 //! TLS and authentication flags.
 
-use super::Support::Implemented;
 use super::FlagKind::{Bool, File, Origins, Text, Uint, Word};
+use super::Support::Implemented;
 use super::{Flag, flag};
 
 const TLS_VERSIONS: &[&str] = &["TLS1.2", "TLS1.3"];
@@ -10,7 +10,14 @@ const TLS_VERSIONS: &[&str] = &["TLS1.2", "TLS1.3"];
 pub const SECURITY: &[Flag] = &[
     flag("cert-file", File, "", Implemented, "TLS certificate to present to clients."),
     flag("key-file", File, "", Implemented, "Private key for --cert-file."),
-    flag("client-cert-auth", Bool, "false", Implemented, "Require mutual TLS: clients must present a certificate signed by a CA in --trusted-ca-file."),
+    flag(
+        "client-cert-auth",
+        Bool,
+        "false",
+        Implemented,
+        "Require mutual TLS: clients must present a certificate signed by a CA in \
+         --trusted-ca-file.",
+    ),
     flag(
         "client-cert-file",
         File,
@@ -19,7 +26,13 @@ pub const SECURITY: &[Flag] = &[
         "TLS certificate to present when this member acts as a client. Defaults to --cert-file.",
     ),
     flag("client-key-file", File, "", Implemented, "Private key for --client-cert-file."),
-    flag("client-crl-file", File, "", Implemented, "Certificate revocation list (CRL); client certificates on it are rejected."),
+    flag(
+        "client-crl-file",
+        File,
+        "",
+        Implemented,
+        "Certificate revocation list (CRL); client certificates on it are rejected.",
+    ),
     flag(
         "client-cert-allowed-hostname",
         Text,
@@ -28,7 +41,13 @@ pub const SECURITY: &[Flag] = &[
         "Comma-separated host names; a client certificate must be valid for one of them.",
     ),
     flag("trusted-ca-file", File, "", Implemented, "CA certificates used to verify clients."),
-    flag("auto-tls", Bool, "false", Implemented, "Generate a self-signed certificate for client connections."),
+    flag(
+        "auto-tls",
+        Bool,
+        "false",
+        Implemented,
+        "Generate a self-signed certificate for client connections.",
+    ),
     flag("peer-cert-file", File, "", Implemented, "TLS certificate to present to peers."),
     flag("peer-key-file", File, "", Implemented, "Private key for --peer-cert-file."),
     flag(
@@ -36,7 +55,8 @@ pub const SECURITY: &[Flag] = &[
         Bool,
         "false",
         Implemented,
-        "Require mutual TLS between members: peers must present a certificate signed by a CA in --peer-trusted-ca-file.",
+        "Require mutual TLS between members: peers must present a certificate signed by a CA in \
+         --peer-trusted-ca-file.",
     ),
     flag(
         "peer-client-cert-file",
@@ -61,17 +81,42 @@ pub const SECURITY: &[Flag] = &[
         Implemented,
         "Comma-separated host names; a peer certificate must be valid for one of them.",
     ),
-    flag("peer-auto-tls", Bool, "false", Implemented, "Generate a self-signed certificate for peer connections."),
-    flag("self-signed-cert-validity", Uint, "1", Implemented, "Number of years until a generated self-signed certificate expires."),
-    flag("peer-crl-file", File, "", Implemented, "Certificate revocation list (CRL); peer certificates on it are rejected."),
+    flag(
+        "peer-auto-tls",
+        Bool,
+        "false",
+        Implemented,
+        "Generate a self-signed certificate for peer connections.",
+    ),
+    flag(
+        "self-signed-cert-validity",
+        Uint,
+        "1",
+        Implemented,
+        "Number of years until a generated self-signed certificate expires.",
+    ),
+    flag(
+        "peer-crl-file",
+        File,
+        "",
+        Implemented,
+        "Certificate revocation list (CRL); peer certificates on it are rejected.",
+    ),
     flag(
         "cipher-suites",
         Text,
         "",
         Implemented,
-        "Comma-separated TLS cipher suites to allow. Set it if a policy forbids some of the defaults.",
+        "Comma-separated TLS cipher suites to allow. Set it if a policy forbids some of the \
+         defaults.",
     ),
-    flag("cors", Origins, "*", Implemented, "Comma-separated origins from which browsers may send cross-origin requests; * allows all."),
+    flag(
+        "cors",
+        Origins,
+        "*",
+        Implemented,
+        "Comma-separated origins from which browsers may send cross-origin requests; * allows all.",
+    ),
     flag(
         "host-whitelist",
         Text,
@@ -79,8 +124,20 @@ pub const SECURITY: &[Flag] = &[
         Implemented,
         "Comma-separated host names accepted in HTTP requests without TLS; * allows all.",
     ),
-    flag("tls-min-version", Word(TLS_VERSIONS), "TLS1.2", Implemented, "Oldest TLS version to accept."),
-    flag("tls-max-version", Word(TLS_VERSIONS), "", Implemented, "Newest TLS version to negotiate."),
+    flag(
+        "tls-min-version",
+        Word(TLS_VERSIONS),
+        "TLS1.2",
+        Implemented,
+        "Oldest TLS version to accept.",
+    ),
+    flag(
+        "tls-max-version",
+        Word(TLS_VERSIONS),
+        "",
+        Implemented,
+        "Newest TLS version to negotiate.",
+    ),
 ];
 
 /// Flags for authentication tokens and password hashing.
@@ -97,7 +154,14 @@ pub const AUTH: &[Flag] = &[
         Uint,
         "10",
         Implemented,
-        "Cost factor for hashing passwords with bcrypt, from 4 to 31. Each step doubles both the cost of guessing and the latency of authentication.",
+        "Cost factor for hashing passwords with bcrypt, from 4 to 31. Each step doubles both \
+         the cost of guessing and the latency of authentication.",
     ),
-    flag("auth-token-ttl", Uint, "300", Implemented, "Number of seconds after which an unused simple token expires."),
+    flag(
+        "auth-token-ttl",
+        Uint,
+        "300",
+        Implemented,
+        "Number of seconds after which an unused simple token expires.",
+    ),
 ];

@@ -2,8 +2,8 @@
 //! `etcd.1` and `etcd_1` are valid hosts. Member IDs are hashes of URL strings, so every character
 //! matters.
 
-use rusd_gocompat::quote;
 use super::UrlError;
+use rusd_gocompat::quote;
 use std::net::IpAddr;
 
 /// The unescaped components of a URL.
@@ -38,13 +38,21 @@ impl Component {
 
     /// Percent-encodes the bytes that this component doesn't allow.
     fn escape(self, bytes: &[u8]) -> String {
-        let each = |byte: &u8| if self.allows_unescaped(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
+        let each = |byte: &u8| {
+            if self.allows_unescaped(*byte) {
+                char::from(*byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        };
         bytes.iter().map(each).collect()
     }
 
     /// Returns the original spelling if it is a valid encoding, otherwise encodes the bytes again.
     fn re_escape(self, written: &str, bytes: &[u8]) -> String {
-        let possible = written.bytes().all(|byte| self.allows_unescaped(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
+        let possible = written
+            .bytes()
+            .all(|byte| self.allows_unescaped(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
         if possible { written.into() } else { self.escape(bytes) }
     }
 
@@ -55,21 +63,34 @@ impl Component {
         while let Some(&byte) = bytes.get(at) {
             if byte != b'%' {
                 if is_host && byte.is_ascii() && !self.allows_unescaped(byte) {
-                    return Err(format!("invalid character {} in host name", quote(&char::from(byte).to_string())));
+                    return Err(format!(
+                        "invalid character {} in host name",
+                        quote(&char::from(byte).to_string())
+                    ));
                 }
                 found.push(byte);
                 at += 1;
                 continue;
             }
             let escape = &bytes[at..bytes.len().min(at + 3)];
-            let decoded = std::str::from_utf8(escape).ok().filter(|escape| escape.len() == 3 && !escape.contains('+'));
-            let decoded = decoded.and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok()).filter(|decoded| match self {
-                // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
-                Self::Host => !decoded.is_ascii() || escape == b"%25",
-                Self::Zone => escape == b"%25" || *decoded == b' ' || Self::Host.allows_unescaped(*decoded),
-                _ => true,
-            });
-            found.push(decoded.ok_or_else(|| format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape))))?);
+            let decoded = std::str::from_utf8(escape)
+                .ok()
+                .filter(|escape| escape.len() == 3 && !escape.contains('+'));
+            let decoded = decoded
+                .and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok())
+                .filter(|decoded| match self {
+                    // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
+                    Self::Host => !decoded.is_ascii() || escape == b"%25",
+                    Self::Zone => {
+                        escape == b"%25"
+                            || *decoded == b' '
+                            || Self::Host.allows_unescaped(*decoded)
+                    }
+                    _ => true,
+                });
+            found.push(decoded.ok_or_else(|| {
+                format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape)))
+            })?);
             at += 3;
         }
         Ok(found)
@@ -80,9 +101,12 @@ impl UrlParts {
     /// Parses a URL. Also returns the string that Go would print.
     pub fn read(url: &str) -> Result<(Self, String), UrlError> {
         let (address, fragment) = url.split_once('#').unwrap_or((url, ""));
-        let (parts, mut text) = read(address).map_err(|why| UrlError::Unreadable(address.into(), why))?;
+        let (parts, mut text) =
+            read(address).map_err(|why| UrlError::Unreadable(address.into(), why))?;
         if !fragment.is_empty() {
-            let bytes = Component::Fragment.unescape(fragment).map_err(|why| UrlError::Unreadable(url.into(), why))?;
+            let bytes = Component::Fragment
+                .unescape(fragment)
+                .map_err(|why| UrlError::Unreadable(url.into(), why))?;
             text = format!("{text}#{}", Component::Fragment.re_escape(fragment, &bytes));
         }
         Ok((parts, text))
@@ -120,7 +144,10 @@ impl UrlParts {
     }
 
     fn host_and_port(&self) -> (&str, &str) {
-        self.authority.rsplit_once(':').filter(|(_, port)| is_port(port)).unwrap_or((&self.authority, ""))
+        self.authority
+            .rsplit_once(':')
+            .filter(|(_, port)| is_port(port))
+            .unwrap_or((&self.authority, ""))
     }
 
     /// The port to connect to, defaulting to the scheme's; `None` if it is out of range.
@@ -144,7 +171,9 @@ fn read(url: &str) -> Result<(UrlParts, String), String> {
     }
     let (scheme, rest) = scheme(url)?;
     let scheme = scheme.to_ascii_lowercase();
-    let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
+    let (rest, query) = rest
+        .split_once('?')
+        .map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
     let prefix = if scheme.is_empty() { String::new() } else { format!("{scheme}:") };
     if !rest.starts_with('/') {
         if !scheme.is_empty() {
@@ -155,18 +184,23 @@ fn read(url: &str) -> Result<(UrlParts, String), String> {
             return Err("first path segment in URL cannot contain colon".into());
         }
     }
-    let authority = rest.strip_prefix("//").filter(|rest| !scheme.is_empty() || !rest.starts_with('/'));
+    let authority =
+        rest.strip_prefix("//").filter(|rest| !scheme.is_empty() || !rest.starts_with('/'));
     let (user, host, written_path) = match authority {
         Some(authority) => {
-            let (authority, path) = authority.split_at(authority.find('/').unwrap_or(authority.len()));
-            let (user, host) = authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+            let (authority, path) =
+                authority.split_at(authority.find('/').unwrap_or(authority.len()));
+            let (user, host) = authority
+                .rsplit_once('@')
+                .map_or((None, authority), |(user, host)| (Some(user), host));
             let host = read_host(&scheme, host)?;
             (user.map(read_user).transpose()?, host, path)
         }
         None => (None, Vec::new(), rest),
     };
     let path = Component::Path.unescape(written_path)?;
-    let has_slashes = authority.is_some() && (user.is_some() || !host.is_empty() || !path.is_empty());
+    let has_slashes =
+        authority.is_some() && (user.is_some() || !host.is_empty() || !path.is_empty());
     let text = [
         prefix.as_str(),
         if has_slashes { "//" } else { "" },
@@ -196,10 +230,15 @@ fn scheme(url: &str) -> Result<(&str, &str), String> {
 
 /// Returns the userinfo as Go prints it, including the trailing `@`.
 fn read_user(text: &str) -> Result<String, String> {
-    if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte)) {
+    if !text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte))
+    {
         return Err("net/url: invalid userinfo".into());
     }
-    let each = text.splitn(2, ':').map(|part| Ok(Component::User.escape(&Component::User.unescape(part)?)));
+    let each = text
+        .splitn(2, ':')
+        .map(|part| Ok(Component::User.escape(&Component::User.unescape(part)?)));
     Ok(format!("{}@", each.collect::<Result<Vec<_>, String>>()?.join(":")))
 }
 
@@ -216,7 +255,8 @@ fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
             let (address, port) = text[1..].rsplit_once(']').ok_or("missing ']' in host")?;
             check_port(port)?;
             let (address, zone) = address.split_at(address.find("%25").unwrap_or(address.len()));
-            let bytes = [Component::Host.unescape(address)?, Component::Zone.unescape(zone)?].concat();
+            let bytes =
+                [Component::Host.unescape(address)?, Component::Zone.unescape(zone)?].concat();
             check_address(&String::from_utf8_lossy(&bytes))?;
             return Ok([b"[", &bytes[..], b"]", port.as_bytes()].concat());
         }
@@ -230,7 +270,8 @@ fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
 
 /// Only IPv6 addresses have brackets. They may include a zone.
 fn check_address(text: &str) -> Result<(), String> {
-    let (address, zone) = text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
+    let (address, zone) =
+        text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
     match address.parse() {
         Ok(IpAddr::V4(_)) => Err("invalid IP-literal".into()),
         Ok(IpAddr::V6(_)) if zone != Some("") => Ok(()),

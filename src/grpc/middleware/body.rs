@@ -5,7 +5,7 @@ use super::messages::MessageCounter;
 use super::slow_log::CapturedRequest;
 use crate::client_stats::{ClientConn, ClientCounter};
 use crate::grpc::response_budget::Reservation;
-use crate::metrics::{Method, Metrics, InFlightRpc};
+use crate::metrics::{InFlightRpc, Method, Metrics};
 use crate::server::Error;
 use crate::server::limits::InFlightPermits;
 use bytes::Bytes;
@@ -33,7 +33,10 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match &mut *self {
             Self::Connection(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Self::Gateway(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
@@ -67,7 +70,12 @@ pub struct MeteredRequest<B> {
 
 impl<B> MeteredRequest<B> {
     /// Wraps a request body. `captured` keeps its start for the slow request log.
-    pub fn new(body: B, metrics: Arc<Metrics>, method: Option<Arc<Method>>, captured: Option<Arc<Mutex<CapturedRequest>>>) -> Self {
+    pub fn new(
+        body: B,
+        metrics: Arc<Metrics>,
+        method: Option<Arc<Method>>,
+        captured: Option<Arc<Mutex<CapturedRequest>>>,
+    ) -> Self {
         Self { body, metrics, method, messages: MessageCounter::default(), captured, writer: None }
     }
 
@@ -81,7 +89,10 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -121,7 +132,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match &mut *self {
             Self::Grpc(body) => body.poll(cx).map_err(Into::into),
             Self::Web(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
@@ -170,14 +184,29 @@ impl MeteredResponse {
         metrics: Option<Arc<Metrics>>,
     ) -> Self {
         let (counted, messages) = (method.is_none(), MessageCounter::default());
-        Self { body, method, counted, messages, metrics, caller: None, leader_lost, large: None, permits: None, trailers: None, ended: false }
+        Self {
+            body,
+            method,
+            counted,
+            messages,
+            metrics,
+            caller: None,
+            leader_lost,
+            large: None,
+            permits: None,
+            trailers: None,
+            ended: false,
+        }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let lost = self.leader_lost.as_mut().is_some_and(|leader_lost| leader_lost.as_mut().poll(cx).is_ready());
+        let lost = self
+            .leader_lost
+            .as_mut()
+            .is_some_and(|leader_lost| leader_lost.as_mut().poll(cx).is_ready());
         if lost {
             return Poll::Ready(Some(self.end_without_leader()));
         }
@@ -204,7 +233,9 @@ impl MeteredResponse {
                 }
             }
             if let Some(trailers) = frame.trailers_ref() {
-                let code = trailers.get(Status::GRPC_STATUS).map_or(Code::Unknown, |code| Code::from_bytes(code.as_bytes()));
+                let code = trailers
+                    .get(Status::GRPC_STATUS)
+                    .map_or(Code::Unknown, |code| Code::from_bytes(code.as_bytes()));
                 self.count(code);
             }
         }
@@ -216,15 +247,24 @@ impl MeteredResponse {
 
     /// Returns the service's next frame, or the next chunk of a large response.
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(large) = self.large.clone() else { return Pin::new(&mut self.body).poll_frame(cx) };
-        let chunk = || large.next_chunk().map_err(|lost| Status::resource_exhausted(lost.to_string())).transpose();
+        let Some(large) = self.large.clone() else {
+            return Pin::new(&mut self.body).poll_frame(cx);
+        };
+        let chunk = || {
+            large
+                .next_chunk()
+                .map_err(|lost| Status::resource_exhausted(lost.to_string()))
+                .transpose()
+        };
         if let Some(chunk) = chunk() {
             return Poll::Ready(Some(chunk.map(Frame::data)));
         }
         if let Some(trailers) = self.trailers.take() {
             return Poll::Ready(Some(Ok(trailers)));
         }
-        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+            return Poll::Ready(None);
+        };
         Poll::Ready(match frame?.into_data() {
             Ok(data) => {
                 large.put(data);

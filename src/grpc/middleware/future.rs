@@ -1,13 +1,13 @@
 //! The response future: drives a service's call, cancels it on leader loss, and records metrics.
 
-use super::body::{ResponseBody, MeteredResponse};
+use super::body::{MeteredResponse, ResponseBody};
 use super::services::CallFuture;
 use super::slow_log::RequestTimer;
 use crate::client_stats::ClientConn;
 use crate::grpc::response_budget::Reservation;
 use crate::grpc::status;
 use crate::grpc::transport::{self, MessageKind};
-use crate::metrics::{Method, Metrics, InFlightRpc};
+use crate::metrics::{InFlightRpc, Method, Metrics};
 use crate::server::Error;
 use crate::server::limits::InFlightPermits;
 use futures::future::BoxFuture;
@@ -60,7 +60,14 @@ impl ResponseFuture {
         deadline: Option<Instant>,
     ) -> Self {
         let leader_lost = leader_lost.map(|token| Box::pin(token.cancelled_owned()));
-        Self::Grpc { call, method: method.map(|method| InFlightRpc::new(method, deadline)), leader_lost, timed, metrics, caller: None }
+        Self::Grpc {
+            call,
+            method: method.map(|method| InFlightRpc::new(method, deadline)),
+            leader_lost,
+            timed,
+            metrics,
+            caller: None,
+        }
     }
 
     /// Attributes the sent bytes to this client.
@@ -77,23 +84,38 @@ impl Future for ResponseFuture {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
-            Self::Web(call) => call.as_mut().poll(cx).map_ok(|response| response.map(ResponseBody::Web)),
+            Self::Web(call) => {
+                call.as_mut().poll(cx).map_ok(|response| response.map(ResponseBody::Web))
+            }
             Self::Rejected(response) => {
                 let response = response.take().expect("future polled after completion");
-                Poll::Ready(Ok(response.map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
+                Poll::Ready(Ok(response
+                    .map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
             Self::Grpc { call, method, leader_lost, timed, metrics, caller } => {
                 let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
                     // Leader loss also ends a stream that has sent no response, and so no headers,
                     // yet.
-                    ready!(leader_lost.as_mut().map_or(Poll::Pending, |leader_lost| leader_lost.as_mut().poll(cx)));
-                    return Poll::Ready(Ok(no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)));
+                    ready!(
+                        leader_lost
+                            .as_mut()
+                            .map_or(Poll::Pending, |leader_lost| leader_lost.as_mut().poll(cx))
+                    );
+                    return Poll::Ready(Ok(
+                        no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)
+                    ));
                 };
-                if let Some(status) = response.extensions().get().and_then(|status| transport::decode_error(status, MessageKind::Request)) {
+                if let Some(status) = response
+                    .extensions()
+                    .get()
+                    .and_then(|status| transport::decode_error(status, MessageKind::Request))
+                {
                     response = status.into_http();
                 }
                 let status = response.extensions().get::<Status>();
-                if let (Some(exceeded), Some(caller)) = (status.and_then(status::exceeded), caller.as_ref()) {
+                if let (Some(exceeded), Some(caller)) =
+                    (status.and_then(status::exceeded), caller.as_ref())
+                {
                     caller.record_rejection(exceeded);
                 }
                 let code = status.map(Status::code);
@@ -111,7 +133,10 @@ impl Future for ResponseFuture {
                 let (metrics, caller) = (metrics.clone(), caller.take());
                 let large = response.extensions_mut().remove::<Arc<Reservation>>();
                 // An error response is complete with its headers, so its permits are released here.
-                let permits = response.extensions_mut().remove::<Arc<InFlightPermits>>().filter(|_| code.is_none());
+                let permits = response
+                    .extensions_mut()
+                    .remove::<Arc<InFlightPermits>>()
+                    .filter(|_| code.is_none());
                 Poll::Ready(Ok(response.map(|body| {
                     let mut body = MeteredResponse::new(body, method, leader_lost, Some(metrics));
                     (body.large, body.caller, body.permits) = (large, caller, permits);
@@ -123,7 +148,10 @@ impl Future for ResponseFuture {
 }
 
 /// Fails an RPC that requires a leader and has not responded yet.
-fn no_leader_response(method: Option<InFlightRpc>, timed: Option<RequestTimer>) -> Response<MeteredResponse> {
+fn no_leader_response(
+    method: Option<InFlightRpc>,
+    timed: Option<RequestTimer>,
+) -> Response<MeteredResponse> {
     let status = Status::from(Error::NoLeader);
     if let Some(method) = method {
         method.ended(status.code());

@@ -11,7 +11,7 @@ use crate::access::Credentials;
 use crate::client_stats::{ClientConn, LimitExceeded};
 use crate::grpc::Api;
 use crate::server::Error;
-use crate::server::limits::{Limiter, InFlightPermits};
+use crate::server::limits::{InFlightPermits, Limiter};
 use http::Request;
 use rusd_storage::command::limit::Kind;
 use std::sync::Arc;
@@ -39,11 +39,16 @@ pub fn is_limited(limits: &Limiter, path: &str) -> bool {
 }
 
 /// Calls a service unless too many RPCs are in flight. The response carries the permits.
-pub fn call(services: Services, request: Request<MeteredRequest<RequestBody>>, caller: Option<Arc<ClientConn>>) -> CallFuture {
+pub fn call(
+    services: Services,
+    request: Request<MeteredRequest<RequestBody>>,
+    caller: Option<Arc<ClientConn>>,
+) -> CallFuture {
     Box::pin(async move {
         let api = services.api();
         // Identifying the user has a cost, so do it only if there are user limits.
-        let credentials = api.server.limits.has(Kind::User).then(|| Credentials::from_http(&request));
+        let credentials =
+            api.server.limits.has(Kind::User).then(|| Credentials::from_http(&request));
         match begin(api, credentials, caller.as_deref()).await {
             Ok(permits) => {
                 let mut response = services.call(request).await?;
@@ -55,14 +60,25 @@ pub fn call(services: Services, request: Request<MeteredRequest<RequestBody>>, c
     })
 }
 
-async fn begin(api: &Api, credentials: Option<Credentials>, caller: Option<&ClientConn>) -> Result<InFlightPermits, LimitExceeded> {
+async fn begin(
+    api: &Api,
+    credentials: Option<Credentials>,
+    caller: Option<&ClientConn>,
+) -> Result<InFlightPermits, LimitExceeded> {
     let limits = &api.server.limits;
-    let client = caller.map(|caller| limits.begin(Kind::Client, &caller.address)).transpose()?.flatten();
+    let client =
+        caller.map(|caller| limits.begin(Kind::Client, &caller.address)).transpose()?.flatten();
     let user = match credentials {
         // The service itself rejects an invalid token.
-        Some(credentials) => api.access.principal(&credentials).await.ok().filter(|principal| !principal.is_anonymous()),
+        Some(credentials) => api
+            .access
+            .principal(&credentials)
+            .await
+            .ok()
+            .filter(|principal| !principal.is_anonymous()),
         None => None,
     };
-    let user = user.map(|principal| limits.begin(Kind::User, principal.name())).transpose()?.flatten();
+    let user =
+        user.map(|principal| limits.begin(Kind::User, principal.name())).transpose()?.flatten();
     Ok([client, user])
 }

@@ -13,18 +13,18 @@
 //! An RPC costs one method table lookup, two counters, and a metered body in each direction. It
 //! allocates no strings.
 
-mod future;
 mod body;
-mod prechecks;
+mod future;
 mod in_flight;
 mod messages;
+mod prechecks;
 mod services;
 mod slow_log;
 mod traced;
 
-use self::future::ResponseFuture;
 use self::body::MeteredRequest;
-pub use self::body::{ResponseBody, RequestBody};
+pub use self::body::{RequestBody, ResponseBody};
+use self::future::ResponseFuture;
 use self::prechecks::Prechecks;
 pub use self::services::CallFuture;
 use self::services::Services;
@@ -62,7 +62,9 @@ pub fn counted(
         method.started.inc();
     }
     let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
-    let request = request.map(|body| tonic::body::Body::new(MeteredRequest::new(body, metrics.clone(), method.clone(), None)));
+    let request = request.map(|body| {
+        tonic::body::Body::new(MeteredRequest::new(body, metrics.clone(), method.clone(), None))
+    });
     ResponseFuture::from_service(call(request), method, None, None, metrics.clone(), deadline)
 }
 
@@ -118,11 +120,19 @@ impl Middleware {
 
     /// Returns a clone for a connection from `remote` to `local`. Plain HTTP requests carry
     /// `conn_extensions`.
-    pub fn for_connection(&self, remote: &RemotePeer, local: Option<SocketAddr>, mut conn_extensions: Extensions) -> Self {
+    pub fn for_connection(
+        &self,
+        remote: &RemotePeer,
+        local: Option<SocketAddr>,
+        mut conn_extensions: Extensions,
+    ) -> Self {
         // A CA file alone also requests client certificates, but does not map them to users. A
         // certificate without a common name is authenticated but has no permissions: probes use
         // such certificates, and etcd serves them.
-        let named = remote.certificate.as_ref().filter(|_| self.server.config.security.clients.settings.client_cert_auth);
+        let named = remote
+            .certificate
+            .as_ref()
+            .filter(|_| self.server.config.security.clients.settings.client_cert_auth);
         let name = named.map(|named| CertificateName(named.common_name[..].into()));
         let address: Arc<str> = remote.address.to_string().into();
         let user = name.as_ref().map_or("", |CertificateName(name)| &name[..]);
@@ -153,13 +163,21 @@ impl Middleware {
     /// Handles a gRPC or plain HTTP request. gRPC over HTTP/1 is not served: a web page could send
     /// it and bypass the host checks.
     pub fn answer(&self, mut request: Request<RequestBody>) -> ResponseFuture {
-        let kind = if request.version() == Version::HTTP_2 { transport::content_type(request.headers()) } else { ContentType::Other };
+        let kind = if request.version() == Version::HTTP_2 {
+            transport::content_type(request.headers())
+        } else {
+            ContentType::Other
+        };
         match kind {
             ContentType::Grpc => {}
-            ContentType::Unsupported => return ResponseFuture::rejected(transport::unsupported_type(request.headers())),
+            ContentType::Unsupported => {
+                return ResponseFuture::rejected(transport::unsupported_type(request.headers()));
+            }
             ContentType::Other => {
                 request.extensions_mut().extend(self.conn_extensions.clone());
-                return ResponseFuture::Web(Box::pin(self.web.clone().call(request.map(axum::body::Body::new))));
+                return ResponseFuture::Web(Box::pin(
+                    self.web.clone().call(request.map(axum::body::Body::new)),
+                ));
             }
         }
         transport::mirror_compression(request.headers_mut());
@@ -169,15 +187,28 @@ impl Middleware {
         let path = request.uri().path();
         let Some(method) = self.metrics.method(path).cloned() else {
             if path.starts_with(REFLECTION) {
-                let request = request.map(|body| MeteredRequest::new(body, self.metrics.clone(), None, None));
-                return ResponseFuture::from_service(self.services.call(request), None, None, None, self.metrics.clone(), None);
+                let request =
+                    request.map(|body| MeteredRequest::new(body, self.metrics.clone(), None, None));
+                return ResponseFuture::from_service(
+                    self.services.call(request),
+                    None,
+                    None,
+                    None,
+                    self.metrics.clone(),
+                    None,
+                );
             }
             let status = transport::unknown_path(path, |service| self.metrics.has_service(service));
             return ResponseFuture::rejected(status.into_http());
         };
         method.started.inc();
-        let traced = self.spans.as_ref().and_then(|spans| RpcSpan::begin(spans, &mut request, self.local));
-        let version = request.headers().get("client-api-version").map(HeaderValue::as_bytes).unwrap_or_default();
+        let traced =
+            self.spans.as_ref().and_then(|spans| RpcSpan::begin(spans, &mut request, self.local));
+        let version = request
+            .headers()
+            .get("client-api-version")
+            .map(HeaderValue::as_bytes)
+            .unwrap_or_default();
         let services = if is_v3_8_or_later(version) { &self.services_v3_8 } else { &self.services };
         let leader_lost = match self.prechecks.admit(&request, &method, version) {
             Ok(leader_lost) => leader_lost,
@@ -203,30 +234,57 @@ impl Middleware {
             writer.client().add(ClientCounter::Writes, 1);
         }
         let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
-        let timed = RequestTimer::new(&method, self.server.config.warning_unary_request_duration, caller.as_ref());
+        let timed = RequestTimer::new(
+            &method,
+            self.server.config.warning_unary_request_duration,
+            caller.as_ref(),
+        );
         let captured = timed.as_ref().map(RequestTimer::captured);
-        let request = request.map(|body| MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), captured).written_by(writer));
+        let request = request.map(|body| {
+            MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), captured)
+                .written_by(writer)
+        });
         let call = match in_flight::is_limited(&self.server.limits, &method.path) {
             true => in_flight::call(services.clone(), request, caller.clone()),
             false => services.call(request),
         };
         let call = if let Some(traced) = traced { traced.instrument(call) } else { call };
-        ResponseFuture::from_service(call, Some(method), leader_lost, timed, self.metrics.clone(), deadline).for_client(caller)
+        ResponseFuture::from_service(
+            call,
+            Some(method),
+            leader_lost,
+            timed,
+            self.metrics.clone(),
+            deadline,
+        )
+        .for_client(caller)
     }
 
     /// Returns the client to which an RPC is attributed.
     fn caller_of(&self, request: &Request<RequestBody>) -> Option<Arc<ClientConn>> {
         let caller = self.caller.as_ref()?;
-        Some(match self.server.state.is_auth_enabled().then(|| header_token(request.headers())).flatten() {
-            Some(token) => caller.with_token(token, || self.services.api().access.name_of(token)),
-            None => caller.clone(),
-        })
+        Some(
+            match self
+                .server
+                .state
+                .is_auth_enabled()
+                .then(|| header_token(request.headers()))
+                .flatten()
+            {
+                Some(token) => {
+                    caller.with_token(token, || self.services.api().access.name_of(token))
+                }
+                None => caller.clone(),
+            },
+        )
     }
 }
 
 /// Whether a client announces the API of etcd 3.8 or later. Clients before 3.5 send no version.
 fn is_v3_8_or_later(version: &[u8]) -> bool {
-    let mut numbers = version.split(|byte| *byte == b'.').map(|part| std::str::from_utf8(part).ok()?.parse::<u32>().ok());
+    let mut numbers = version
+        .split(|byte| *byte == b'.')
+        .map(|part| std::str::from_utf8(part).ok()?.parse::<u32>().ok());
     (numbers.next().flatten(), numbers.next().flatten()) >= (Some(3), Some(8))
 }
 
@@ -236,8 +294,15 @@ mod tests {
 
     #[test]
     fn client_api_version_3_8_is_detected() {
-        for (version, expected) in [("3.8", true), ("3.10", true), ("4.0", true), ("3.7", false), ("3.5", false), ("", false), ("x", false)]
-        {
+        for (version, expected) in [
+            ("3.8", true),
+            ("3.10", true),
+            ("4.0", true),
+            ("3.7", false),
+            ("3.5", false),
+            ("", false),
+            ("x", false),
+        ] {
             assert_eq!(is_v3_8_or_later(version.as_bytes()), expected, "{version}");
         }
     }

@@ -31,7 +31,12 @@ impl Prechecks {
 
     /// Admits or rejects an RPC. `version` is the client's API version. For a stream that requires
     /// a leader, returns the token that cancels it.
-    pub fn admit<B>(&self, request: &Request<B>, method: &Method, version: &[u8]) -> Result<Option<CancellationToken>, Status> {
+    pub fn admit<B>(
+        &self,
+        request: &Request<B>,
+        method: &Method,
+        version: &[u8],
+    ) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
         if consensus.is_learner() && !serves_as_learner(request.uri().path()) {
             return Err(status::not_for_learner());
@@ -40,7 +45,8 @@ impl Prechecks {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         };
         self.metrics.clients.count(version, method.kind == CallKind::Unary);
-        let requires_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
+        let requires_leader =
+            request.headers().get("hasleader").is_some_and(|value| value == "true");
         if !requires_leader {
             return Ok(None);
         }
@@ -54,7 +60,12 @@ impl Prechecks {
 /// Whether a learner serves this method. Ranges must also be serializable, which the read path
 /// checks.
 fn serves_as_learner(path: &str) -> bool {
-    let is_etcds = matches!(path, "/etcdserverpb.KV/Range" | "/etcdserverpb.Maintenance/Status" | "/etcdserverpb.Maintenance/Snapshot");
+    let is_etcds = matches!(
+        path,
+        "/etcdserverpb.KV/Range"
+            | "/etcdserverpb.Maintenance/Status"
+            | "/etcdserverpb.Maintenance/Snapshot"
+    );
     is_etcds || path.starts_with("/rusd.inspect.") || path == "/rusd.limits.Limits/List"
 }
 

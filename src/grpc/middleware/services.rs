@@ -93,7 +93,13 @@ impl Services {
     {
         let path = request.uri().path();
         if path == range::PATH {
-            let (api, codec) = (self.api.clone(), with_limits!(tonic::server::Grpc::new(pb::Codec::default()), &self.api.server.config));
+            let (api, codec) = (
+                self.api.clone(),
+                with_limits!(
+                    tonic::server::Grpc::new(pb::Codec::default()),
+                    &self.api.server.config
+                ),
+            );
             Box::pin(async move { Ok(range::call(&api, codec, request).await) })
         } else if path.starts_with("/etcdserverpb.KV/") {
             self.kv.clone().call(request)
@@ -108,7 +114,15 @@ impl Services {
 /// Adds server reflection. The descriptors always parse, because a test in `proto` checks them
 /// against the `.proto` files.
 fn with_reflection(routes: Routes) -> Routes {
-    let builder = || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(pb::DESCRIPTORS);
-    let v1 = builder().build_v1().expect("generated from our .proto files").accept_compressed(CompressionEncoding::Gzip);
-    routes.add_service(v1).add_service(builder().build_v1alpha().expect("generated from our .proto files"))
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
+    };
+    let v1 = builder()
+        .build_v1()
+        .expect("generated from our .proto files")
+        .accept_compressed(CompressionEncoding::Gzip);
+    routes
+        .add_service(v1)
+        .add_service(builder().build_v1alpha().expect("generated from our .proto files"))
 }

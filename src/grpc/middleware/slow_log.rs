@@ -3,7 +3,7 @@
 //! the keys. Values are never logged, nor is the content of non-KV requests, which may hold
 //! passwords. Some RPCs are also sampled for the per-client statistics.
 
-use crate::client_stats::{RequestSamples, ClientConn, ClientCounter, SlowCall};
+use crate::client_stats::{ClientConn, ClientCounter, RequestSamples, SlowCall};
 use crate::metrics::{CallKind, Method};
 use parking_lot::Mutex;
 use std::fmt::Write;
@@ -50,7 +50,10 @@ impl CapturedRequest {
     /// Returns the short method name of a KV request, and its first key.
     fn first_key(&self, path: &str) -> Option<(&'static str, &[u8])> {
         let name = path.strip_prefix("/etcdserverpb.KV/")?;
-        let (name, message) = (["Range", "Put", "DeleteRange", "Txn"].into_iter().find(|known| *known == name)?, self.message()?);
+        let (name, message) = (
+            ["Range", "Put", "DeleteRange", "Txn"].into_iter().find(|known| *known == name)?,
+            self.message()?,
+        );
         let key = match (name, first_bytes(message)?) {
             ("Txn", (1, compare)) => first_bytes(compare).filter(|(number, _)| *number == 3),
             ("Txn", (_, operation)) => {
@@ -65,7 +68,9 @@ impl CapturedRequest {
     /// Describes a range, delete or put as etcd does. Returns an empty string for other RPCs.
     fn content(&self, path: &str) -> String {
         let (second, is_logged) = match path {
-            "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" | "/etcdserverpb.KV/DeleteRange" => ("range_end", true),
+            "/etcdserverpb.KV/Range"
+            | "/etcdserverpb.KV/RangeStream"
+            | "/etcdserverpb.KV/DeleteRange" => ("range_end", true),
             "/etcdserverpb.KV/Put" => ("value_size", false),
             _ => return String::new(),
         };
@@ -73,11 +78,18 @@ impl CapturedRequest {
         let mut text = String::new();
         // These are the tags of the first two fields, which both hold bytes.
         for (tag, name, is_logged) in [(0x0a, "key", true), (0x12, second, is_logged)] {
-            let Some((length, after)) = rest.strip_prefix(&[tag]).and_then(length) else { continue };
+            let Some((length, after)) = rest.strip_prefix(&[tag]).and_then(length) else {
+                continue;
+            };
             let here = &after[..length.min(after.len())];
             // Writing to a String can't fail.
             let _ = match is_logged {
-                true => write!(text, "{name}:\"{}{}\" ", here.escape_ascii(), if here.len() < length { "..." } else { "" }),
+                true => write!(
+                    text,
+                    "{name}:\"{}{}\" ",
+                    here.escape_ascii(),
+                    if here.len() < length { "..." } else { "" }
+                ),
                 false => write!(text, "{name}:{length} "),
             };
             rest = &after[here.len()..];
@@ -125,7 +137,12 @@ pub struct RequestTimer {
 impl RequestTimer {
     /// Starts timing an RPC. Returns `None` for streams, which may last indefinitely.
     pub fn new(method: &Method, limit: Duration, caller: Option<&Arc<ClientConn>>) -> Option<Self> {
-        (method.kind == CallKind::Unary).then(|| Self { begin: Instant::now(), limit, caller: caller.cloned(), captured: Arc::default() })
+        (method.kind == CallKind::Unary).then(|| Self {
+            begin: Instant::now(),
+            limit,
+            caller: caller.cloned(),
+            captured: Arc::default(),
+        })
     }
 
     /// Returns the capture buffer for the request.
@@ -136,8 +153,11 @@ impl RequestTimer {
     /// Samples some RPCs for the client's top-requests statistics.
     fn sample(&self, method: &Method) {
         let Some(client) = self.caller.as_ref().map(|caller| caller.client()) else { return };
-        if RequestSamples::should_sample(client.counter(if method.writes { ClientCounter::Writes } else { ClientCounter::Calls }))
-            && let Some((name, key)) = self.captured.lock().first_key(&method.path)
+        if RequestSamples::should_sample(client.counter(if method.writes {
+            ClientCounter::Writes
+        } else {
+            ClientCounter::Calls
+        })) && let Some((name, key)) = self.captured.lock().first_key(&method.path)
         {
             client.samples.record(name, key, method.writes);
         }
@@ -189,7 +209,9 @@ impl RequestTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+    use crate::pb::etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+    };
     use prost::Message;
 
     /// Captures a request in chunks of seven bytes.
@@ -205,34 +227,65 @@ mod tests {
 
     #[test]
     fn keys_are_logged_and_values_are_not() {
-        let range = RangeRequest { key: "/a\n".into(), range_end: "/b".into(), limit: 7, ..Default::default() };
-        assert_eq!(captured(&range).content("/etcdserverpb.KV/Range"), r#"key:"/a\n" range_end:"/b""#);
-        let all = DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: true };
-        assert_eq!(captured(&all).content("/etcdserverpb.KV/DeleteRange"), r#"key:"\x00" range_end:"\x00""#);
-        let put = PutRequest { key: "secret".into(), value: vec![b'v'; 100_000].into(), ..Default::default() };
-        assert_eq!(captured(&put).content("/etcdserverpb.KV/Put"), r#"key:"secret" value_size:100000"#);
+        let range = RangeRequest {
+            key: "/a\n".into(),
+            range_end: "/b".into(),
+            limit: 7,
+            ..Default::default()
+        };
+        assert_eq!(
+            captured(&range).content("/etcdserverpb.KV/Range"),
+            r#"key:"/a\n" range_end:"/b""#
+        );
+        let all =
+            DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: true };
+        assert_eq!(
+            captured(&all).content("/etcdserverpb.KV/DeleteRange"),
+            r#"key:"\x00" range_end:"\x00""#
+        );
+        let put = PutRequest {
+            key: "secret".into(),
+            value: vec![b'v'; 100_000].into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            captured(&put).content("/etcdserverpb.KV/Put"),
+            r#"key:"secret" value_size:100000"#
+        );
         assert_eq!(captured(&put).content("/etcdserverpb.Auth/Authenticate"), "");
     }
 
     #[test]
     fn the_first_key_of_a_call_is_found() {
-        let put = PutRequest { key: "/put".into(), value: vec![b'v'; 1000].into(), ..Default::default() };
+        let put =
+            PutRequest { key: "/put".into(), value: vec![b'v'; 1000].into(), ..Default::default() };
         assert_eq!(captured(&put).first_key("/etcdserverpb.KV/Put"), Some(("Put", &b"/put"[..])));
         assert_eq!(captured(&put).first_key("/etcdserverpb.Auth/Authenticate"), None);
         let keyless = PutRequest { value: "secret".into(), ..Default::default() };
         assert_eq!(captured(&keyless).first_key("/etcdserverpb.KV/Put"), None);
-        let txn =
-            |put| TxnRequest { success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }], ..Default::default() };
+        let txn = |put| TxnRequest {
+            success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
+            ..Default::default()
+        };
         assert_eq!(captured(&txn(keyless)).first_key("/etcdserverpb.KV/Txn"), None);
         let mut txn = txn(put);
         assert_eq!(captured(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/put"[..])));
-        txn.compare.push(Compare { result: 1, target: 2, key: "/compared".into(), ..Default::default() });
-        assert_eq!(captured(&txn).first_key("/etcdserverpb.KV/Txn"), Some(("Txn", &b"/compared"[..])));
+        txn.compare.push(Compare {
+            result: 1,
+            target: 2,
+            key: "/compared".into(),
+            ..Default::default()
+        });
+        assert_eq!(
+            captured(&txn).first_key("/etcdserverpb.KV/Txn"),
+            Some(("Txn", &b"/compared"[..]))
+        );
     }
 
     #[test]
     fn truncated_or_malformed_requests_are_harmless() {
-        let long = PutRequest { key: vec![b'k'; 1000].into(), value: "v".into(), ..Default::default() };
+        let long =
+            PutRequest { key: vec![b'k'; 1000].into(), value: "v".into(), ..Default::default() };
         let text = captured(&long).content("/etcdserverpb.KV/Put");
         assert!(text.starts_with("key:\"kkk") && text.ends_with("k...\""), "{text}");
         for bytes in [

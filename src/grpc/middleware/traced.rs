@@ -19,10 +19,17 @@ pub struct RpcSpan(Option<Span>);
 impl RpcSpan {
     /// Starts the span and makes it the parent of the service's spans. Returns `None` if the RPC is
     /// not traced. `local` is the address that the client connected to.
-    pub fn begin<B>(spans: &Spans, request: &mut Request<B>, local: Option<SocketAddr>) -> Option<Self> {
+    pub fn begin<B>(
+        spans: &Spans,
+        request: &mut Request<B>,
+        local: Option<SocketAddr>,
+    ) -> Option<Self> {
         let name = request.uri().path().trim_start_matches('/');
         let mut span = spans.begin(name, request.headers())?;
-        span.set_attributes([KeyValue::new("rpc.method", name.to_owned()), KeyValue::new("rpc.system.name", "grpc")]);
+        span.set_attributes([
+            KeyValue::new("rpc.method", name.to_owned()),
+            KeyValue::new("rpc.system.name", "grpc"),
+        ]);
         if let Some(local) = local {
             span.set_attributes([
                 KeyValue::new("server.address", local.ip().to_string()),
@@ -38,8 +45,15 @@ impl RpcSpan {
         let Some(mut span) = self.0.take() else { return };
         span.set_attribute(KeyValue::new("rpc.response.status_code", name_of(status.code())));
         // Other codes are the client's fault.
-        let failed = [Code::Unknown, Code::DeadlineExceeded, Code::Unimplemented, Code::Internal, Code::Unavailable, Code::DataLoss]
-            .contains(&status.code());
+        let failed = [
+            Code::Unknown,
+            Code::DeadlineExceeded,
+            Code::Unimplemented,
+            Code::Internal,
+            Code::Unavailable,
+            Code::DataLoss,
+        ]
+        .contains(&status.code());
         if failed {
             span.set_status(Outcome::error(status.message().to_owned()));
         }
@@ -88,7 +102,10 @@ impl Body for TracedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let status = match &frame {
             Some(Ok(frame)) => frame.trailers_ref().and_then(Status::from_header_map),

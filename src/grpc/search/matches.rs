@@ -25,7 +25,10 @@ pub struct Pattern {
 impl Pattern {
     /// An empty pattern matches everything.
     pub fn new(pattern: &[u8]) -> Self {
-        Self { finder: Finder::new(&pattern.to_ascii_lowercase()).into_owned(), lowered: Vec::new() }
+        Self {
+            finder: Finder::new(&pattern.to_ascii_lowercase()).into_owned(),
+            lowered: Vec::new(),
+        }
     }
 
     /// Whether it matches everything.
@@ -86,7 +89,11 @@ impl Matches {
             version: candidate.version,
             lease: candidate.lease,
             value_bytes: candidate.value.len() as u64,
-            value_begin: Bytes::copy_from_slice(excerpt(candidate.value, at, pattern.finder.needle().len())),
+            value_begin: Bytes::copy_from_slice(excerpt(
+                candidate.value,
+                at,
+                pattern.finder.needle().len(),
+            )),
         };
         self.bytes += size(&found);
         self.found.insert(candidate.place, found);
@@ -111,7 +118,11 @@ fn size(found: &Found) -> usize {
 /// Returns the start of a value, or the bytes around the match at `at` if that is further in. Does
 /// not split UTF-8 characters.
 fn excerpt(value: &[u8], at: usize, length: usize) -> &[u8] {
-    let from = if at + length <= EXCERPT_BYTES { 0 } else { at.saturating_sub(CONTEXT_BYTES).min(value.len() - EXCERPT_BYTES) };
+    let from = if at + length <= EXCERPT_BYTES {
+        0
+    } else {
+        at.saturating_sub(CONTEXT_BYTES).min(value.len() - EXCERPT_BYTES)
+    };
     let end = (from + EXCERPT_BYTES).min(value.len());
     // A UTF-8 character has at most four bytes. Binary data is cut anywhere.
     let is_cut = |at: &usize| *at > 0 && value.get(*at).is_some_and(|byte| byte & 0xc0 == 0x80);
@@ -125,7 +136,15 @@ mod tests {
     use super::*;
 
     fn candidate(position: usize, value: &str) -> SearchHit<'_> {
-        SearchHit { place: position, key: b"k", value: value.as_bytes(), create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
+        SearchHit {
+            place: position,
+            key: b"k",
+            value: value.as_bytes(),
+            create_revision: 1,
+            mod_revision: 2,
+            version: 3,
+            lease: 4,
+        }
     }
 
     #[test]
@@ -156,14 +175,22 @@ mod tests {
         let value = format!("{}needle{}", "ä".repeat(300), "ö".repeat(300));
         let at = Pattern::new(b"NEEDLE").find(value.as_bytes()).expect("it is there");
         assert_eq!(at, 600);
-        let shown = std::str::from_utf8(excerpt(value.as_bytes(), at, 6)).expect("whole characters");
+        let shown =
+            std::str::from_utf8(excerpt(value.as_bytes(), at, 6)).expect("whole characters");
         assert_eq!((shown.find("needle"), shown.len()), (Some(CONTEXT_BYTES), EXCERPT_BYTES));
         // Here the excerpt would start or end inside a character.
         let odd = value.replace("needle", "yneedle");
-        let shown = std::str::from_utf8(excerpt(odd.as_bytes(), at + 1, 6)).expect("whole characters");
-        assert_eq!((shown.find("needle"), shown.len()), (Some(CONTEXT_BYTES - 1), EXCERPT_BYTES - 1));
+        let shown =
+            std::str::from_utf8(excerpt(odd.as_bytes(), at + 1, 6)).expect("whole characters");
+        assert_eq!(
+            (shown.find("needle"), shown.len()),
+            (Some(CONTEXT_BYTES - 1), EXCERPT_BYTES - 1)
+        );
         let odd = format!("x{value}");
-        assert!(std::str::from_utf8(excerpt(odd.as_bytes(), 0, 0)).is_ok_and(|shown| shown.len() == EXCERPT_BYTES - 1));
+        assert!(
+            std::str::from_utf8(excerpt(odd.as_bytes(), 0, 0))
+                .is_ok_and(|shown| shown.len() == EXCERPT_BYTES - 1)
+        );
         assert_eq!(excerpt(b"short", 1, 2), b"short");
         assert_eq!(excerpt(&[0x80; 500], 400, 5).len(), EXCERPT_BYTES, "binary data");
         assert_eq!(excerpt(b"", 0, 0), b"");

@@ -1,7 +1,7 @@
 //! Maps gRPC errors to HTTP statuses and JSON error bodies.
 
-use super::json_response;
 use super::json::escape;
+use super::json_response;
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 use tonic::{Code, Status};
@@ -44,7 +44,9 @@ fn http_status(code: Code) -> StatusCode {
         Code::Ok => StatusCode::OK,
         // "Client closed request", as some proxies call it.
         Code::Cancelled => StatusCode::from_u16(499).expect("three digits"),
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,

@@ -12,24 +12,24 @@
 //! Formats, status codes and error messages match etcd's. Requests are fully buffered before
 //! parsing, up to the size that etcd accepts; responses are streamed.
 
-mod response;
+mod error;
 mod headers;
 mod json;
-mod error;
 mod request;
+mod response;
 mod routes;
 mod schema;
 mod websocket;
 
-use super::serve::ConnInfo;
 use super::drain_body;
+use super::serve::ConnInfo;
 use crate::grpc::deadline;
 use crate::grpc::middleware::{Middleware, RequestBody};
-use response::JsonResponse;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
+use response::JsonResponse;
 use rusd_transport::RemotePeer;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -51,8 +51,14 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway that dispatches to this middleware.
     pub fn new(middleware: Middleware) -> Self {
-        let permits = usize::try_from(middleware.max_concurrent_streams()).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        Self { middleware, permits: Arc::new(Semaphore::new(permits)), body_budget: request::BodyBudget::default() }
+        let permits = usize::try_from(middleware.max_concurrent_streams())
+            .unwrap_or(usize::MAX)
+            .min(Semaphore::MAX_PERMITS);
+        Self {
+            middleware,
+            permits: Arc::new(Semaphore::new(permits)),
+            body_budget: request::BodyBudget::default(),
+        }
     }
 
     /// Handles a request whose path starts with `/v3/`.
@@ -65,11 +71,23 @@ impl Gateway {
 
     /// Makes one RPC. As in etcd, it is cancelled when the client has `disconnected`, which must
     /// not then acquire a lock that it was waiting for.
-    async fn call(&self, remote: &RemotePeer, disconnected: &CancellationToken, request: Request) -> Response {
+    async fn call(
+        &self,
+        remote: &RemotePeer,
+        disconnected: &CancellationToken,
+        request: Request,
+    ) -> Response {
         let status = match routes::find(request.uri().path()) {
-            Some(method) if request.method() == Method::POST && !headers::has_method_override(request.headers()) => {
-                let outcome = disconnected.run_until_cancelled(self.dispatch(remote, disconnected, method, request)).await;
-                return outcome.unwrap_or_else(|| Err(cancelled())).unwrap_or_else(|status| error::unary_error(&status));
+            Some(method)
+                if request.method() == Method::POST
+                    && !headers::has_method_override(request.headers()) =>
+            {
+                let outcome = disconnected
+                    .run_until_cancelled(self.dispatch(remote, disconnected, method, request))
+                    .await;
+                return outcome
+                    .unwrap_or_else(|| Err(cancelled()))
+                    .unwrap_or_else(|status| error::unary_error(&status));
             }
             Some(_) => Status::unimplemented("Method Not Allowed"),
             None => Status::not_found("Not Found"),
@@ -91,16 +109,25 @@ impl Gateway {
         let bytes_max = self.middleware.request_bytes_max();
         let body = match method.is_client_streaming {
             true => Body::new(request::RequestStream::new(body, method.request, bytes_max)),
-            false => Body::from(request::read_unary(body, method.request, bytes_max, &self.body_budget).await?),
+            false => Body::from(
+                request::read_unary(body, method.request, bytes_max, &self.body_budget).await?,
+            ),
         };
         let rpc = async {
             let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
-            let Ok::<_, Infallible>(response) =
-                self.middleware.for_gateway(remote, caller).answer(grpc_request(method, &parts.headers, deadline, body)).await;
+            let Ok::<_, Infallible>(response) = self
+                .middleware
+                .for_gateway(remote, caller)
+                .answer(grpc_request(method, &parts.headers, deadline, body))
+                .await;
             (response, permit)
         };
         Ok(match with_deadline(deadline, rpc).await {
-            Ok((response, permit)) => JsonResponse::new(response, method, deadline, disconnected.clone(), permit).send().await,
+            Ok((response, permit)) => {
+                JsonResponse::new(response, method, deadline, disconnected.clone(), permit)
+                    .send()
+                    .await
+            }
             Err(status) if method.is_server_streaming => error::stream_error(&status),
             Err(status) => return Err(status),
         })
@@ -108,15 +135,23 @@ impl Gateway {
 }
 
 /// Builds the request that a gRPC client would send.
-fn grpc_request(method: &schema::Method, headers: &HeaderMap, deadline: Option<Instant>, body: Body) -> http::Request<RequestBody> {
+fn grpc_request(
+    method: &schema::Method,
+    headers: &HeaderMap,
+    deadline: Option<Instant>,
+    body: Body,
+) -> http::Request<RequestBody> {
     let mut request = http::Request::new(RequestBody::Gateway(body));
     *request.method_mut() = Method::POST;
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = method.path.clone();
     *request.headers_mut() = headers::metadata(headers);
-    request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    request
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     // The middleware uses this deadline only for metrics; the gateway enforces it.
-    if let Some(millis) = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()).as_millis().max(1))
+    if let Some(millis) = deadline
+        .map(|deadline| deadline.saturating_duration_since(Instant::now()).as_millis().max(1))
         && let Ok(timeout) = HeaderValue::try_from(format!("{millis}m"))
     {
         request.headers_mut().insert("grpc-timeout", timeout);
@@ -124,12 +159,17 @@ fn grpc_request(method: &schema::Method, headers: &HeaderMap, deadline: Option<I
     request
 }
 
-async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
+async fn with_deadline<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Result<T, Status> {
     match deadline {
         None => Ok(work.await),
         // Do not start the work, because some of it continues after cancellation.
         Some(deadline) if deadline <= Instant::now() => Err(deadline_exceeded()),
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| deadline_exceeded()),
+        Some(deadline) => {
+            tokio::time::timeout_at(deadline, work).await.map_err(|_| deadline_exceeded())
+        }
     }
 }
 
@@ -145,6 +185,8 @@ fn cancelled() -> Status {
 fn json_response(status: StatusCode, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

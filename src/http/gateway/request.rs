@@ -46,8 +46,14 @@ impl BodyBudget {
     /// Waits for budget for a body of this length.
     async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
         let permits = bytes.div_ceil(SMALL_BYTES).min(BODY_BUDGET_BYTES / SMALL_BYTES);
-        let permit = tokio::time::timeout(BUDGET_TIMEOUT, self.0.acquire_many(u32::try_from(permits).unwrap_or(u32::MAX))).await;
-        permit.map_err(|_| Error::TooManyRequests.into()).map(|permit| permit.expect("never closed"))
+        let permit = tokio::time::timeout(
+            BUDGET_TIMEOUT,
+            self.0.acquire_many(u32::try_from(permits).unwrap_or(u32::MAX)),
+        )
+        .await;
+        permit
+            .map_err(|_| Error::TooManyRequests.into())
+            .map(|permit| permit.expect("never closed"))
     }
 }
 
@@ -62,12 +68,23 @@ pub fn text_bytes_max(bytes_max: usize) -> usize {
 ///
 /// # Errors
 /// The body is not a valid request.
-pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, budget: &BodyBudget) -> Result<Bytes, Status> {
-    let (max_len, mut permit, mut since, mut deadline) = (text_bytes_max(bytes_max), None, None, None);
-    let (mut text, mut scan, mut end, mut bytes) = (BytesMut::new(), JsonScanner::default(), None, 0_usize);
+pub async fn read_unary(
+    mut body: Body,
+    kind: usize,
+    bytes_max: usize,
+    budget: &BodyBudget,
+) -> Result<Bytes, Status> {
+    let (max_len, mut permit, mut since, mut deadline) =
+        (text_bytes_max(bytes_max), None, None, None);
+    let (mut text, mut scan, mut end, mut bytes) =
+        (BytesMut::new(), JsonScanner::default(), None, 0_usize);
     // Always drain the body: a client may not read the response until it has sent everything.
     while let Some(frame) = with_deadline(deadline, body.frame()).await? {
-        let Ok(data) = frame.map_err(|error| Status::invalid_argument(error.to_string()))?.into_data() else { continue };
+        let Ok(data) =
+            frame.map_err(|error| Status::invalid_argument(error.to_string()))?.into_data()
+        else {
+            continue;
+        };
         bytes += data.len();
         if end.is_some() {
             continue;
@@ -78,8 +95,11 @@ pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, budget: &
             continue;
         }
         if bytes > SMALL_BYTES && permit.is_none() {
-            let announced =
-                body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok()).map_or(max_len, |rest| bytes.saturating_add(rest));
+            let announced = body
+                .size_hint()
+                .upper()
+                .and_then(|rest| usize::try_from(rest).ok())
+                .map_or(max_len, |rest| bytes.saturating_add(rest));
             let expected = announced.min(max_len);
             permit = match budget.reserve(expected).await {
                 Ok(permit) => Some(permit),
@@ -90,7 +110,9 @@ pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, budget: &
             };
             since = Some(Instant::now());
         }
-        deadline = since.map(|since| since + BODY_READ_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SEC) as u64));
+        deadline = since.map(|since| {
+            since + BODY_READ_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SEC) as u64)
+        });
         end = scan.read(&data).transpose().map(|end| end.map(|end| text.len() + end));
         text.extend_from_slice(&data);
     }
@@ -104,18 +126,25 @@ pub async fn read_unary(mut body: Body, kind: usize, bytes_max: usize, budget: &
     read(&text[..length], kind)
 }
 
-async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
+async fn with_deadline<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Result<T, Status> {
     match deadline {
         None => Ok(work.await),
-        Some(deadline) => {
-            tokio::time::timeout_at(deadline, work).await.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))
-        }
+        Some(deadline) => tokio::time::timeout_at(deadline, work)
+            .await
+            .map_err(|_| Status::deadline_exceeded("timed out reading the request body")),
     }
 }
 
 fn read(text: &[u8], kind: usize) -> Result<Bytes, Status> {
     let text = text.trim_ascii();
-    let read = if text.len() < BLOCKING_PARSE_BYTES { json::read(text, kind) } else { run_blocking(|| json::read(text, kind)) };
+    let read = if text.len() < BLOCKING_PARSE_BYTES {
+        json::read(text, kind)
+    } else {
+        run_blocking(|| json::read(text, kind))
+    };
     read.map_err(|error| match error {
         ParseError::TooDeep => ValidationError::TooManyOps.into(),
         other => Status::invalid_argument(other.to_string()),
@@ -153,12 +182,23 @@ impl RequestStream {
     /// Reads messages of this type.
     pub fn new(body: Body, kind: usize, bytes_max: usize) -> Self {
         let (text, scan) = (BytesMut::new(), JsonScanner::default());
-        Self { body, kind, text_bytes_max: text_bytes_max(bytes_max), text, seen: 0, scan, ended: false }
+        Self {
+            body,
+            kind,
+            text_bytes_max: text_bytes_max(bytes_max),
+            text,
+            seen: 0,
+            scan,
+            ended: false,
+        }
     }
 
     /// Returns the next request, if it is complete.
     fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let end = self.scan.read(&self.text[self.seen..]).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let end = self
+            .scan
+            .read(&self.text[self.seen..])
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let Some(end) = end else {
             self.seen = self.text.len();
             return Ok(None);
@@ -173,7 +213,10 @@ impl http_body::Body for RequestStream {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = &mut *self;
         while !this.ended {
             match this.next() {
@@ -183,7 +226,9 @@ impl http_body::Body for RequestStream {
                     return Poll::Ready(Some(Ok(Frame::data(too_large(this.text.len())))));
                 }
                 Ok(None) => match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
-                    Some(Ok(frame)) => this.text.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                    Some(Ok(frame)) => {
+                        this.text.extend_from_slice(&frame.into_data().unwrap_or_default())
+                    }
                     Some(Err(error)) => {
                         this.ended = true;
                         return Poll::Ready(Some(Err(error)));

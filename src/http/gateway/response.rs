@@ -2,7 +2,7 @@
 
 use super::json::JsonWriter;
 use super::schema::Method;
-use super::{cancelled, json_response, error, deadline_exceeded};
+use super::{cancelled, deadline_exceeded, error, json_response};
 use crate::grpc::middleware::ResponseBody;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -45,7 +45,8 @@ impl JsonResponse {
         disconnected: CancellationToken,
         permit: OwnedSemaphorePermit,
     ) -> Self {
-        let end = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
+        let end =
+            Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
         Self {
             body: response.into_body(),
             writer: JsonWriter::new(method.response, method.is_server_streaming),
@@ -62,7 +63,10 @@ impl JsonResponse {
     /// Waits for the start of the response, so that an early failure sets the HTTP status.
     pub async fn send(mut self) -> Response {
         let mut first = Vec::new();
-        while first.is_empty() || (!self.is_stream && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message())) {
+        while first.is_empty()
+            || (!self.is_stream
+                && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message()))
+        {
             match poll_fn(|cx| self.poll_chunk(cx)).await {
                 Some(Ok(chunk)) if first.is_empty() => first = chunk,
                 Some(Ok(chunk)) => first.extend_from_slice(&chunk),
@@ -88,13 +92,20 @@ impl JsonResponse {
             return Poll::Ready(Some(Err(cancelled())));
         }
         loop {
-            let Some(frame) = ready!(http_body::Body::poll_frame(Pin::new(&mut self.body), cx)) else { return Poll::Ready(None) };
+            let Some(frame) = ready!(http_body::Body::poll_frame(Pin::new(&mut self.body), cx))
+            else {
+                return Poll::Ready(None);
+            };
             let data = match frame.map_err(Status::from_error).map(Frame::into_data) {
                 Ok(Ok(data)) => data,
-                Ok(Err(trailers)) => match trailers.trailers_ref().and_then(Status::from_header_map) {
-                    Some(status) if status.code() != Code::Ok => return Poll::Ready(Some(Err(status))),
-                    _ => continue,
-                },
+                Ok(Err(trailers)) => {
+                    match trailers.trailers_ref().and_then(Status::from_header_map) {
+                        Some(status) if status.code() != Code::Ok => {
+                            return Poll::Ready(Some(Err(status)));
+                        }
+                        _ => continue,
+                    }
+                }
                 Err(status) => return Poll::Ready(Some(Err(status))),
             };
             let mut chunk = Vec::with_capacity(data.len() + data.len() / 2);
@@ -109,7 +120,9 @@ impl JsonResponse {
 fn ok_response(body: Body) -> Response {
     let mut response = json_response(StatusCode::OK, body);
     // grpc-gateway forwards the RPC's headers, and this is the only one that etcd sends.
-    response.headers_mut().insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
+    response
+        .headers_mut()
+        .insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
     response
 }
 
@@ -119,7 +132,10 @@ impl http_body::Body for JsonResponse {
     /// a complete one.
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.first.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.first)))));
         }
@@ -131,7 +147,11 @@ impl http_body::Body for JsonResponse {
             Some(Err(status)) => {
                 self.ended = true;
                 let is_line = self.is_stream && !self.writer.is_mid_message();
-                Some(if is_line { Ok(Frame::data(error::last_line(&status).into())) } else { Err(status) })
+                Some(if is_line {
+                    Ok(Frame::data(error::last_line(&status).into()))
+                } else {
+                    Err(status)
+                })
             }
             None => None,
         })

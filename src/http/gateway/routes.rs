@@ -10,7 +10,13 @@ use std::sync::LazyLock;
 const PATHS: &[(&str, &[(&str, &str)])] = &[
     (
         "etcdserverpb.KV",
-        &[("Range", "kv/range"), ("Put", "kv/put"), ("DeleteRange", "kv/deleterange"), ("Txn", "kv/txn"), ("Compact", "kv/compaction")],
+        &[
+            ("Range", "kv/range"),
+            ("Put", "kv/put"),
+            ("DeleteRange", "kv/deleterange"),
+            ("Txn", "kv/txn"),
+            ("Compact", "kv/compaction"),
+        ],
     ),
     ("etcdserverpb.Watch", &[("Watch", "watch")]),
     (
@@ -92,12 +98,22 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
             ("Search", "rusd/search"),
         ],
     ),
-    ("rusd.limits.Limits", &[("Set", "rusd/limits/set"), ("Remove", "rusd/limits/remove"), ("List", "rusd/limits/list")]),
+    (
+        "rusd.limits.Limits",
+        &[
+            ("Set", "rusd/limits/set"),
+            ("Remove", "rusd/limits/remove"),
+            ("List", "rusd/limits/list"),
+        ],
+    ),
 ];
 
 static METHODS: LazyLock<HashMap<&str, &Method>> = LazyLock::new(|| {
-    let known = |service, name| SCHEMA.method(service, name).expect("the descriptors have all methods");
-    let rows = PATHS.iter().flat_map(|(service, methods)| methods.iter().map(move |(name, path)| (*path, known(service, name))));
+    let known =
+        |service, name| SCHEMA.method(service, name).expect("the descriptors have all methods");
+    let rows = PATHS.iter().flat_map(|(service, methods)| {
+        methods.iter().map(move |(name, path)| (*path, known(service, name)))
+    });
     rows.collect()
 });
 
@@ -114,8 +130,16 @@ mod tests {
     fn each_path_leads_to_a_method() {
         let rows = PATHS.iter().map(|(_, methods)| methods.len()).sum::<usize>();
         assert_eq!((rows, METHODS.len()), (59, 59));
-        assert!(find("/v3/watch").is_some_and(|method| method.is_client_streaming && method.is_server_streaming));
-        assert!(find("/v3/maintenance/snapshot").is_some_and(|method| !method.is_client_streaming && method.is_server_streaming));
-        assert!(find("/v3/kv/put/").is_none() && find("/v3/kv").is_none() && find("kv/put").is_none());
+        assert!(
+            find("/v3/watch")
+                .is_some_and(|method| method.is_client_streaming && method.is_server_streaming)
+        );
+        assert!(
+            find("/v3/maintenance/snapshot")
+                .is_some_and(|method| !method.is_client_streaming && method.is_server_streaming)
+        );
+        assert!(
+            find("/v3/kv/put/").is_none() && find("/v3/kv").is_none() && find("kv/put").is_none()
+        );
     }
 }

@@ -87,7 +87,9 @@ impl FieldKind {
 impl Message {
     /// Finds a field by its camel case or declared name.
     pub fn field(&self, name: &str) -> Option<(usize, &Field)> {
-        let by = |of: fn(&Field) -> &String| self.fields.iter().enumerate().find(|(_, field)| of(field) == name);
+        let by = |of: fn(&Field) -> &String| {
+            self.fields.iter().enumerate().find(|(_, field)| of(field) == name)
+        };
         by(|field| &field.json_name).or_else(|| by(|field| &field.name))
     }
 }
@@ -106,10 +108,15 @@ impl Schema {
             file.enum_type.iter().for_each(|one| found.note_enum(&package, one));
             file.message_type.iter().for_each(|message| found.note(&package, message));
         }
-        let messages = found.messages.iter().map(|(name, message)| found.message(name, message)).collect();
-        let enums = found.enums.iter().map(|one| one.value.iter().map(|value| (value.number(), value.name().to_owned())).collect());
+        let messages =
+            found.messages.iter().map(|(name, message)| found.message(name, message)).collect();
+        let enums = found.enums.iter().map(|one| {
+            one.value.iter().map(|value| (value.number(), value.name().to_owned())).collect()
+        });
         let mut methods = HashMap::new();
-        for (file, service) in set.file.iter().flat_map(|file| file.service.iter().map(move |service| (file, service))) {
+        for (file, service) in
+            set.file.iter().flat_map(|file| file.service.iter().map(move |service| (file, service)))
+        {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                 let known = Method {
@@ -190,15 +197,23 @@ mod tests {
     #[test]
     fn names_are_found_in_both_spellings() {
         let put = SCHEMA.method("etcdserverpb.KV", "Put").expect("a method");
-        assert_eq!((put.path.path(), put.is_client_streaming, put.is_server_streaming), ("/etcdserverpb.KV/Put", false, false));
+        assert_eq!(
+            (put.path.path(), put.is_client_streaming, put.is_server_streaming),
+            ("/etcdserverpb.KV/Put", false, false)
+        );
         let put = &SCHEMA.messages[put.request];
         for name in ["prev_kv", "prevKv"] {
             let (_, field) = put.field(name).expect("a field");
             assert_eq!((field.number, field.kind, field.repeated), (4, FieldKind::Bool, false));
         }
         assert!(put.field("prevKV").is_none());
-        let txn = &SCHEMA.messages[SCHEMA.method("etcdserverpb.KV", "Txn").expect("a method").request];
-        let Some((_, Field { kind: FieldKind::Message(operation), repeated: true, .. })) = txn.field("success") else { panic!("{txn:?}") };
+        let txn =
+            &SCHEMA.messages[SCHEMA.method("etcdserverpb.KV", "Txn").expect("a method").request];
+        let Some((_, Field { kind: FieldKind::Message(operation), repeated: true, .. })) =
+            txn.field("success")
+        else {
+            panic!("{txn:?}")
+        };
         assert_eq!(SCHEMA.messages[*operation].oneofs, ["etcdserverpb.RequestOp.request"]);
     }
 
@@ -215,8 +230,19 @@ mod tests {
             let fields = &SCHEMA.messages[index].fields;
             assert!(fields.is_sorted_by_key(|field| field.number), "{fields:?}");
             for field in fields {
-                assert!(!field.repeated || matches!(field.kind, FieldKind::Message(_) | FieldKind::Text | FieldKind::Bytes), "{field:?}");
-                open.extend(if let FieldKind::Message(inner) = field.kind { Some(inner) } else { None });
+                assert!(
+                    !field.repeated
+                        || matches!(
+                            field.kind,
+                            FieldKind::Message(_) | FieldKind::Text | FieldKind::Bytes
+                        ),
+                    "{field:?}"
+                );
+                open.extend(if let FieldKind::Message(inner) = field.kind {
+                    Some(inner)
+                } else {
+                    None
+                });
             }
         }
     }

@@ -37,13 +37,16 @@ const READ_BUFFER_BYTES: usize = 4 << 10;
 
 /// Whether a request asks for a WebSocket upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    has_token(headers, &header::CONNECTION, "upgrade") && has_token(headers, &header::UPGRADE, "websocket")
+    has_token(headers, &header::CONNECTION, "upgrade")
+        && has_token(headers, &header::UPGRADE, "websocket")
 }
 
 /// Whether a comma-separated header contains this token.
 fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(wanted))
+    values
+        .flat_map(|value| value.split(','))
+        .any(|listed| listed.trim().eq_ignore_ascii_case(wanted))
 }
 
 /// Accepts the upgrade. The connection switches protocols after this response.
@@ -52,10 +55,12 @@ pub fn upgrade_response(gateway: &Gateway, conn: &ConnInfo, mut request: Request
         Ok(accepted) => accepted,
         Err(status) => {
             let reason = format!("{}\n", status.canonical_reason().unwrap_or_default());
-            return ([(header::SEC_WEBSOCKET_VERSION, "13")], plain_text(status, reason)).into_response();
+            return ([(header::SEC_WEBSOCKET_VERSION, "13")], plain_text(status, reason))
+                .into_response();
         }
     };
-    let has_bearer = text(request.headers(), &header::SEC_WEBSOCKET_PROTOCOL).is_some_and(|protocol| protocol.starts_with("Bearer"));
+    let has_bearer = text(request.headers(), &header::SEC_WEBSOCKET_PROTOCOL)
+        .is_some_and(|protocol| protocol.starts_with("Bearer"));
     let (upgrade, asked) = (hyper::upgrade::on(&mut request), inner_request(&request));
     let (gateway, remote) = (gateway.clone(), conn.remote.clone());
     conn.continue_with(async move {
@@ -64,10 +69,16 @@ pub fn upgrade_response(gateway: &Gateway, conn: &ConnInfo, mut request: Request
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
     });
-    let upgraded = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "websocket"), (header::SEC_WEBSOCKET_ACCEPT, accepted.as_str())];
+    let upgraded = [
+        (header::CONNECTION, "Upgrade"),
+        (header::UPGRADE, "websocket"),
+        (header::SEC_WEBSOCKET_ACCEPT, accepted.as_str()),
+    ];
     let mut response = (StatusCode::SWITCHING_PROTOCOLS, upgraded).into_response();
     if has_bearer {
-        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+        response
+            .headers_mut()
+            .insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response
 }
@@ -94,32 +105,55 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
 fn inner_request(request: &Request) -> Request {
     let mut inner_request = Request::new(Body::empty());
     (*inner_request.method_mut(), *inner_request.uri_mut()) = (Method::POST, request.uri().clone());
-    if let Some(token) = token(request.headers()).and_then(|token| HeaderValue::try_from(token).ok()) {
+    if let Some(token) =
+        token(request.headers()).and_then(|token| HeaderValue::try_from(token).ok())
+    {
         inner_request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     inner_request
 }
 
 fn token(headers: &HeaderMap) -> Option<String> {
-    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
+    let cookies = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(';'));
     let cookie = cookies.filter_map(|cookie| cookie.trim().strip_prefix("token=")).next();
     if let Some(cookie) = cookie {
         return Some(format!("Bearer {}", cookie.trim_matches('"')));
     }
-    let protocol = text(headers, &header::SEC_WEBSOCKET_PROTOCOL).filter(|protocol| !protocol.is_empty())?;
-    Some(protocol.split_once("Bearer,").map_or_else(String::new, |(_, token)| format!("Bearer {}", token.trim_matches(' '))))
+    let protocol =
+        text(headers, &header::SEC_WEBSOCKET_PROTOCOL).filter(|protocol| !protocol.is_empty())?;
+    Some(
+        protocol
+            .split_once("Bearer,")
+            .map_or_else(String::new, |(_, token)| format!("Bearer {}", token.trim_matches(' '))),
+    )
 }
 
 /// Relays messages between the socket and the RPC until either side ends.
-async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut inner_request: Request) {
+async fn relay(
+    gateway: &Gateway,
+    remote: &RemotePeer,
+    connection: Upgraded,
+    mut inner_request: Request,
+) {
     let bytes_max = Some(super::request::text_bytes_max(gateway.middleware.request_bytes_max()));
-    let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(bytes_max).max_frame_size(bytes_max);
-    let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .max_message_size(bytes_max)
+        .max_frame_size(bytes_max);
+    let socket =
+        WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config))
+            .await;
     let (mut sink, mut incoming) = socket.split();
     let (sender, receiver) = mpsc::channel::<Bytes>(1);
     // A method with a single request must not wait for more.
-    let takes_one = routes::find(inner_request.uri().path()).is_some_and(|method| !method.is_client_streaming);
-    *inner_request.body_mut() = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
+    let takes_one =
+        routes::find(inner_request.uri().path()).is_some_and(|method| !method.is_client_streaming);
+    *inner_request.body_mut() =
+        Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
     let receive = async {
         let mut sender = Some(sender);
         // Keep reading even if the RPC wants no more, because only a read detects a disconnect.
@@ -135,7 +169,8 @@ async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut
     };
     let respond = async {
         // If the client disconnects, `receive` ends and this future is dropped.
-        let response_body = gateway.call(remote, &CancellationToken::new(), inner_request).await.into_body();
+        let response_body =
+            gateway.call(remote, &CancellationToken::new(), inner_request).await.into_body();
         if let Err(error) = send(response_body, &mut sink).await {
             tracing::debug!(%error, "WebSocket connection failed");
         }
@@ -148,10 +183,16 @@ async fn relay(gateway: &Gateway, remote: &RemotePeer, connection: Upgraded, mut
 
 /// Sends each line as a text message, one frame per chunk, and then closes the socket. A truncated
 /// response gets no close frame.
-async fn send(mut response_body: Body, sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
+async fn send(
+    mut response_body: Body,
+    sink: &mut (impl Sink<Message, Error = Error> + Unpin),
+) -> Result<(), Error> {
     let mut is_mid_line = false;
     while let Some(frame) = response_body.frame().await {
-        let mut data = frame.map_err(|error| Error::Io(std::io::Error::other(error)))?.into_data().unwrap_or_default();
+        let mut data = frame
+            .map_err(|error| Error::Io(std::io::Error::other(error)))?
+            .into_data()
+            .unwrap_or_default();
         while !data.is_empty() {
             let end = data.iter().position(|byte| *byte == b'\n');
             let chunk = data.split_to(end.unwrap_or(data.len()));

@@ -168,12 +168,17 @@ impl ProfileBuilder {
 }
 
 fn profile(samples: &Samples) -> Profile {
-    let mut builder = ProfileBuilder { profile: Profile::default(), texts: Interner(HashMap::new()), functions: Interner(HashMap::new()) };
+    let mut builder = ProfileBuilder {
+        profile: Profile::default(),
+        texts: Interner(HashMap::new()),
+        functions: Interner(HashMap::new()),
+    };
     // The first text must be empty.
     builder.text("");
     let count = ValueType { kind: builder.text("samples"), unit: builder.text("count") };
     let cpu = ValueType { kind: builder.text("cpu"), unit: builder.text("nanoseconds") };
-    let program = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
+    let program =
+        std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let filename = builder.text(&program);
     builder.profile.mapping = vec![Mapping {
         id: 1,
@@ -184,7 +189,8 @@ fn profile(samples: &Samples) -> Profile {
         has_line_numbers: true,
         has_inline_frames: true,
     }];
-    let (mut locations, mut threads): (HashMap<u64, u64>, HashMap<i32, u64>) = (HashMap::new(), HashMap::new());
+    let (mut locations, mut threads): (HashMap<u64, u64>, HashMap<i32, u64>) =
+        (HashMap::new(), HashMap::new());
     let period = i64::try_from(PERIOD.as_nanos()).unwrap_or(i64::MAX);
     for ((thread, stack), count) in &samples.counts {
         let mut location_id = Vec::with_capacity(stack.len() + 1);
@@ -198,7 +204,10 @@ fn profile(samples: &Samples) -> Profile {
             let line = builder.line(&name_of(*thread), "", 0);
             builder.locate(0, vec![line])
         }));
-        builder.profile.sample.push(Sample { location_id, value: vec![*count, count.saturating_mul(period)] });
+        builder
+            .profile
+            .sample
+            .push(Sample { location_id, value: vec![*count, count.saturating_mul(period)] });
     }
     backtrace::clear_symbol_cache();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -247,13 +256,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_profile_has_call_stacks_and_excludes_a_second_one() {
-        let worker = std::thread::Builder::new().name("hard worker".into()).spawn(outer_caller).expect("a thread");
+        let worker = std::thread::Builder::new()
+            .name("hard worker".into())
+            .spawn(outer_caller)
+            .expect("a thread");
         let samples = loop {
-            let (samples, other) = tokio::join!(sampler::sample(Duration::from_millis(200)), sampler::sample(Duration::from_secs(1)));
-            assert_eq!(other.err().map(|error| error.to_string()).as_deref(), Some("cpu profiling already in use"));
+            let (samples, other) = tokio::join!(
+                sampler::sample(Duration::from_millis(200)),
+                sampler::sample(Duration::from_secs(1))
+            );
+            assert_eq!(
+                other.err().map(|error| error.to_string()).as_deref(),
+                Some("cpu profiling already in use")
+            );
             let samples = samples.expect("a profile");
             // On a busy machine the worker has to wait, too.
-            if samples.counts.iter().filter(|((thread, _), _)| name_of(*thread) == "thread hard worker").map(|(_, count)| count).sum::<i64>() >= 3 {
+            if samples
+                .counts
+                .iter()
+                .filter(|((thread, _), _)| name_of(*thread) == "thread hard worker")
+                .map(|(_, count)| count)
+                .sum::<i64>()
+                >= 3
+            {
                 break samples;
             }
         };
@@ -261,13 +286,26 @@ mod tests {
         IS_SEEN.store(true, Ordering::Relaxed);
         worker.join().expect("it ends");
         let names = |sample: &Sample| {
-            let lines = sample.location_id.iter().flat_map(|id| &profile.location[*id as usize - 1].line);
+            let lines =
+                sample.location_id.iter().flat_map(|id| &profile.location[*id as usize - 1].line);
             let functions = lines.map(|line| &profile.function[line.function_id as usize - 1]);
-            functions.map(|function| profile.string_table[function.name as usize].rsplit("::").next().expect("a name")).collect::<Vec<_>>()
+            functions
+                .map(|function| {
+                    profile.string_table[function.name as usize]
+                        .rsplit("::")
+                        .next()
+                        .expect("a name")
+                })
+                .collect::<Vec<_>>()
         };
         let stacks: Vec<Vec<&str>> = profile.sample.iter().map(names).collect();
-        let is_worker = |stack: &Vec<&str>| stack.windows(2).any(|pair| pair == ["work_hard", "outer_caller"]) && stack.ends_with(&["thread hard worker"]);
+        let is_worker = |stack: &Vec<&str>| {
+            stack.windows(2).any(|pair| pair == ["work_hard", "outer_caller"])
+                && stack.ends_with(&["thread hard worker"])
+        };
         assert!(stacks.iter().any(is_worker), "{stacks:?}");
-        assert!(profile.sample.iter().all(|sample| sample.value[1] == 10_000_000 * sample.value[0]));
+        assert!(
+            profile.sample.iter().all(|sample| sample.value[1] == 10_000_000 * sample.value[0])
+        );
     }
 }

@@ -80,17 +80,26 @@ fn collect(duration: Duration, cancelled: &Receiver<()>) -> io::Result<Samples> 
     let mut unwinder = StackUnwinder::for_this_process();
     let memory = File::open("/proc/self/mem").ok().map(Arc::new);
     for slot in &SLOTS {
-        *lock(slot) = Some(Slot { memory: memory.clone(), stack: vec![0; STACK_COPY_BYTES].into(), sample: None });
+        *lock(slot) = Some(Slot {
+            memory: memory.clone(),
+            stack: vec![0; STACK_COPY_BYTES].into(),
+            sample: None,
+        });
     }
     install_handler()?;
     set_timer(PERIOD)?;
     let (start, mut counts) = (Instant::now(), HashMap::new());
-    while start.elapsed() < duration && cancelled.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+    while start.elapsed() < duration
+        && cancelled.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout)
+    {
         for slot in &SLOTS {
             if let Some(slot) = &mut *lock(slot)
                 && let Some(sample) = slot.sample.take()
             {
-                let mut key = (sample.thread, unwinder.unwind(sample.registers, &slot.stack[..sample.stack_bytes]));
+                let mut key = (
+                    sample.thread,
+                    unwinder.unwind(sample.registers, &slot.stack[..sample.stack_bytes]),
+                );
                 if counts.len() >= MAX_DISTINCT_STACKS && !counts.contains_key(&key) {
                     key.1 = Vec::new();
                 }
@@ -133,7 +142,8 @@ fn install_handler() -> io::Result<()> {
     #[allow(unsafe_code)]
     let set = unsafe {
         let mut action: libc::sigaction = zeroed();
-        action.sa_sigaction = on_signal as extern "C" fn(c_int, *mut siginfo_t, *mut c_void) as usize;
+        action.sa_sigaction =
+            on_signal as extern "C" fn(c_int, *mut siginfo_t, *mut c_void) as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
         libc::sigaction(libc::SIGPROF, &raw const action, null_mut())
     };
@@ -141,8 +151,8 @@ fn install_handler() -> io::Result<()> {
 }
 
 extern "C" fn on_signal(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
-    // SAFETY: the kernel passes a valid context, `gettid` cannot fail, and `errno` is this thread's.
-    // It is restored because the interrupted code may be about to read it.
+    // SAFETY: the kernel passes a valid context, `gettid` cannot fail, and `errno` is this
+    // thread's. It is restored because the interrupted code may be about to read it.
     #[allow(unsafe_code)]
     unsafe {
         let errno = *libc::__errno_location();
@@ -155,7 +165,9 @@ extern "C" fn on_signal(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
 fn record(thread: i32, registers: Registers) {
     for mut slot in SLOTS.iter().filter_map(|slot| slot.try_lock().ok()) {
         if let Some(Slot { memory, stack, sample: sample @ None }) = &mut *slot {
-            let copied = memory.as_ref().and_then(|memory| memory.read_at(stack, registers.stack_start()).ok());
+            let copied = memory
+                .as_ref()
+                .and_then(|memory| memory.read_at(stack, registers.stack_start()).ok());
             *sample = Some(RawSample { thread, registers, stack_bytes: copied.unwrap_or(0) });
             return;
         }

@@ -3,7 +3,10 @@
 //! It uses the `.eh_frame` sections of the binary and its libraries, so no frame pointers or debug
 //! information are needed. It reads only the copy: a bad unwind table truncates the call stack.
 
-use framehop::{CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, Module, UnwindRegsNative, Unwinder, UnwinderNative};
+use framehop::{
+    CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, Module, UnwindRegsNative,
+    Unwinder, UnwinderNative,
+};
 use object::{Object, ObjectSection, ObjectSegment, ReadCache};
 
 const MAX_FRAMES: usize = 128;
@@ -21,7 +24,8 @@ impl Registers {
     /// Reads them from a signal context.
     #[cfg(target_arch = "x86_64")]
     pub fn of(context: &libc::ucontext_t) -> Self {
-        let [pc, sp, bp] = [libc::REG_RIP, libc::REG_RSP, libc::REG_RBP].map(|index| context.uc_mcontext.gregs[index as usize].cast_unsigned());
+        let [pc, sp, bp] = [libc::REG_RIP, libc::REG_RSP, libc::REG_RBP]
+            .map(|index| context.uc_mcontext.gregs[index as usize].cast_unsigned());
         Self { pc, unwind: UnwindRegsNative::new(pc, sp, bp) }
     }
 
@@ -29,7 +33,10 @@ impl Registers {
     #[cfg(target_arch = "aarch64")]
     pub fn of(context: &libc::ucontext_t) -> Self {
         let machine = &context.uc_mcontext;
-        Self { pc: machine.pc, unwind: UnwindRegsNative::new(machine.regs[30], machine.sp, machine.regs[29]) }
+        Self {
+            pc: machine.pc,
+            unwind: UnwindRegsNative::new(machine.regs[30], machine.sp, machine.regs[29]),
+        }
     }
 
     /// The address at which the copy of the stack begins.
@@ -60,21 +67,29 @@ impl StackUnwinder {
             stack.get(offset..)?.first_chunk().copied().map(u64::from_ne_bytes)
         };
         let mut read = |address| read(address).ok_or(());
-        let mut frames = self.unwinder.iter_frames(registers.pc, registers.unwind, &mut self.cache, &mut read);
-        std::iter::from_fn(|| Some(frames.next().ok()??.address_for_lookup())).take(MAX_FRAMES).collect()
+        let mut frames =
+            self.unwinder.iter_frames(registers.pc, registers.unwind, &mut self.cache, &mut read);
+        std::iter::from_fn(|| Some(frames.next().ok()??.address_for_lookup()))
+            .take(MAX_FRAMES)
+            .collect()
     }
 }
 
 /// Loads a file's tables if this line of `/proc/self/maps` maps the start of an ELF file.
 fn load_module(line: &str) -> Option<Module<Vec<u8>>> {
     let (mapping, path) = line.split_at(line.find('/')?);
-    let [range, _, "00000000", ..] = mapping.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let [range, _, "00000000", ..] = mapping.split(' ').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     let start = u64::from_str_radix(range.split_once('-')?.0, 16).ok()?;
     let file = ReadCache::new(std::fs::File::open(path).ok()?);
     let elf = object::File::parse(&file).ok()?;
     let base = elf.segments().map(|segment| segment.address()).min()?;
     let end = elf.segments().map(|segment| segment.address() + segment.size()).max()?;
-    let range = |name| elf.section_by_name(name).map(|section| section.address()..section.address() + section.size());
+    let range = |name| {
+        elf.section_by_name(name)
+            .map(|section| section.address()..section.address() + section.size())
+    };
     let data = |name| Some(elf.section_by_name(name)?.data().ok()?.to_vec());
     let sections = ExplicitModuleSectionInfo {
         text_svma: range(".text"),

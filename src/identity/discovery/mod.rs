@@ -9,6 +9,6 @@
 //! | so ids are those of | the same `--initial-cluster` | the same, with that token |
 //! | a member that joins later | looks them up again | is rejected, as in etcd |
 
-pub mod srv;
 pub mod registry;
 mod service;
+pub mod srv;

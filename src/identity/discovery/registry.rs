@@ -38,13 +38,26 @@ pub enum RegistryError {
 ///
 /// # Errors
 /// The registry doesn't know the token, is full without this member, or can't be used.
-pub async fn join(settings: &Registry, id: u64, ours: &str) -> Result<urls::Cluster, RegistryError> {
+pub async fn join(
+    settings: &Registry,
+    id: u64,
+    ours: &str,
+) -> Result<urls::Cluster, RegistryError> {
     let root = root(&settings.token);
-    let mut registration = Registration { service: DiscoveryClient::new(settings).await?, own: format!("{root}/members/{id:x}"), root };
+    let mut registration = Registration {
+        service: DiscoveryClient::new(settings).await?,
+        own: format!("{root}/members/{id:x}"),
+        root,
+    };
     let (discovery_token, discovery_endpoints) = (&settings.token, settings.endpoints.join(","));
     match registration.join(ours).await {
         Ok(text) => {
-            tracing::info!(discovery_token, discovery_endpoints, cluster = text, "discovery joined cluster successfully");
+            tracing::info!(
+                discovery_token,
+                discovery_endpoints,
+                cluster = text,
+                "discovery joined cluster successfully"
+            );
             urls::parse_cluster(&text).map_err(|_| RegistryError::BadUrl)
         }
         Err(error) => {
@@ -95,7 +108,11 @@ impl Registration<'_> {
     async fn join(&mut self, ours: &str) -> Result<String, RegistryError> {
         self.size_and_members().await?;
         self.service.write(&self.own, ours).await;
-        tracing::info!(memberKey = self.own, memberInfo = ours, "register member itself successfully");
+        tracing::info!(
+            memberKey = self.own,
+            memberInfo = ours,
+            "register member itself successfully"
+        );
         let RegistryState { size, mut members, mut revision } = self.size_and_members().await?;
         while members.len() < size {
             let ended = self.wait(size, &mut members, revision).await;
@@ -110,10 +127,15 @@ impl Registration<'_> {
     /// Reads the size and the members. Fails if the cluster is full without this member.
     async fn size_and_members(&mut self) -> Result<RegistryState, RegistryError> {
         let response = self.service.read(&format!("{}/_config/size", self.root), "").await;
-        let size = size(&response.kvs.first().ok_or(RegistryError::NoSize)?.value).ok_or(RegistryError::BadSize)?;
+        let size = size(&response.kvs.first().ok_or(RegistryError::NoSize)?.value)
+            .ok_or(RegistryError::BadSize)?;
         let (members, revision) = self.members().await;
         let others = members.iter().take_while(|member| member.key != self.own).count();
-        if others >= size { Err(RegistryError::Full) } else { Ok(RegistryState { size, members, revision }) }
+        if others >= size {
+            Err(RegistryError::Full)
+        } else {
+            Ok(RegistryState { size, members, revision })
+        }
     }
 
     async fn members(&mut self) -> (Vec<RegisteredMember>, i64) {
@@ -130,18 +152,38 @@ impl Registration<'_> {
     }
 
     /// Adds the members that register after `revision`, until there are enough.
-    async fn wait(&self, size: usize, members: &mut Vec<RegisteredMember>, revision: i64) -> Result<(), Status> {
+    async fn wait(
+        &self,
+        size: usize,
+        members: &mut Vec<RegisteredMember>,
+        revision: i64,
+    ) -> Result<(), Status> {
         let (first, end) = self.range();
         let mut responses = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
-        tracing::info!(clusterSize = size, found_peers = members.len(), "waiting for peers from discovery service");
+        tracing::info!(
+            clusterSize = size,
+            found_peers = members.len(),
+            "waiting for peers from discovery service"
+        );
         while members.len() < size {
-            let response = responses.message().await?.ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
+            let response = responses
+                .message()
+                .await?
+                .ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
             if response.canceled {
                 return Err(Status::unavailable(response.cancel_reason));
             }
-            response.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|kv| add(members, kv));
+            response
+                .events
+                .iter()
+                .filter_map(|event| event.kv.as_ref())
+                .for_each(|kv| add(members, kv));
         }
-        tracing::info!(clusterSize = size, found_peers = members.len(), "found all needed peers from discovery service");
+        tracing::info!(
+            clusterSize = size,
+            found_peers = members.len(),
+            "found all needed peers from discovery service"
+        );
         Ok(())
     }
 }
@@ -149,13 +191,18 @@ impl Registration<'_> {
 /// Inserts an entry in registration order, if it is valid.
 fn add(members: &mut Vec<RegisteredMember>, kv: &KeyValue) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    let member = RegisteredMember { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
+    let member =
+        RegisteredMember { since: kv.create_revision, key: text(&kv.key), urls: text(&kv.value) };
     let problem = if !member.urls.contains('=') {
         "invalid peer info returned from discovery service"
     } else if members.iter().any(|known| known.key == member.key) {
         "found duplicate peer from discovery service"
     } else {
-        tracing::info!(memberKey = member.key, memberInfo = member.urls, "found peer from discovery service");
+        tracing::info!(
+            memberKey = member.key,
+            memberInfo = member.urls,
+            "found peer from discovery service"
+        );
         members.push(member);
         members.sort_by_key(|member| member.since);
         return;
@@ -164,11 +211,17 @@ fn add(members: &mut Vec<RegisteredMember>, kv: &KeyValue) {
 }
 
 fn size(text: &[u8]) -> Option<usize> {
-    std::str::from_utf8(text).ok()?.parse::<i64>().ok().and_then(|size| usize::try_from(size).ok()).filter(|size| *size > 0)
+    std::str::from_utf8(text)
+        .ok()?
+        .parse::<i64>()
+        .ok()
+        .and_then(|size| usize::try_from(size).ok())
+        .filter(|size| *size > 0)
 }
 
 fn cluster(members: &[RegisteredMember], size: usize) -> Result<String, RegistryError> {
-    let text = members.iter().take(size).map(|member| &member.urls[..]).collect::<Vec<_>>().join(",");
+    let text =
+        members.iter().take(size).map(|member| &member.urls[..]).collect::<Vec<_>>().join(",");
     urls::parse_cluster(&text).map(|_| text).map_err(|_| RegistryError::BadUrl)
 }
 
@@ -177,14 +230,22 @@ mod tests {
     use super::*;
 
     fn entry(key: &str, value: &str, create_revision: i64) -> KeyValue {
-        KeyValue { key: key.to_owned().into(), value: value.to_owned().into(), create_revision, ..Default::default() }
+        KeyValue {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            create_revision,
+            ..Default::default()
+        }
     }
 
     #[test]
     fn a_token_is_a_path_as_in_etcd() {
-        for (token, expected) in
-            [("t", "/_etcd/registry/t"), ("/x//y/", "/_etcd/registry/x/y"), ("a/../b/.", "/_etcd/registry/b"), ("../../..", "/")]
-        {
+        for (token, expected) in [
+            ("t", "/_etcd/registry/t"),
+            ("/x//y/", "/_etcd/registry/x/y"),
+            ("a/../b/.", "/_etcd/registry/b"),
+            ("../../..", "/"),
+        ] {
             assert_eq!(root(token), expected, "{token}");
         }
     }
@@ -210,7 +271,15 @@ mod tests {
 
     #[test]
     fn a_size_is_a_number_above_zero() {
-        for (text, expected) in [("3", Some(3)), ("+3", Some(3)), ("0", None), ("-1", None), (" 3", None), ("x", None), ("", None)] {
+        for (text, expected) in [
+            ("3", Some(3)),
+            ("+3", Some(3)),
+            ("0", None),
+            ("-1", None),
+            (" 3", None),
+            ("x", None),
+            ("", None),
+        ] {
             assert_eq!(size(text.as_bytes()), expected, "{text}");
         }
     }

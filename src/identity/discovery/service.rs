@@ -74,7 +74,9 @@ impl<'a> DiscoveryClient<'a> {
     pub async fn new(settings: &'a Registry) -> Result<Self, ServiceError> {
         let has_tls = !settings.insecure_transport
             || settings.skip_verify
-            || [&settings.certificate, &settings.key, &settings.trusted_ca].into_iter().any(Option::is_some)
+            || [&settings.certificate, &settings.key, &settings.trusted_ca]
+                .into_iter()
+                .any(Option::is_some)
             || settings.server_name.is_some();
         let urls = remote::urls_of(&settings.endpoints, has_tls);
         let dialer = dialer(settings, has_tls)?;
@@ -91,7 +93,8 @@ impl<'a> DiscoveryClient<'a> {
     /// Gets an auth token, if a user is configured.
     async fn log_in(&mut self) -> Result<(), ServiceError> {
         let Some(login) = &self.settings.login else { return Ok(()) };
-        let request = pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
+        let request =
+            pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
         let pending = self.call_with_failover(limit(self.settings.dial_timeout), async |client| {
             AuthClient::new(client.channel.clone()).authenticate(request.clone()).await
         });
@@ -104,7 +107,11 @@ impl<'a> DiscoveryClient<'a> {
     }
 
     /// Sends a request, failing over to the next endpoint when one is unavailable.
-    async fn call_with_failover<T>(&mut self, limit: Duration, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> Result<T, Status> {
+    async fn call_with_failover<T>(
+        &mut self,
+        limit: Duration,
+        call: impl AsyncFn(&Client) -> Result<Response<T>, Status>,
+    ) -> Result<T, Status> {
         let attempts = async {
             loop {
                 match call(&self.client).await {
@@ -117,7 +124,9 @@ impl<'a> DiscoveryClient<'a> {
                 }
             }
         };
-        tokio::time::timeout(limit, attempts).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
+        tokio::time::timeout(limit, attempts)
+            .await
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
     }
 
     /// Switches to the next endpoint.
@@ -127,7 +136,11 @@ impl<'a> DiscoveryClient<'a> {
     }
 
     /// Retries until the request succeeds. `what` names it in the log.
-    async fn retry<T>(&mut self, what: &str, call: impl AsyncFn(&Client) -> Result<Response<T>, Status>) -> T {
+    async fn retry<T>(
+        &mut self,
+        what: &str,
+        call: impl AsyncFn(&Client) -> Result<Response<T>, Status>,
+    ) -> T {
         loop {
             match self.call_with_failover(self.settings.request_timeout, &call).await {
                 Ok(response) => {
@@ -143,7 +156,12 @@ impl<'a> DiscoveryClient<'a> {
     pub async fn back_off(&mut self, what: &str, status: &Status) {
         self.failures = (self.failures + 1).min(MAX_BACKOFF_EXPONENT);
         let backoff = Duration::from_secs(1 << self.failures);
-        tracing::warn!(error = status.message(), ?backoff, reason = what, "retry connecting to discovery service");
+        tracing::warn!(
+            error = status.message(),
+            ?backoff,
+            reason = what,
+            "retry connecting to discovery service"
+        );
         tokio::time::sleep(backoff).await;
         self.next_endpoint();
         if let Err(error) = self.log_in().await {
@@ -153,7 +171,11 @@ impl<'a> DiscoveryClient<'a> {
 
     /// Reads the keys from `key` up to `end`; with an empty `end` only that key.
     pub async fn read(&mut self, key: &str, end: &str) -> pb::RangeResponse {
-        let request = pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() };
+        let request = pb::RangeRequest {
+            key: key.to_owned().into(),
+            range_end: end.to_owned().into(),
+            ..Default::default()
+        };
         self.retry("cluster status check", async |client| {
             KvClient::new(client.channel.clone()).range(client.request(request.clone())).await
         })
@@ -162,7 +184,11 @@ impl<'a> DiscoveryClient<'a> {
 
     /// Writes a key. A duplicate write is harmless here.
     pub async fn write(&mut self, key: &str, value: &str) {
-        let request = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
+        let request = pb::PutRequest {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            ..Default::default()
+        };
         self.retry("register member itself", async |client| {
             KvClient::new(client.channel.clone()).put(client.request(request.clone())).await
         })
@@ -170,12 +196,22 @@ impl<'a> DiscoveryClient<'a> {
     }
 
     /// Watches the keys from `key` up to `end`.
-    pub async fn watch(&self, key: &str, end: &str, start_revision: i64) -> Result<Streaming<pb::WatchResponse>, Status> {
-        let create =
-            pb::WatchCreateRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), start_revision, ..Default::default() };
+    pub async fn watch(
+        &self,
+        key: &str,
+        end: &str,
+        start_revision: i64,
+    ) -> Result<Streaming<pb::WatchResponse>, Status> {
+        let create = pb::WatchCreateRequest {
+            key: key.to_owned().into(),
+            range_end: end.to_owned().into(),
+            start_revision,
+            ..Default::default()
+        };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The watch closes with the request stream, so that stays open.
-        let requests = futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
+        let requests =
+            futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
         let request = self.client.request(requests);
         WatchClient::new(self.client.channel.clone()).watch(request).await.map(Response::into_inner)
     }
@@ -187,7 +223,8 @@ fn limit(timeout: Duration) -> Duration {
 }
 
 fn token_header(token: &str) -> Result<MetadataValue<Ascii>, ServiceError> {
-    MetadataValue::try_from(token).map_err(|_| ServiceError::Login("the auth token is not ASCII".into()))
+    MetadataValue::try_from(token)
+        .map_err(|_| ServiceError::Login("the auth token is not ASCII".into()))
 }
 
 fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
@@ -207,7 +244,8 @@ fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
 fn channel(settings: &Registry, dialer: &Dialer, urls: &[String]) -> Channel {
     let mut endpoint = Endpoint::from_static("http://localhost");
     if !settings.keepalive_time.is_zero() {
-        endpoint = endpoint.http2_keep_alive_interval(settings.keepalive_time.max(MIN_KEEPALIVE_INTERVAL));
+        endpoint =
+            endpoint.http2_keep_alive_interval(settings.keepalive_time.max(MIN_KEEPALIVE_INTERVAL));
     }
     if !settings.keepalive_timeout.is_zero() {
         endpoint = endpoint.keep_alive_timeout(settings.keepalive_timeout);

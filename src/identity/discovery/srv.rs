@@ -55,7 +55,9 @@ pub enum ServiceError {
 pub enum RecordError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    #[error("bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {ours}")]
+    #[error(
+        "bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {ours}"
+    )]
     Scheme { url: String, service: String, ours: String },
 }
 
@@ -108,7 +110,12 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Srv
 
 /// Returns `NAME=URL` for each record of a service. Unusable records are skipped; it fails if all
 /// are.
-async fn of_service(config: &Config, domain: &str, scheme: &str, service: &str) -> Result<Vec<String>, ServiceError> {
+async fn of_service(
+    config: &Config,
+    domain: &str,
+    scheme: &str,
+    service: &str,
+) -> Result<Vec<String>, ServiceError> {
     let ours = our_addresses(config).await?;
     let failed = |error| ServiceError::Records { service: service.into(), error };
     let records = dns::servers(service, domain).await.map_err(|error| failed(error.into()))?;
@@ -124,9 +131,13 @@ async fn of_service(config: &Config, domain: &str, scheme: &str, service: &str) 
         let url = format!("{scheme}://{}:{}", record.host.trim_end_matches('.'), record.port);
         let expected = ours.get(&address);
         let name = expected.map(|_| config.name.clone()).filter(|name| !name.is_empty());
-        let name = name.or_else(|| others.next().map(|number| number.to_string())).unwrap_or_default();
+        let name =
+            name.or_else(|| others.next().map(|number| number.to_string())).unwrap_or_default();
         match expected.filter(|ours| !ours.starts_with(&format!("{scheme}:"))) {
-            Some(ours) => last = Some(RecordError::Scheme { url, service: service.into(), ours: (*ours).into() }),
+            Some(ours) => {
+                last =
+                    Some(RecordError::Scheme { url, service: service.into(), ours: (*ours).into() })
+            }
             None => members.push(format!("{name}={url}")),
         }
     }

@@ -4,7 +4,7 @@
 //! The next backup is scheduled from the newest one in the directory, so restarts and leader
 //! changes cause no extra backups.
 
-use crate::backup::backup_dir::{BackupFile, BackupDir, BackupDirError};
+use crate::backup::backup_dir::{BackupDir, BackupDirError, BackupFile};
 use crate::server::{Error, Server};
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
@@ -60,7 +60,9 @@ pub async fn run(server: &Arc<Server>) {
             server.consensus.wait_until_leader().await;
         }
         let newest = newest(&backup_dir).await;
-        let due = newest.as_ref().map_or(Duration::ZERO, |backup| time_until_due(backup.time, config.interval));
+        let due = newest
+            .as_ref()
+            .map_or(Duration::ZERO, |backup| time_until_due(backup.time, config.interval));
         *server.backups.newest.lock() = newest;
         if !due.is_zero() {
             // The leader may have changed by then.
@@ -93,8 +95,13 @@ fn time_until_due(time: DateTime<Utc>, interval: Duration) -> Duration {
     (Utc::now() - time).to_std().map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }
 
-async fn back_up(server: &Arc<Server>, backup_dir: &Arc<BackupDir>) -> Result<BackupFile, BackupError> {
+async fn back_up(
+    server: &Arc<Server>,
+    backup_dir: &Arc<BackupDir>,
+) -> Result<BackupFile, BackupError> {
     let moment = server.consensus.pinned_state().await?;
     let (backup_dir, runtime) = (backup_dir.clone(), tokio::runtime::Handle::current());
-    tokio::task::spawn_blocking(move || Ok(backup_dir.add(moment, Utc::now(), &runtime)?)).await.map_err(|_| BackupError::Gone)?
+    tokio::task::spawn_blocking(move || Ok(backup_dir.add(moment, Utc::now(), &runtime)?))
+        .await
+        .map_err(|_| BackupError::Gone)?
 }

@@ -4,7 +4,7 @@
 //! A warning is logged 30 days, 7 days and 1 day before expiry, and an error at expiry and daily
 //! after it.
 
-use rusd_transport::tls::{Acceptor, Connector, CertificateInUse};
+use rusd_transport::tls::{Acceptor, CertificateInUse, Connector};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -44,7 +44,9 @@ impl Certificates {
         loop {
             let (certificates, now_secs) = (self.in_use(), now_secs());
             warned.due_notices(&certificates, now_secs).iter().for_each(ExpiryNotice::log);
-            let pause = next_check_in(certificates.keys().map(|certificate| certificate.expiry.0 - now_secs));
+            let pause = next_check_in(
+                certificates.keys().map(|certificate| certificate.expiry.0 - now_secs),
+            );
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
             }
@@ -53,9 +55,14 @@ impl Certificates {
 
     /// Returns each certificate once, with the sides that use it.
     fn in_use(&self) -> BTreeMap<CertificateInUse, &'static str> {
-        let served =
-            self.serving.iter().flat_map(|(side, acceptor)| acceptor.in_use().into_iter().map(move |certificate| (certificate, *side)));
-        let dialing = self.dialing.iter().flat_map(|connector| connector.in_use()).map(|certificate| (certificate, "peer"));
+        let served = self.serving.iter().flat_map(|(side, acceptor)| {
+            acceptor.in_use().into_iter().map(move |certificate| (certificate, *side))
+        });
+        let dialing = self
+            .dialing
+            .iter()
+            .flat_map(|connector| connector.in_use())
+            .map(|certificate| (certificate, "peer"));
         let mut certificates = BTreeMap::new();
         for (certificate, side) in served.chain(dialing) {
             let sides = certificates.entry(certificate).or_insert(side);
@@ -96,20 +103,40 @@ struct ExpiryNotice {
 }
 
 impl NoticeCounts {
-    fn due_notices(&mut self, certificates: &BTreeMap<CertificateInUse, &'static str>, now_secs: i64) -> Vec<ExpiryNotice> {
+    fn due_notices(
+        &mut self,
+        certificates: &BTreeMap<CertificateInUse, &'static str>,
+        now_secs: i64,
+    ) -> Vec<ExpiryNotice> {
         let before = std::mem::take(&mut self.0);
         let mut notices = Vec::new();
         for (certificate, &sides) in certificates {
             let left_secs = certificate.expiry.0 - now_secs;
-            let is_same_file = |other: &CertificateInUse| other.file == certificate.file && other.is_trusted_ca == certificate.is_trusted_ca;
+            let is_same_file = |other: &CertificateInUse| {
+                other.file == certificate.file && other.is_trusted_ca == certificate.is_trusted_ca
+            };
             // A rotated CA stays in the file until everything it signed is renewed; its expiry is
             // then harmless.
-            let has_successor = certificate.is_trusted_ca && certificates.keys().any(|other| is_same_file(other) && other.expiry.0 >= now_secs);
-            let times = if has_successor { notice_count(left_secs).min(WARNING_THRESHOLDS.len() as i64 + 1) } else { notice_count(left_secs) };
+            let has_successor = certificate.is_trusted_ca
+                && certificates
+                    .keys()
+                    .any(|other| is_same_file(other) && other.expiry.0 >= now_secs);
+            let times = if has_successor {
+                notice_count(left_secs).min(WARNING_THRESHOLDS.len() as i64 + 1)
+            } else {
+                notice_count(left_secs)
+            };
             let known = before.get(certificate).copied();
             // After a warning, also log that the certificate was renewed or the clock corrected.
-            let warned = || before.iter().any(|(old, times)| *times > 0 && is_same_file(old) && !certificates.contains_key(old));
-            if times > known.unwrap_or(0) || times == 0 && (known.is_some_and(|known| known > 0) || known.is_none() && warned()) {
+            let warned = || {
+                before.iter().any(|(old, times)| {
+                    *times > 0 && is_same_file(old) && !certificates.contains_key(old)
+                })
+            };
+            if times > known.unwrap_or(0)
+                || times == 0
+                    && (known.is_some_and(|known| known > 0) || known.is_none() && warned())
+            {
                 notices.push(ExpiryNotice { certificate: certificate.clone(), sides, left_secs });
             }
             self.0.insert(certificate.clone(), times);
@@ -120,25 +147,36 @@ impl NoticeCounts {
 
 impl ExpiryNotice {
     fn log(&self) {
-        let Self { certificate: CertificateInUse { file, is_trusted_ca: vouches, subject, expiry: (_, ends) }, sides: side, left_secs } = self;
+        let Self {
+            certificate:
+                CertificateInUse { file, is_trusted_ca: vouches, subject, expiry: (_, ends) },
+            sides: side,
+            left_secs,
+        } = self;
         let (file, days, left) = (file.display(), left_secs.div_euclid(DAY), rounded(*left_secs));
         match (*left_secs, *vouches) {
             (..0, false) => tracing::error!(
                 side, %file, subject, ends,
-                "this member's certificate has expired: clients and peers that verify it cannot connect; replace its files, no restart is needed"
+                "this member's certificate has expired: clients and peers that verify it cannot \
+                 connect; replace its files, no restart is needed"
             ),
             (..0, true) => tracing::error!(
                 side, %file, subject, ends,
-                "a CA certificate has expired: certificates that depend on it are rejected; drop it from the file once none do"
+                "a CA certificate has expired: certificates that depend on it are rejected; \
+                 drop it from the file once none do"
             ),
-            _ if notice_count(*left_secs) == 0 => tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use"),
+            _ if notice_count(*left_secs) == 0 => {
+                tracing::info!(side, %file, subject, ends, days, "a valid certificate is in use")
+            }
             (_, false) => tracing::warn!(
                 side, %file, subject, ends, days,
-                "this member's certificate ends soon: it expires in {left}; replace its files, no restart is needed"
+                "this member's certificate ends soon: it expires in {left}; replace its files, \
+                 no restart is needed"
             ),
             (_, true) => tracing::warn!(
                 side, %file, subject, ends, days,
-                "a CA certificate expires in {left}; add its successor to the file and renew the certificates it signed"
+                "a CA certificate expires in {left}; add its successor to the file and renew \
+                 the certificates it signed"
             ),
         }
     }
@@ -162,15 +200,33 @@ mod tests {
 
     /// A certificate in the given file.
     fn certificate(file: &str, vouches: bool, ends_secs: i64) -> (CertificateInUse, &'static str) {
-        (CertificateInUse { file: file.into(), is_trusted_ca: vouches, subject: "CN=a".into(), expiry: (ends_secs, String::new()) }, "peer")
+        (
+            CertificateInUse {
+                file: file.into(),
+                is_trusted_ca: vouches,
+                subject: "CN=a".into(),
+                expiry: (ends_secs, String::new()),
+            },
+            "peer",
+        )
     }
 
     /// Checks every 10 s from `before` expiry until `after` it. Returns the remaining validity at
     /// each notice.
-    fn notices(certificates: &BTreeMap<CertificateInUse, &'static str>, before: i64, after: i64) -> Vec<i64> {
-        let (mut warned, end) = (NoticeCounts::default(), certificates.keys().map(|one| one.expiry.0).min().expect("there is one"));
+    fn notices(
+        certificates: &BTreeMap<CertificateInUse, &'static str>,
+        before: i64,
+        after: i64,
+    ) -> Vec<i64> {
+        let (mut warned, end) = (
+            NoticeCounts::default(),
+            certificates.keys().map(|one| one.expiry.0).min().expect("there is one"),
+        );
         let checks = (end - before..=end + after).step_by(10);
-        checks.flat_map(|now| warned.due_notices(certificates, now)).map(|notice| notice.left_secs).collect()
+        checks
+            .flat_map(|now| warned.due_notices(certificates, now))
+            .map(|notice| notice.left_secs)
+            .collect()
     }
 
     #[test]
@@ -184,9 +240,16 @@ mod tests {
         let end = 2_000_000_000;
         let own = BTreeMap::from([certificate("a", false, end)]);
         assert_eq!(notices(&own, 40 * DAY, DAY + 100), [30 * DAY, 7 * DAY, DAY, -10, -DAY - 10]);
-        assert_eq!(notices(&own, 50, 100), [50, -10], "a late start warns immediately, and only once");
+        assert_eq!(
+            notices(&own, 50, 100),
+            [50, -10],
+            "a late start warns immediately, and only once"
+        );
         // A CA with a successor is not reported forever.
-        let cas = BTreeMap::from([certificate("ca", true, end), certificate("ca", true, end + 1000 * DAY)]);
+        let cas = BTreeMap::from([
+            certificate("ca", true, end),
+            certificate("ca", true, end + 1000 * DAY),
+        ]);
         assert_eq!(notices(&cas, 8 * DAY, 5 * DAY), [8 * DAY, 7 * DAY, DAY, -10]);
     }
 
@@ -194,7 +257,13 @@ mod tests {
     fn renewal_and_clock_jumps_are_logged() {
         let (mut warned, now) = (NoticeCounts::default(), 2_000_000_000);
         let set = |ends: i64| BTreeMap::from([certificate("a", false, ends)]);
-        let mut check = |ends: i64, now: i64| warned.due_notices(&set(ends), now).iter().map(|notice| notice.left_secs).collect::<Vec<_>>();
+        let mut check = |ends: i64, now: i64| {
+            warned
+                .due_notices(&set(ends), now)
+                .iter()
+                .map(|notice| notice.left_secs)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(check(now + 100 * DAY, now), NOTHING);
         assert_eq!(check(now + 2 * DAY, now), [2 * DAY], "replaced by one that expires sooner");
         assert_eq!(check(now + 90 * DAY, now), [90 * DAY], "it was renewed");

@@ -14,7 +14,7 @@
 
 use crate::names::{ETCD_VERSION, major_minor};
 use crate::server::Server;
-use crate::server::requests::downgrade::{self, MajorMinor, is_previous_minor, current_target};
+use crate::server::requests::downgrade::{self, MajorMinor, current_target, is_previous_minor};
 use crate::server::requests::principal::Principal;
 use rusd_network::Liveness;
 use rusd_storage::command::{self, proposal};
@@ -30,13 +30,21 @@ pub async fn decide(server: &Server, presence: &Liveness) {
     loop {
         server.consensus.wait_until_leader().await;
         let now = server.state.cluster_version();
-        if let Some(version) = next(&now, current_target(&server.state), &versions(server, presence)) {
-            let command = proposal::Command::SetClusterVersion(command::SetClusterVersion { version });
+        if let Some(version) =
+            next(&now, current_target(&server.state), &versions(server, presence))
+        {
+            let command =
+                proposal::Command::SetClusterVersion(command::SetClusterVersion { version });
             if let Err(error) = server.propose.submit(command, &Principal::member()).await {
                 tracing::debug!(%error, "failed to set the cluster version");
             }
         }
-        tokio::time::sleep(if server.state.cluster_version().is_empty() { INITIAL_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        tokio::time::sleep(if server.state.cluster_version().is_empty() {
+            INITIAL_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -50,7 +58,10 @@ pub async fn finish_downgrades(server: &Server, presence: &Liveness) {
         let target = current_target(&server.state);
         let Some((major, minor)) = target else { continue };
         if versions(server, presence).into_iter().all(|version| version == target) {
-            tracing::info!(cluster_version = format!("{major}.{minor}.0"), "the cluster has been downgraded");
+            tracing::info!(
+                cluster_version = format!("{major}.{minor}.0"),
+                "the cluster has been downgraded"
+            );
             if let Err(error) = downgrade::set(server, String::new(), &Principal::member()).await {
                 tracing::warn!(%error, "failed to cancel downgrade");
             }
@@ -82,8 +93,14 @@ pub async fn log_changes(server: &Server) {
                 false => tracing::info!(from = known, to = now, "updated cluster version"),
             }
             if target.is_some() && target == major_minor(&now) {
-                let next = "save a snapshot, and restore it with the etcdutl of that version; an older etcd can't read this data dir";
-                tracing::info!(target_version = now, server_version = ETCD_VERSION, next, "The server is ready to downgrade");
+                let next = "save a snapshot, and restore it with the etcdutl of that version; an older \
+                     etcd can't read this data dir";
+                tracing::info!(
+                    target_version = now,
+                    server_version = ETCD_VERSION,
+                    next,
+                    "The server is ready to downgrade"
+                );
             }
             known = now;
         }
@@ -96,7 +113,13 @@ pub async fn log_changes(server: &Server) {
 /// Returns the versions of all members, unordered; `None` for an unreachable member.
 fn versions(server: &Server, presence: &Liveness) -> Vec<Option<MajorMinor>> {
     let own = major_minor(ETCD_VERSION);
-    let of = |id| if id == server.identity.member_id { own } else { presence.seen(id).map(|seen| seen.etcd_version) };
+    let of = |id| {
+        if id == server.identity.member_id {
+            own
+        } else {
+            presence.seen(id).map(|seen| seen.etcd_version)
+        }
+    };
     server.state.members().into_iter().map(|member| of(member.id)).collect()
 }
 
@@ -106,7 +129,10 @@ fn next(now: &str, target: Option<MajorMinor>, members: &[Option<MajorMinor>]) -
     let all = members.iter().all(Option::is_some);
     let next = match (major_minor(now), target) {
         (None, _) => Some(lowest),
-        (Some(now), Some(target)) => (all && is_previous_minor(target, now) && is_previous_minor(target, lowest)).then_some(target),
+        (Some(now), Some(target)) => {
+            (all && is_previous_minor(target, now) && is_previous_minor(target, lowest))
+                .then_some(target)
+        }
         (Some(now), None) => (all && lowest > now).then_some(lowest),
     };
     next.map(|(major, minor)| format!("{major}.{minor}.0"))
@@ -133,8 +159,16 @@ mod tests {
         let target = older;
         assert_eq!(next("3.7.0", target, &[old, old]).as_deref(), Some("3.6.0"));
         assert_eq!(next("3.7.0", target, &[old, None]), None, "an unreachable member may be newer");
-        assert_eq!(next("3.6.0", target, &[old, old]), None, "it stays though all members are newer");
-        assert_eq!(next("3.6.0", None, &[old, old]).as_deref(), Some("3.7.0"), "until it is cancelled");
+        assert_eq!(
+            next("3.6.0", target, &[old, old]),
+            None,
+            "it stays though all members are newer"
+        );
+        assert_eq!(
+            next("3.6.0", None, &[old, old]).as_deref(),
+            Some("3.7.0"),
+            "until it is cancelled"
+        );
         assert_eq!(next("3.7.0", target, &[new, new]), None, "two steps down are too many");
     }
 }

@@ -33,7 +33,11 @@ pub struct Compactor {
 
 impl Compactor {
     /// Creates a compactor that does nothing until [`Compactor::run`].
-    pub fn new(retention: Retention, history: Arc<dyn History>, leadership: Arc<dyn Leadership>) -> Self {
+    pub fn new(
+        retention: Retention,
+        history: Arc<dyn History>,
+        leadership: Arc<dyn Leadership>,
+    ) -> Self {
         Self { retention, history, leadership }
     }
 
@@ -96,7 +100,11 @@ impl Compactor {
     async fn compact(&self, revision: i64) -> bool {
         // Not the leader: retry at the next sample.
         let Some(term) = self.leadership.leader_term() else { return false };
-        match self.leadership.submit_in_term(proposal::Command::Compact(Compact { revision }), term).await {
+        match self
+            .leadership
+            .submit_in_term(proposal::Command::Compact(Compact { revision }), term)
+            .await
+        {
             Ok(_) => {
                 info!(revision, "auto compaction");
                 true
@@ -112,7 +120,8 @@ impl Compactor {
 
 /// Garbage-collects compacted records, in batches small enough not to delay puts.
 pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
-    let (batch, delay) = (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
+    let (batch, delay) =
+        (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
     while stop.run_until_cancelled(tokio::time::sleep(GC_POLL_INTERVAL)).await.is_some() {
         loop {
             let store = server.state.store();

@@ -76,7 +76,10 @@ pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> O
         return state.store().compaction_hash(revision);
     }
     let mut published = state.revision();
-    tokio::time::timeout(CATCH_UP_TIMEOUT, published.wait_for(|now| *now >= revision)).await.ok()?.ok()?;
+    tokio::time::timeout(CATCH_UP_TIMEOUT, published.wait_for(|now| *now >= revision))
+        .await
+        .ok()?
+        .ok()?;
     let store = state.store();
     let hashed = tokio::task::spawn_blocking(move || {
         let mut began = Instant::now();
@@ -102,7 +105,9 @@ pub async fn serve_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> p
         return pb::HashAnswer::default();
     }
     match local_hash(state, hash_request).await {
-        Some((hash, compact_revision)) => pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT },
+        Some((hash, compact_revision)) => {
+            pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT }
+        }
         None => pb::HashAnswer::default(),
     }
 }
@@ -124,7 +129,9 @@ impl Comparison {
     /// The members that differ, as logged.
     fn names(&self) -> String {
         match self {
-            Self::Different(whose) => whose.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(","),
+            Self::Different(whose) => {
+                whose.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(",")
+            }
             Self::Equal { .. } => String::new(),
             Self::Undecided { .. } => "0".into(),
         }
@@ -134,7 +141,9 @@ impl Comparison {
 /// Compares `own` with the responses that have the same compact revision. As in etcd, a majority is
 /// counted over all members asked.
 fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison {
-    let comparable = others.iter().filter_map(|(id, response)| Some((*id, response.filter(|response| response.1 == own.1)?.0)));
+    let comparable = others.iter().filter_map(|(id, response)| {
+        Some((*id, response.filter(|response| response.1 == own.1)?.0))
+    });
     let all: Vec<(u64, u32)> = comparable.chain([(me, own.0)]).collect();
     let same = |hash: u32| all.iter().filter(|(_, other)| *other == hash).count();
     let members = others.len() + 1;
@@ -143,29 +152,52 @@ fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison
         return Comparison::Equal { members: all.len(), waiting };
     }
     match all.iter().find(|(_, hash)| same(*hash) * 2 > members) {
-        Some((_, right)) => Comparison::Different(all.iter().filter(|(_, hash)| hash != right).map(|(id, _)| *id).collect()),
+        Some((_, right)) => Comparison::Different(
+            all.iter().filter(|(_, hash)| hash != right).map(|(id, _)| *id).collect(),
+        ),
         None => Comparison::Undecided { waiting },
     }
 }
 
-async fn request_hash(server: &Server, id: u64, hash_request: pb::HashQuestion, timeout: Duration) -> Option<KvHash> {
+async fn request_hash(
+    server: &Server,
+    id: u64,
+    hash_request: pb::HashQuestion,
+    timeout: Duration,
+) -> Option<KvHash> {
     let hash_request = pb::HashQuestion { form: HASH_FORMAT, ..hash_request };
     let send = |mut client: Client, request| async move { client.hash(request).await };
-    let response = server.consensus.links().call(id, TrafficClass::Forward, Some(timeout), hash_request, send).await.ok()?;
-    (response.known && response.form == HASH_FORMAT).then_some((response.hash, response.compact_revision))
+    let response = server
+        .consensus
+        .links()
+        .call(id, TrafficClass::Forward, Some(timeout), hash_request, send)
+        .await
+        .ok()?;
+    (response.known && response.form == HASH_FORMAT)
+        .then_some((response.hash, response.compact_revision))
 }
 
-async fn peer_hashes(server: &Server, hash_request: pb::HashQuestion, timeout: Duration) -> Vec<(u64, Option<KvHash>)> {
+async fn peer_hashes(
+    server: &Server,
+    hash_request: pb::HashQuestion,
+    timeout: Duration,
+) -> Vec<(u64, Option<KvHash>)> {
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
     let others = started.map(|member| member.id).filter(|id| *id != me);
-    join_all(others.map(|id| async move { (id, request_hash(server, id, hash_request, timeout).await) })).await
+    join_all(
+        others.map(|id| async move { (id, request_hash(server, id, hash_request, timeout).await) }),
+    )
+    .await
 }
 
 /// Requests and compares all members' hashes; `None` if there is no local hash.
 async fn compare_members(server: &Server, hash_request: pb::HashQuestion) -> Option<Comparison> {
-    let (own, others) = tokio::join!(local_hash(&server.state, hash_request), peer_hashes(server, hash_request, RPC_TIMEOUT));
+    let (own, others) = tokio::join!(
+        local_hash(&server.state, hash_request),
+        peer_hashes(server, hash_request, RPC_TIMEOUT)
+    );
     Some(compare(server.identity.member_id, own?, &others))
 }
 
@@ -197,7 +229,10 @@ pub async fn watch(server: &Server) {
         if compactions.is_due() {
             check(server, CheckKind::Compaction).await;
             if server.config.compact_hash_check {
-                tracing::info!(revision = server.state.store().newest_compaction_hash(), "finished compaction hash check");
+                tracing::info!(
+                    revision = server.state.store().newest_compaction_hash(),
+                    "finished compaction hash check"
+                );
             }
             compactions.done();
         }
@@ -228,7 +263,9 @@ impl CheckKind {
                 let revision = store.newest_compaction_hash().filter(|revision| *revision > 0)?;
                 pb::HashQuestion { revision, of_compaction: true, ..Default::default() }
             }
-            Self::Full { paced } => pb::HashQuestion { revision: store.revision(), paced, ..Default::default() },
+            Self::Full { paced } => {
+                pb::HashQuestion { revision: store.revision(), paced, ..Default::default() }
+            }
         })
     }
 }
@@ -248,11 +285,19 @@ async fn check(server: &Server, kind: CheckKind) {
                 tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
                 return;
             }
-            Comparison::Equal { waiting, .. } | Comparison::Undecided { waiting } => waiting && Instant::now() < deadline,
+            Comparison::Equal { waiting, .. } | Comparison::Undecided { waiting } => {
+                waiting && Instant::now() < deadline
+            }
             Comparison::Different(_) => false,
         };
         if !differed {
-            tracing::warn!(?kind, whose = comparison.names(), revision, waits, "hash mismatch between members");
+            tracing::warn!(
+                ?kind,
+                whose = comparison.names(),
+                revision,
+                waits,
+                "hash mismatch between members"
+            );
             differed = true;
         }
         if waits {
@@ -275,7 +320,9 @@ async fn check(server: &Server, kind: CheckKind) {
             }
         }
         Some(Comparison::Undecided { .. }) => raise(server, 0).await,
-        Some(Comparison::Equal { .. }) | None => tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond"),
+        Some(Comparison::Equal { .. }) | None => {
+            tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond")
+        }
     }
 }
 
@@ -286,10 +333,17 @@ async fn raise(server: &Server, id: u64) {
     let member = format!("{id:x}");
     tracing::error!(
         member,
-        "data corruption: the member's hash differs from its peers'; raising the CORRUPT alarm, writes are rejected until it is disarmed"
+        "data corruption: the member's hash differs from its peers'; raising the CORRUPT alarm, \
+         writes are rejected until it is disarmed"
     );
-    let alarm = command::Alarm { action: Action::Activate as i32, member_id: id, r#type: AlarmType::Corrupt as i32 };
-    if let Err(error) = server.propose.submit(proposal::Command::Alarm(alarm), &Principal::member()).await {
+    let alarm = command::Alarm {
+        action: Action::Activate as i32,
+        member_id: id,
+        r#type: AlarmType::Corrupt as i32,
+    };
+    if let Err(error) =
+        server.propose.submit(proposal::Command::Alarm(alarm), &Principal::member()).await
+    {
         tracing::warn!(member, %error, "failed to raise the CORRUPT alarm; the next check will retry");
     }
 }
@@ -303,7 +357,10 @@ pub async fn verify_alarm(server: &Server) {
             let is_corrupt = differs(server, &is_alarmed).await;
             server.local_corruption.is_corrupt.store(is_corrupt, Ordering::Relaxed);
             if is_corrupt {
-                tracing::error!("data corruption: this member's hash differs from the majority's; rejecting reads until the CORRUPT alarm is disarmed");
+                tracing::error!(
+                    "data corruption: this member's hash differs from the majority's; rejecting \
+                     reads until the CORRUPT alarm is disarmed"
+                );
             }
             while is_alarmed() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -320,11 +377,18 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
     let mut before = None;
     while is_wanted() {
         let began = Instant::now();
-        let Some(hash_request) = (CheckKind::Full { paced: false }).hash_request(&server.state) else { return false };
+        let Some(hash_request) = (CheckKind::Full { paced: false }).hash_request(&server.state)
+        else {
+            return false;
+        };
         let comparison = compare_members(server, hash_request).await;
         match &comparison {
-            Some(Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false }) => return false,
-            Some(Comparison::Different(whose)) if before == comparison => return whose.contains(&server.identity.member_id),
+            Some(
+                Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false },
+            ) => return false,
+            Some(Comparison::Different(whose)) if before == comparison => {
+                return whose.contains(&server.identity.member_id);
+            }
             _ => {}
         }
         before = comparison;
@@ -338,15 +402,28 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
 pub async fn initial_check_passes(server: &Server) -> bool {
     let revision = server.state.store().revision();
     let hash_request = pb::HashQuestion { revision, ..Default::default() };
-    let (own, others) = tokio::join!(local_hash(&server.state, hash_request), peer_hashes(server, hash_request, INITIAL_RPC_TIMEOUT));
+    let (own, others) = tokio::join!(
+        local_hash(&server.state, hash_request),
+        peer_hashes(server, hash_request, INITIAL_RPC_TIMEOUT)
+    );
     let Some(own) = own else { return true };
-    let comparable = || others.iter().filter_map(|(id, response)| Some((*id, response.filter(|response| response.1 == own.1)?.0)));
-    let different: Vec<String> = comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
+    let comparable = || {
+        others.iter().filter_map(|(id, response)| {
+            Some((*id, response.filter(|response| response.1 == own.1)?.0))
+        })
+    };
+    let different: Vec<String> =
+        comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
     let same = comparable().count() - different.len();
     if different.is_empty() {
         tracing::info!(peers = same, revision, "initial corruption checking passed; no corruption");
     } else {
-        tracing::warn!(different = different.join(","), same, revision, "found different hash values from remote peers");
+        tracing::warn!(
+            different = different.join(","),
+            same,
+            revision,
+            "found different hash values from remote peers"
+        );
     }
     different.len() <= same
 }
@@ -359,19 +436,48 @@ mod tests {
     #[test]
     fn the_minority_is_reported_as_different() {
         let of = |own: u32, others: &[(u64, u32, i64)]| {
-            let others: Vec<_> = others.iter().map(|(id, hash, compacted)| (*id, Some((*hash, *compacted)))).collect();
+            let others: Vec<_> = others
+                .iter()
+                .map(|(id, hash, compacted)| (*id, Some((*hash, *compacted))))
+                .collect();
             compare(1, (own, 5), &others)
         };
-        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5)]), Comparison::Equal { members: 3, waiting: false });
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 7, 5)]),
+            Comparison::Equal { members: 3, waiting: false }
+        );
         assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5)]), Comparison::Different(vec![3]));
-        assert_eq!(of(8, &[(2, 7, 5), (3, 7, 5)]), Comparison::Different(vec![1]), "the leader itself");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 4)]), Comparison::Equal { members: 2, waiting: true }, "a different compact revision is not comparable");
+        assert_eq!(
+            of(8, &[(2, 7, 5), (3, 7, 5)]),
+            Comparison::Different(vec![1]),
+            "the leader itself"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 8, 4)]),
+            Comparison::Equal { members: 2, waiting: true },
+            "a different compact revision is not comparable"
+        );
         assert_eq!(of(7, &[(2, 8, 5)]), Comparison::Undecided { waiting: false });
         assert_eq!(of(7, &[(2, 8, 5), (3, 9, 5)]), Comparison::Undecided { waiting: false });
-        assert_eq!(of(7, &[(2, 8, 5), (3, 7, 4)]), Comparison::Undecided { waiting: true }, "the third is about to compact");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]), Comparison::Undecided { waiting: true }, "two of five");
-        assert_eq!(of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]), Comparison::Different(vec![4, 5]));
-        assert_eq!(compare(1, (7, 5), &[(2, None), (3, None)]), Comparison::Equal { members: 1, waiting: true }, "no peer to compare with");
+        assert_eq!(
+            of(7, &[(2, 8, 5), (3, 7, 4)]),
+            Comparison::Undecided { waiting: true },
+            "the third is about to compact"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]),
+            Comparison::Undecided { waiting: true },
+            "two of five"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]),
+            Comparison::Different(vec![4, 5])
+        );
+        assert_eq!(
+            compare(1, (7, 5), &[(2, None), (3, None)]),
+            Comparison::Equal { members: 1, waiting: true },
+            "no peer to compare with"
+        );
     }
 
     struct NullSink;
@@ -384,7 +490,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn only_equal_hash_formats_are_compared() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink)).expect("a store");
+        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink))
+            .expect("a store");
         for (form, known) in [(0, false), (HASH_FORMAT, true), (HASH_FORMAT + 1, false)] {
             let hash_request = pb::HashQuestion { revision: 1, form, ..Default::default() };
             assert_eq!(serve_hash(&opened.state, hash_request).await.known, known, "form {form}");

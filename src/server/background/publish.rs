@@ -40,13 +40,17 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
     };
     loop {
         let principal = Principal::member();
-        let proposal = server.propose.submit_idempotent(proposal::Command::PublishMember(record.clone()), &principal);
+        let proposal = server
+            .propose
+            .submit_idempotent(proposal::Command::PublishMember(record.clone()), &principal);
         match cancel.run_until_cancelled(proposal).await {
             Some(Ok(_)) => return Ok(()),
             Some(Err(Error::Rejected(Rejection::OtherDataDir))) => return Err(PublishError::Wiped),
             Some(Err(Error::Rejected(rejection))) => return Err(PublishError::Refused(rejection)),
             None | Some(Err(Error::Stopped)) => return Err(PublishError::Stopped),
-            Some(Err(error)) => tracing::warn!(%error, "failed to publish local member to cluster through raft"),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "failed to publish local member to cluster through raft")
+            }
         }
         if cancel.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await.is_none() {
             return Err(PublishError::Stopped);
@@ -68,11 +72,21 @@ pub async fn publish_initial_names(server: &Server, initial_members: &[InitialMe
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        let nameless = |initial: &&InitialMember| members.iter().any(|member| member.id == initial.id && member.name.is_empty());
+        let nameless = |initial: &&InitialMember| {
+            members.iter().any(|member| member.id == initial.id && member.name.is_empty())
+        };
         let Some(initial) = initial_members.iter().find(nameless) else { return };
         // This record has no data directory id, so it is rejected if the member publishes first.
-        let record = command::PublishMember { id: initial.id, name: initial.name.clone(), ..command::PublishMember::default() };
-        if let Err(error) = server.propose.submit(proposal::Command::PublishMember(record), &Principal::member()).await {
+        let record = command::PublishMember {
+            id: initial.id,
+            name: initial.name.clone(),
+            ..command::PublishMember::default()
+        };
+        if let Err(error) = server
+            .propose
+            .submit(proposal::Command::PublishMember(record), &Principal::member())
+            .await
+        {
             tracing::debug!(%error, "failed to publish an initial member's name");
             tokio::time::sleep(NAME_GRACE_PERIOD).await;
         }

@@ -52,7 +52,11 @@ impl RevisionTimes {
     /// Age and revision of each sample, oldest first.
     pub fn ages(&self) -> Vec<(Duration, i64)> {
         let now = Instant::now();
-        self.0.lock().iter().map(|(at, revision)| (now.saturating_duration_since(*at), *revision)).collect()
+        self.0
+            .lock()
+            .iter()
+            .map(|(at, revision)| (now.saturating_duration_since(*at), *revision))
+            .collect()
     }
 }
 
@@ -74,7 +78,8 @@ fn the_duration_of_recent_writes_is_bounded_by_the_sample_interval() {
     let (times, now) = (RevisionTimes::default(), Instant::now());
     let secs = Duration::from_secs;
     assert_eq!(times.since(secs(5)), None);
-    let near = |found: Option<(i64, Duration)>| found.map(|(revision, took)| (revision, took.as_secs()));
+    let near =
+        |found: Option<(i64, Duration)>| found.map(|(revision, took)| (revision, took.as_secs()));
     for (ago, revision) in [(100, 7), (40, 8), (7, 9), (2, 10)] {
         times.add(now.checked_sub(secs(ago)).expect("uptime is long enough"), revision);
     }
@@ -93,5 +98,8 @@ fn samples_are_bounded_and_keep_the_first() {
     assert!(samples.len() <= MAX_SAMPLES && samples.is_sorted());
     assert_eq!((samples[0].1, samples[samples.len() - 1].1), (0, i64::from(count) - 1));
     let newest = &samples[samples.len() - MAX_SAMPLES / 4..];
-    assert!(newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1), "the newest samples are not thinned");
+    assert!(
+        newest.windows(2).all(|pair| pair[1].1 == pair[0].1 + 1),
+        "the newest samples are not thinned"
+    );
 }

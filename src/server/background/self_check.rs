@@ -25,7 +25,11 @@ pub struct ScrubPace {
 
 impl Default for ScrubPace {
     fn default() -> Self {
-        Self { sleep_factor: 1000, max_sleep: Duration::from_secs(2), min_pass_interval: Duration::from_secs(60) }
+        Self {
+            sleep_factor: 1000,
+            max_sleep: Duration::from_secs(2),
+            min_pass_interval: Duration::from_secs(60),
+        }
     }
 }
 
@@ -34,7 +38,9 @@ pub async fn run(engine: Engine, state: Arc<State>, pace: ScrubPace, stop: Cance
     let failure = engine.failure();
     let mut check = CheckProgress::default();
     let (mut delay, mut next_pass) = (pace.max_sleep, Instant::now() + pace.min_pass_interval);
-    while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() && failure.borrow().is_none() {
+    while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some()
+        && failure.borrow().is_none()
+    {
         // Fetch the store for each step, because a snapshot install replaces it.
         let store = state.store();
         let step = tokio::task::spawn_blocking(move || {

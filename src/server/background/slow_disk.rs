@@ -32,8 +32,16 @@ pub async fn watch(server: &Server) {
             && let Some(to) = server.members.leader_transfer().healthy_successor()
         {
             cooldown_until = Instant::now() + TRANSFER_COOLDOWN;
-            tracing::warn!(to = format!("{to:x}"), "slow fsync: this leader's disk is sick; transferring leadership");
-            if let Err(error) = server.members.leader_transfer().to(to, election_timeout, server.consensus.timeouts().stall).await {
+            tracing::warn!(
+                to = format!("{to:x}"),
+                "slow fsync: this leader's disk is sick; transferring leadership"
+            );
+            if let Err(error) = server
+                .members
+                .leader_transfer()
+                .to(to, election_timeout, server.consensus.timeouts().stall)
+                .await
+            {
                 tracing::warn!(%error, "leader transfer failed");
             }
         }

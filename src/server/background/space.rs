@@ -44,7 +44,8 @@ const SPARE_BYTES: u64 = 32 << 20;
 /// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
 /// because other processes can also fill the disk.
 pub async fn watch(server: &Server) {
-    let (mut free_at_warning, mut fullness, mut dependency) = (u64::MAX, 0, QuorumDependency::default());
+    let (mut free_at_warning, mut fullness, mut dependency) =
+        (u64::MAX, 0, QuorumDependency::default());
     loop {
         let engine = server.engine.clone();
         // The disk may hang.
@@ -60,7 +61,9 @@ pub async fn watch(server: &Server) {
             fullness = warn_of_quota(server, limit, fullness);
         }
         server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
-        if server.quota.is_disk_full(server) || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace)) {
+        if server.quota.is_disk_full(server)
+            || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace))
+        {
             quota::raise(server).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -80,10 +83,20 @@ impl QuorumDependency {
     /// or have long been unreachable.
     fn must_stop_writes(&mut self, server: &Server) -> bool {
         let (me, presence) = (server.identity.member_id, server.members.presence());
-        let voters: Vec<u64> = server.state.members().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let voters: Vec<u64> = server
+            .state
+            .members()
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|member| member.id)
+            .collect();
         let others = || voters.iter().filter(|id| **id != me).map(|id| presence.seen(*id));
-        let (low, gone) = (others().flatten().filter(|seen| seen.disk_is_low).count(), others().filter(Option::is_none).count());
-        let needs = |missing: usize| voters.contains(&me) && voters.len() - 1 - missing <= voters.len() / 2;
+        let (low, gone) = (
+            others().flatten().filter(|seen| seen.disk_is_low).count(),
+            others().filter(Option::is_none).count(),
+        );
+        let needs =
+            |missing: usize| voters.contains(&me) && voters.len() - 1 - missing <= voters.len() / 2;
         if !needs(low + gone) {
             self.since = None;
             return false;
@@ -106,7 +119,8 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
         free = space.free,
         total = space.total,
         alarm,
-        "low disk space: {} of {} free; writes are rejected below {}. Delete other files on the disk of {}, or run {}",
+        "low disk space: {} of {} free; writes are rejected below {}. Delete other files on the \
+         disk of {}, or run {}",
         format_mib(space.free),
         format_mib(space.total),
         format_mib(alarm),
@@ -127,7 +141,8 @@ fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
         tracing::warn!(
             current_size_bytes = size,
             quota_size_bytes = limit,
-            "database is approaching its quota: {} of {} used (--quota-backend-bytes). Before writes are rejected, run {}, or raise the quota on all members",
+            "database is approaching its quota: {} of {} used (--quota-backend-bytes). Before \
+             writes are rejected, run {}, or raise the quota on all members",
             format_mib(size),
             format_mib(limit),
             quota::compaction_commands(server),
@@ -146,8 +161,14 @@ pub async fn reclaim(server: &Server) {
         let before = server.engine.usage();
         let was_written = log_bytes() - std::mem::replace(&mut written, log_bytes());
         let is_busy = was_written > BUSY_BYTES && !server.engine.is_low();
-        let is_due = if is_busy { is_severely_fragmented(before) } else { is_fragmented(before, server.engine.is_low()) };
-        if !is_due || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before)) {
+        let is_due = if is_busy {
+            is_severely_fragmented(before)
+        } else {
+            is_fragmented(before, server.engine.is_low())
+        };
+        if !is_due
+            || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before))
+        {
             continue;
         }
         let begun = Instant::now();
@@ -166,17 +187,27 @@ pub async fn reclaim(server: &Server) {
         let gained = before.file_bytes.saturating_sub(after.file_bytes);
         match outcome {
             Ok(()) => {
-                let (before, after, used) = (before.file_bytes, after.file_bytes, after.frame_bytes);
+                let (before, after, used) =
+                    (before.file_bytes, after.file_bytes, after.frame_bytes);
                 tracing::info!(before, after, used, took = ?begun.elapsed(), "background defragmentation finished");
             }
             // On a full disk this would flood the log.
-            Err(error) if last.is_some_and(|last| last.failed) => tracing::debug!(%error, "background defragmentation failed again"),
+            Err(error) if last.is_some_and(|last| last.failed) => {
+                tracing::debug!(%error, "background defragmentation failed again")
+            }
             Err(error) => tracing::warn!(%error, "background defragmentation failed"),
         }
         let ineffective = gained <= before.file_bytes.saturating_sub(before.frame_bytes) / 4;
         // Only concurrent changes can leave a new file severely fragmented.
-        let was_busy = is_busy || (!fails && is_severely_fragmented(after) && !server.engine.is_low());
-        last = Some(ReclaimOutcome { at: Instant::now(), took: begun.elapsed(), failed: fails, ineffective, was_busy });
+        let was_busy =
+            is_busy || (!fails && is_severely_fragmented(after) && !server.engine.is_low());
+        last = Some(ReclaimOutcome {
+            at: Instant::now(),
+            took: begun.elapsed(),
+            failed: fails,
+            ineffective,
+            was_busy,
+        });
     }
 }
 
@@ -198,7 +229,11 @@ impl ReclaimOutcome {
         if self.was_busy && !is_busy {
             return Duration::ZERO;
         }
-        let delay = if is_severely_fragmented(usage) && !self.failed { self.took } else { self.took * COOLDOWN_FACTOR };
+        let delay = if is_severely_fragmented(usage) && !self.failed {
+            self.took
+        } else {
+            self.took * COOLDOWN_FACTOR
+        };
         if self.ineffective { delay.max(INEFFECTIVE_COOLDOWN) } else { delay }
     }
 }
@@ -208,12 +243,16 @@ fn is_severely_fragmented(usage: Usage) -> bool {
 }
 
 fn is_fragmented(usage: Usage, disk_is_low: bool) -> bool {
-    usage.file_bytes > usage.frame_bytes / 2 * 3 + if disk_is_low { SPARE_BYTES / 4 } else { SPARE_BYTES }
+    usage.file_bytes
+        > usage.frame_bytes / 2 * 3 + if disk_is_low { SPARE_BYTES / 4 } else { SPARE_BYTES }
 }
 
 /// Copies the live data into a smaller file. `delay` is called after each step with the step's
 /// duration.
-async fn shrink(engine: &Engine, delay: impl Fn(Duration) + Send + 'static) -> Result<(), StorageError> {
+async fn shrink(
+    engine: &Engine,
+    delay: impl Fn(Duration) + Send + 'static,
+) -> Result<(), StorageError> {
     let engine = engine.clone();
     let moved = blocking(move || engine.relocate(&delay)).await;
     moved.unwrap_or(Err(StorageError::Ended("the defragmentation thread exited")))
@@ -228,7 +267,10 @@ async fn purge_log(server: &Server) {
     }
     for _ in 0..PURGE_ATTEMPTS {
         let (engine, consensus) = (&server.engine, &server.consensus);
-        if engine.missing_space_for_copy() == 0 || consensus.make_snapshot().await.is_err() || consensus.purge_log().await.is_err() {
+        if engine.missing_space_for_copy() == 0
+            || consensus.make_snapshot().await.is_err()
+            || consensus.purge_log().await.is_err()
+        {
             return;
         }
         tokio::time::sleep(PURGE_RETRY_DELAY).await;
@@ -238,7 +280,11 @@ async fn purge_log(server: &Server) {
 /// Gives the log purger time to drop log beyond the retention size, so that it is not copied.
 async fn trim_log(server: &Server) {
     let (consensus, catchup) = (&server.consensus, server.config.snapshot_catchup_entries);
-    let is_needed = consensus.is_any_member_behind(&server.state, server.members.presence(), consensus.applied_index().saturating_sub(catchup));
+    let is_needed = consensus.is_any_member_behind(
+        &server.state,
+        server.members.presence(),
+        consensus.applied_index().saturating_sub(catchup),
+    );
     if is_needed || consensus.make_snapshot().await.is_err() {
         return;
     }
@@ -261,7 +307,12 @@ pub async fn defragment(server: &Server) -> Result<(), Error> {
     // `etcdctl` times out after 5 s, so do not throttle; requests briefly compete for the disk.
     shrink(&server.engine, |_| ()).await?;
     let after = server.engine.usage();
-    tracing::info!(before = before.file_bytes, after = after.file_bytes, used = after.frame_bytes, "defragmented");
+    tracing::info!(
+        before = before.file_bytes,
+        after = after.file_bytes,
+        used = after.frame_bytes,
+        "defragmented"
+    );
     Ok(())
 }
 
@@ -278,7 +329,13 @@ mod tests {
     const SEVERELY_FRAGMENTED: Usage = Usage { frame_bytes: 100 << 20, file_bytes: 700 << 20 };
 
     fn calm() -> ReclaimOutcome {
-        ReclaimOutcome { at: Instant::now(), took: TOOK, failed: false, ineffective: false, was_busy: false }
+        ReclaimOutcome {
+            at: Instant::now(),
+            took: TOOK,
+            failed: false,
+            ineffective: false,
+            was_busy: false,
+        }
     }
 
     #[test]
@@ -286,14 +343,23 @@ mod tests {
         assert_eq!(calm().delay(false, FRAGMENTED), TOOK * COOLDOWN_FACTOR);
         for is_busy in [false, true] {
             assert_eq!(calm().delay(is_busy, SEVERELY_FRAGMENTED), TOOK);
-            assert_eq!(ReclaimOutcome { ineffective: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED), INEFFECTIVE_COOLDOWN);
-            assert_eq!(ReclaimOutcome { failed: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED), TOOK * COOLDOWN_FACTOR);
+            assert_eq!(
+                ReclaimOutcome { ineffective: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED),
+                INEFFECTIVE_COOLDOWN
+            );
+            assert_eq!(
+                ReclaimOutcome { failed: true, ..calm() }.delay(is_busy, SEVERELY_FRAGMENTED),
+                TOOK * COOLDOWN_FACTOR
+            );
         }
     }
 
     #[test]
     fn a_run_spoiled_by_writes_is_repeated_once_they_stop() {
         let spoiled = ReclaimOutcome { ineffective: true, was_busy: true, ..calm() };
-        assert_eq!((spoiled.delay(true, SEVERELY_FRAGMENTED), spoiled.delay(false, FRAGMENTED)), (INEFFECTIVE_COOLDOWN, Duration::ZERO));
+        assert_eq!(
+            (spoiled.delay(true, SEVERELY_FRAGMENTED), spoiled.delay(false, FRAGMENTED)),
+            (INEFFECTIVE_COOLDOWN, Duration::ZERO)
+        );
     }
 }

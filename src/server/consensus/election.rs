@@ -36,16 +36,25 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         // Let a member with a longer log campaign first.
         let was_behind = contact.is_behind.load(Relaxed);
         let lag = if was_behind { timeouts.round_trip } else { Duration::ZERO };
-        let mut has_voted = tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed()).await.is_ok();
+        let mut has_voted =
+            tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed())
+                .await
+                .is_ok();
         // openraft responds only once a vote it is saving is durable.
-        has_voted = has_voted || consensus.read_state(|state| state.vote_ref().leader_id.term).await.is_some_and(|term| term != seen.term);
+        has_voted = has_voted
+            || consensus
+                .read_state(|state| state.vote_ref().leader_id.term)
+                .await
+                .is_some_and(|term| term != seen.term);
         head_start = Duration::ZERO;
         if has_voted {
             (since, may_defer) = (Instant::now(), true);
         } else if let Some(heard) = contact.leader.at().filter(|heard| *heard > since) {
             contact.is_behind.store(false, Relaxed);
             (since, may_defer) = (heard, true);
-        } else if let Some(granted) = contact.candidate.at().filter(|granted| may_defer && *granted > since) {
+        } else if let Some(granted) =
+            contact.candidate.at().filter(|granted| may_defer && *granted > since)
+        {
             (since, may_defer) = (granted, false);
         } else if contact.is_behind.load(Relaxed) == was_behind {
             consensus.campaign(consensus.pre_vote).await;
@@ -60,10 +69,21 @@ impl Consensus {
     /// ignores this on a leader or learner.
     pub(super) async fn campaign(&self, pre_vote: bool) {
         // Errors mean that openraft has stopped, which `track_metrics` reports.
-        if let Some(vote) = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for != self.member_id) {
+        if let Some(vote) = self
+            .vote
+            .get()
+            .filter(|vote| vote.committed && vote.leader_id.voted_for != self.member_id)
+        {
             // openraft sends no pre-votes until its own long leader lease has expired. This request
             // ends the lease, and makes only the named member a candidate.
-            let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await;
+            let _ = self
+                .raft
+                .handle_transfer_leader(TransferLeaderRequest::new(
+                    vote,
+                    vote.leader_id.voted_for,
+                    None,
+                ))
+                .await;
         }
         self.links.contact.has_yielded.store(false, Relaxed);
         self.links.contact.is_behind.store(false, Relaxed);
@@ -74,8 +94,10 @@ impl Consensus {
     /// false once openraft has stopped.
     async fn elect_if_alone(&self) -> bool {
         let me = self.member_id;
-        let is_due =
-            self.read_state(move |state| state.server_state == ServerState::Follower && state.membership_state.effective().voter_ids().eq([me]));
+        let is_due = self.read_state(move |state| {
+            state.server_state == ServerState::Follower
+                && state.membership_state.effective().voter_ids().eq([me])
+        });
         match is_due.await {
             Some(true) => self.raft.trigger().elect(false).await.is_ok(),
             is_due => is_due.is_some(),

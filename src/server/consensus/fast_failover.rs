@@ -18,13 +18,19 @@ use std::time::{Duration, Instant};
 
 /// Delay before each pre-vote attempt in a member's turn. Members that still trust the leader
 /// reject the pre-vote, so later attempts give them time to detect the failure.
-const PRE_VOTE_DELAYS: [Duration; 3] = [Duration::from_millis(15), Duration::from_millis(30), Duration::from_millis(45)];
+const PRE_VOTE_DELAYS: [Duration; 3] =
+    [Duration::from_millis(15), Duration::from_millis(30), Duration::from_millis(45)];
 /// Length of one member's turn. Winning an election takes three fdatasyncs.
 const CAMPAIGN_TURN: Duration = Duration::from_millis(200);
 
 /// Delay before each probe of the leader. An exiting process closes its sockets one by one, so its
 /// port may briefly outlive a stream.
-const PROBE_DELAYS: [Duration; 4] = [Duration::ZERO, Duration::from_millis(3), Duration::from_millis(10), Duration::from_millis(30)];
+const PROBE_DELAYS: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_millis(3),
+    Duration::from_millis(10),
+    Duration::from_millis(30),
+];
 
 /// Monitors the peers' append streams and pings until the member stops.
 pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
@@ -45,7 +51,8 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
             }
             fail_over(&consensus, &presence).await;
             let is_unclear = presence.gone(consensus.believed_leader()).is_some();
-            let until = unclear_until.unwrap_or_else(|| Instant::now() + consensus.timeouts().election);
+            let until =
+                unclear_until.unwrap_or_else(|| Instant::now() + consensus.timeouts().election);
             // After that the election timer applies, as when connections are not refused.
             unclear_until = (is_unclear && (Instant::now() < until)).then_some(until);
         }
@@ -56,7 +63,8 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
 /// Replaces the leader if it is dead.
 async fn fail_over(consensus: &Consensus, presence: &Liveness) {
     let dead = consensus.believed_leader();
-    if dead == 0 || dead == consensus.member_id() || !confirm_dead(consensus, presence, dead).await {
+    if dead == 0 || dead == consensus.member_id() || !confirm_dead(consensus, presence, dead).await
+    {
         return;
     }
     let mut term = voted_term(consensus);
@@ -66,7 +74,10 @@ async fn fail_over(consensus: &Consensus, presence: &Liveness) {
         return;
     }
     let Some(turn) = voters.iter().position(|id| *id == consensus.member_id()) else { return };
-    tracing::warn!(leader = format!("{dead:x}"), "leader is down (peer port closed); starting an election immediately");
+    tracing::warn!(
+        leader = format!("{dead:x}"),
+        "leader is down (peer port closed); starting an election immediately"
+    );
     let mut leader = consensus.watch_leader();
     let replaced = async {
         let _ = leader.wait_for(|now| *now != dead && *now != 0).await;
@@ -76,10 +87,15 @@ async fn fail_over(consensus: &Consensus, presence: &Liveness) {
         tokio::time::sleep(CAMPAIGN_TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
         while take_turn(consensus, presence, dead, term).await {
             // openraft responds only once this member's vote is durable, however slow the disk.
-            let Some(voted) = consensus.read_state(|state| state.vote_ref().leader_id.term).await else { return };
+            let Some(voted) = consensus.read_state(|state| state.vote_ref().leader_id.term).await
+            else {
+                return;
+            };
             tokio::time::sleep(CAMPAIGN_TURN * count).await;
             // This term's candidate has had its chance. After a split vote the turns must continue.
-            if voted_term(consensus) == voted && !consensus.links().contact.leader.is_within(CAMPAIGN_TURN) {
+            if voted_term(consensus) == voted
+                && !consensus.links().contact.leader.is_within(CAMPAIGN_TURN)
+            {
                 term = voted;
             }
         }
@@ -100,7 +116,9 @@ async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: 
             return false;
         }
         // After granting a vote or pre-vote, give that candidate time to win.
-        if voted_term(consensus) == term && !consensus.links().contact.candidate.is_within(CAMPAIGN_TURN) {
+        if voted_term(consensus) == term
+            && !consensus.links().contact.candidate.is_within(CAMPAIGN_TURN)
+        {
             consensus.campaign(true).await;
         }
     }
@@ -135,7 +153,11 @@ enum ProbeResult {
 async fn probe(consensus: &Consensus, presence: &Liveness, id: u64) -> ProbeResult {
     match tokio::time::timeout(CAMPAIGN_TURN / 2, presence.responds(id)).await {
         Ok(true) => ProbeResult::Alive,
-        Ok(false) if port_is_closed(&consensus.links().table.to_dial(id), CAMPAIGN_TURN / 2).await => ProbeResult::Dead,
+        Ok(false)
+            if port_is_closed(&consensus.links().table.to_dial(id), CAMPAIGN_TURN / 2).await =>
+        {
+            ProbeResult::Dead
+        }
         _ => ProbeResult::Unclear,
     }
 }
@@ -149,7 +171,8 @@ impl Consensus {
     /// Drops leader stickiness for `leader`, so that this member may vote for others. Returns false
     /// if there is already a new leader.
     fn release(&self, leader: u64) -> bool {
-        let vote = self.vote().get().filter(|vote| vote.committed && vote.leader_id.voted_for == leader);
+        let vote =
+            self.vote().get().filter(|vote| vote.committed && vote.leader_id.voted_for == leader);
         vote.inspect(|vote| self.released_term.store(vote.leader_id.term, Relaxed)).is_some()
     }
 }

@@ -33,8 +33,11 @@ pub async fn run(consensus: Arc<Consensus>) {
                 return;
             }
             let heartbeat = consensus.holds_quorum() && !consensus.is_stuck();
-            let peers = consensus.links().table.ids().into_iter().filter(|id| *id != consensus.member_id());
-            let due = peers.filter(|id| !consensus.links().metrics(*id).heartbeat_sent.is_within(interval * 3 / 2));
+            let peers =
+                consensus.links().table.ids().into_iter().filter(|id| *id != consensus.member_id());
+            let due = peers.filter(|id| {
+                !consensus.links().metrics(*id).heartbeat_sent.is_within(interval * 3 / 2)
+            });
             probes.extend(due.map(|id| probe(&consensus, id, term, heartbeat)));
         }
         let mut next_round = std::pin::pin!(tokio::time::sleep(interval));
@@ -57,7 +60,11 @@ async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
     let Some(_slot) = metrics.confirmation_slot() else { return };
     let request = pb::ConfirmRequest { term, leader, heartbeat };
     let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
-    if links.call(id, TrafficClass::Heartbeat, Some(links.timeouts.round_trip), request, send).await.is_ok_and(|response| response.granted) {
+    if links
+        .call(id, TrafficClass::Heartbeat, Some(links.timeouts.round_trip), request, send)
+        .await
+        .is_ok_and(|response| response.granted)
+    {
         metrics.followed.touch();
     }
 }
@@ -74,7 +81,8 @@ fn warn_if_late(consensus: &Consensus, elapsed: Duration) {
             heartbeat_interval = ?interval,
             expected_duration = ?expected,
             exceeded_duration = ?exceeded,
-            "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+            "leader failed to send out heartbeat on time; took too long, leader is overloaded \
+             likely from slow disk"
         );
     }
 }
@@ -83,8 +91,12 @@ impl Consensus {
     /// The term this process has won, unless it knows a later one or has transferred leadership.
     /// Available one sync before openraft reports it.
     fn won_term(&self) -> Option<u64> {
-        let vote = self.vote.get().filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
-        Some(vote.leader_id.term).filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
+        let vote = self
+            .vote
+            .get()
+            .filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
+        Some(vote.leader_id.term)
+            .filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
     }
 
     /// Whether a quorum has acknowledged this leader within `period`.
@@ -92,7 +104,9 @@ impl Consensus {
         let (mut voters, mut following) = (0, 0);
         for id in self.raft.voter_ids() {
             voters += 1;
-            following += usize::from(id == self.member_id || self.links.metrics(id).followed.is_within(period));
+            following += usize::from(
+                id == self.member_id || self.links.metrics(id).followed.is_within(period),
+            );
         }
         following > voters / 2
     }
@@ -115,8 +129,12 @@ impl Consensus {
     /// section 4.2.3 of Ongaro's dissertation). This keeps a member that rejoins after a partition
     /// from deposing the leader.
     pub fn has_live_leader(&self) -> bool {
-        match self.vote.get().filter(|vote| vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)) {
-            Some(vote) if vote.leader_id.voted_for == self.member_id => self.won_term().is_some() && self.holds_quorum(),
+        match self.vote.get().filter(|vote| {
+            vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)
+        }) {
+            Some(vote) if vote.leader_id.voted_for == self.member_id => {
+                self.won_term().is_some() && self.holds_quorum()
+            }
             Some(_) => self.links.contact.leader.is_within(self.timeouts().election),
             None => false,
         }

@@ -42,7 +42,10 @@ impl LeaderLogger {
             return [None, None];
         }
         let before = std::mem::replace(&mut self.logged, leader);
-        [Some(before).filter(|id| *id != 0).map(LeaderEvent::Lost), Some(leader).filter(|id| *id != 0).map(LeaderEvent::Elected)]
+        [
+            Some(before).filter(|id| *id != 0).map(LeaderEvent::Lost),
+            Some(leader).filter(|id| *id != 0).map(LeaderEvent::Elected),
+        ]
     }
 }
 
@@ -53,8 +56,9 @@ mod tests {
     #[test]
     fn a_loss_is_logged_at_the_second_poll_and_an_election_at_once() {
         let mut logger = LeaderLogger::default();
-        let events: Vec<Vec<LeaderEvent>> =
-            [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4].map(|leader| logger.events(leader).into_iter().flatten().collect()).into();
+        let events: Vec<Vec<LeaderEvent>> = [0, 0, 1, 1, 0, 1, 0, 0, 0, 2, 3, 0, 4]
+            .map(|leader| logger.events(leader).into_iter().flatten().collect())
+            .into();
         let (lost, elected) = (LeaderEvent::Lost, LeaderEvent::Elected);
         assert_eq!(
             events,

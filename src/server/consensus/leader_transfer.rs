@@ -34,7 +34,12 @@ pub struct LeaderTransfer {
 
 impl LeaderTransfer {
     /// Requires a running consensus. `leases` passes the remaining lease TTLs to the successor.
-    pub fn new(consensus: Arc<Consensus>, state: Arc<State>, presence: Arc<Liveness>, leases: Arc<Leases>) -> Self {
+    pub fn new(
+        consensus: Arc<Consensus>,
+        state: Arc<State>,
+        presence: Arc<Liveness>,
+        leases: Arc<Leases>,
+    ) -> Self {
         Self { consensus, state, presence, leases }
     }
 
@@ -43,7 +48,12 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// `target` is not a voter, this member is not the leader, or the transfer timed out.
-    pub async fn to(&self, target: u64, timeout: Duration, election: Duration) -> Result<(), Error> {
+    pub async fn to(
+        &self,
+        target: u64,
+        timeout: Duration,
+        election: Duration,
+    ) -> Result<(), Error> {
         if !self.consensus.voters().contains(&target) {
             return Err(Error::BadLeaderTransferee);
         }
@@ -56,14 +66,20 @@ impl LeaderTransfer {
         }
         let deadline = Instant::now() + timeout;
         while !self.is_ready(target) || !self.presence.responds(target).await {
-            if Instant::now() >= deadline || self.consensus.believed_leader() != self.consensus.member_id() {
+            if Instant::now() >= deadline
+                || self.consensus.believed_leader() != self.consensus.member_id()
+            {
                 return Err(Error::TimeoutLeaderTransfer);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.leases.checkpoint_all().await;
         self.consensus
-            .transfer_leader(target, deadline.saturating_duration_since(Instant::now()) + election, || self.presence.seen(target).is_some())
+            .transfer_leader(
+                target,
+                deadline.saturating_duration_since(Instant::now()) + election,
+                || self.presence.seen(target).is_some(),
+            )
             .await
     }
 
@@ -103,17 +119,38 @@ impl LeaderTransfer {
     /// Returns those that respond, and the number that timed out but may be alive.
     async fn ping_voters(&self) -> (Vec<u64>, usize) {
         let me = self.consensus.member_id();
-        let seen = self.consensus.voters().into_iter().filter(|id| *id != me).filter_map(|id| Some((id, self.presence.seen(id)?)));
-        let pings =
-            seen.map(|(id, seen)| async move { (id, tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.presence.responds(id)).await) });
+        let seen = self
+            .consensus
+            .voters()
+            .into_iter()
+            .filter(|id| *id != me)
+            .filter_map(|id| Some((id, self.presence.seen(id)?)));
+        let pings = seen.map(|(id, seen)| async move {
+            (
+                id,
+                tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.presence.responds(id))
+                    .await,
+            )
+        });
         let results = futures::future::join_all(pings).await;
         let slow = results.iter().filter(|(_, result)| result.is_err()).count();
-        (results.into_iter().filter(|(_, result)| matches!(result, Ok(true))).map(|(id, _)| id).collect(), slow)
+        (
+            results
+                .into_iter()
+                .filter(|(_, result)| matches!(result, Ok(true)))
+                .map(|(id, _)| id)
+                .collect(),
+            slow,
+        )
     }
 
     fn other_leader(&self) -> Result<u64, Error> {
         let leader = self.consensus.believed_leader();
-        if leader != 0 && leader != self.consensus.member_id() { Ok(leader) } else { Err(Error::NotLeader) }
+        if leader != 0 && leader != self.consensus.member_id() {
+            Ok(leader)
+        } else {
+            Err(Error::NotLeader)
+        }
     }
 
     /// Returns the other voters that are ready, best first: by disk health, then replication lag,
@@ -121,7 +158,8 @@ impl LeaderTransfer {
     pub fn successors(&self) -> Vec<u64> {
         let me = self.consensus.member_id();
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
-        let voters = self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
+        let voters =
+            self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
                 let (seen, behind) = (self.presence.seen(record.id)?, lag(&progress, record.id)?);
@@ -160,7 +198,12 @@ impl Consensus {
     ///
     /// # Errors
     /// The `timeout` expired. This member rejects writes until a leader is elected.
-    async fn transfer_leader(&self, target: u64, timeout: Duration, is_alive: impl Fn() -> bool) -> Result<(), Error> {
+    async fn transfer_leader(
+        &self,
+        target: u64,
+        timeout: Duration,
+        is_alive: impl Fn() -> bool,
+    ) -> Result<(), Error> {
         let mut leader = self.watch_leader();
         let deadline = Instant::now() + timeout;
         let (first, term) = self.believed_leadership();
@@ -174,15 +217,22 @@ impl Consensus {
                     if !is_alive() {
                         self.released_term.store(term, Relaxed);
                     }
-                    self.raft().trigger().transfer_leader(target).await.map_err(|_| Error::Stopped)?;
+                    self.raft()
+                        .trigger()
+                        .transfer_leader(target)
+                        .await
+                        .map_err(|_| Error::Stopped)?;
                 }
                 // This member was re-elected meanwhile. Another attempt would give up the term it
                 // just won.
-                (leader, _) if leader == self.member_id => return Err(Error::TimeoutLeaderTransfer),
+                (leader, _) if leader == self.member_id => {
+                    return Err(Error::TimeoutLeaderTransfer);
+                }
                 // An election is in progress.
                 _ => {}
             }
-            let retry_at = deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL.min(self.timeouts().election / 4));
+            let retry_at = deadline
+                .min(Instant::now() + TRANSFER_RETRY_INTERVAL.min(self.timeouts().election / 4));
             let other = leader.wait_for(|leader| *leader != self.member_id && *leader != 0);
             match tokio::time::timeout_at(retry_at, other).await {
                 Ok(Ok(now)) if *now == target => return Ok(()),
@@ -211,9 +261,17 @@ mod tests {
         for begin in [0, 1 << 32] {
             let matched = BTreeMap::from([(1, begin + 500), (2, begin + 499), (3, begin + 1)]);
             let young = Progress { last: begin + 500, matched: matched.clone() };
-            assert_eq!([1, 2, 3, 4].map(|id| lag(&young, id)), [Some(0), Some(1), Some(499), None], "{begin}");
+            assert_eq!(
+                [1, 2, 3, 4].map(|id| lag(&young, id)),
+                [Some(0), Some(1), Some(499), None],
+                "{begin}"
+            );
             let old = Progress { last: begin + 1500, matched };
-            assert_eq!([1, 2, 3, 4].map(|id| lag(&old, id)), [Some(1000), None, None, None], "{begin}");
+            assert_eq!(
+                [1, 2, 3, 4].map(|id| lag(&old, id)),
+                [Some(1000), None, None, None],
+                "{begin}"
+            );
         }
     }
 }

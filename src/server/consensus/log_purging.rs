@@ -82,10 +82,16 @@ impl LogPurger {
             // The leader may have sent a snapshot.
             last = last.max(self.consensus.snapshot_index());
             let entries = applied.saturating_sub(last);
-            if self.engine.is_low() && entries > 0 && self.engine.log_bytes() >= LOW_DISK_LOG_BYTES && !self.can_wait() {
+            if self.engine.is_low()
+                && entries > 0
+                && self.engine.log_bytes() >= LOW_DISK_LOG_BYTES
+                && !self.can_wait()
+            {
                 // Members that need this log get a snapshot instead. The snapshot is asynchronous,
                 // so the purge takes effect on the second iteration.
-                if self.consensus.make_snapshot().await.is_err() || self.consensus.purge_log().await.is_err() {
+                if self.consensus.make_snapshot().await.is_err()
+                    || self.consensus.purge_log().await.is_err()
+                {
                     return;
                 }
                 last = self.consensus.snapshot_index();
@@ -96,7 +102,8 @@ impl LogPurger {
             }
             let now = self.engine.usage().frame_bytes;
             bytes = bytes.min(now);
-            let due = entries >= self.count.max(1) || (entries > 0 && now - bytes >= SNAPSHOT_LOG_BYTES);
+            let due =
+                entries >= self.count.max(1) || (entries > 0 && now - bytes >= SNAPSHOT_LOG_BYTES);
             if !due || (self.is_needed(applied) && self.may_keep_log()) {
                 continue;
             }
@@ -124,7 +131,11 @@ impl LogPurger {
 
     /// Whether a reachable member lacks entries that a snapshot would purge.
     fn is_needed(&self, applied: u64) -> bool {
-        self.consensus.is_any_member_behind(&self.state, &self.presence, applied.saturating_sub(self.catchup))
+        self.consensus.is_any_member_behind(
+            &self.state,
+            &self.presence,
+            applied.saturating_sub(self.catchup),
+        )
     }
 
     fn may_keep_log(&self) -> bool {
@@ -142,7 +153,12 @@ impl Consensus {
             return true;
         }
         let Some(progress) = self.progress() else { return false };
-        let others = state.members().into_iter().filter(|member| member.id != self.member_id() && presence.seen(member.id).is_some());
-        others.into_iter().any(|member| progress.matched.get(&member.id).copied().unwrap_or(0) < index)
+        let others = state
+            .members()
+            .into_iter()
+            .filter(|member| member.id != self.member_id() && presence.seen(member.id).is_some());
+        others
+            .into_iter()
+            .any(|member| progress.matched.get(&member.id).copied().unwrap_or(0) < index)
     }
 }

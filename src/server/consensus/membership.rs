@@ -11,7 +11,9 @@ use openraft::raft::{ChangeMembershipRequest, ClientWriteResponse};
 use openraft::{ChangeMembers, Precondition};
 use rusd_network::Liveness;
 use rusd_storage::command::EncodedProposal;
-use rusd_storage::raft::types::{Command, CommittedLeaderId, Membership, Node, Payload, TypeConfig, log_id, position};
+use rusd_storage::raft::types::{
+    Command, CommittedLeaderId, Membership, Node, Payload, TypeConfig, log_id, position,
+};
 use rusd_storage::types::LogPosition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,7 +90,11 @@ impl Consensus {
             EffectiveMembership {
                 at: effective.log_id().as_ref().map(position),
                 voters: effective.voter_ids().collect(),
-                peer_urls: effective.membership().nodes().map(|(id, node)| (*id, node.peer_urls.clone())).collect(),
+                peer_urls: effective
+                    .membership()
+                    .nodes()
+                    .map(|(id, node)| (*id, node.peer_urls.clone()))
+                    .collect(),
             }
         })
         .await
@@ -114,16 +120,25 @@ impl Consensus {
         let payload = Payload { command: Some(Command::from(command)), membership: None };
         let result = match next {
             MembershipChange::Members(next) => {
-                let nodes: BTreeMap<u64, Node> = next.peer_urls.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
-                let membership = Membership::new(vec![next.voters], nodes).expect("every voter is an existing node");
+                let nodes: BTreeMap<u64, Node> = next
+                    .peer_urls
+                    .into_iter()
+                    .map(|(id, peer_urls)| (id, Node { peer_urls }))
+                    .collect();
+                let membership = Membership::new(vec![next.voters], nodes)
+                    .expect("every voter is an existing node");
                 self.raft().append_membership(membership, payload, conditions).await
             }
             MembershipChange::Moved(id, peer_urls) => {
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, Node { peer_urls })]));
-                let request = ChangeMembershipRequest::new(moved, true).with_preconditions(conditions);
+                let request =
+                    ChangeMembershipRequest::new(moved, true).with_preconditions(conditions);
                 // The voters do not change, so there is no joint step, only the uniform entry.
                 let request = request.with_payload(Payload::default(), payload);
-                self.raft().change_membership_with_payload(request).await.map(|outcome| outcome.uniform)
+                self.raft()
+                    .change_membership_with_payload(request)
+                    .await
+                    .map(|outcome| outcome.uniform)
             }
         };
         result.map(|ClientWriteResponse { log_id, .. }| position(&log_id)).map_err(failure)
@@ -136,7 +151,10 @@ impl Consensus {
         let data = data.borrow_watched();
         let last = data.last_log.as_ref().map_or(0, |id| id.index + 1);
         let replication = data.replication.as_ref()?;
-        let matched = replication.iter().filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index + 1))).collect();
+        let matched = replication
+            .iter()
+            .filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index + 1)))
+            .collect();
         Some(Progress { last, matched })
     }
 
@@ -145,10 +163,16 @@ impl Consensus {
     pub fn unresponsive_voters(&self) -> Vec<u64> {
         let election = self.timeouts().election;
         // A new leader has not heard from the others yet.
-        if self.leader_since().elapsed() < election || self.believed_leader() != self.member_id() || self.is_leader() {
+        if self.leader_since().elapsed() < election
+            || self.believed_leader() != self.member_id()
+            || self.is_leader()
+        {
             return Vec::new();
         }
-        self.voters().into_iter().filter(|id| !self.links().metrics(*id).followed.is_within(election)).collect()
+        self.voters()
+            .into_iter()
+            .filter(|id| !self.links().metrics(*id).followed.is_within(election))
+            .collect()
     }
 
     /// Makes the state durable and purges log that no member should need.
@@ -164,7 +188,9 @@ impl Consensus {
     pub async fn purge_log(&self) -> Result<(), AppendFailure> {
         // The snapshot index is 1-based, as in etcd.
         match self.snapshot_index().checked_sub(1) {
-            Some(upto) => self.raft().trigger().purge_log(upto).await.map_err(|_| AppendFailure::Stopped),
+            Some(upto) => {
+                self.raft().trigger().purge_log(upto).await.map_err(|_| AppendFailure::Stopped)
+            }
             None => Ok(()),
         }
     }
@@ -186,9 +212,9 @@ fn failure(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Append
         ClientWriteError::ForwardToLeader(_) => AppendFailure::NotLeader,
         ClientWriteError::LogEntryDiscarded(_) => AppendFailure::Unknown,
         ClientWriteError::PreconditionFailed(_) => AppendFailure::Busy,
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)) => {
-            AppendFailure::Busy
-        }
+        ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        ) => AppendFailure::Busy,
         ClientWriteError::ChangeMembershipError(error) => {
             tracing::error!(%error, "openraft rejected a validated membership change");
             AppendFailure::Busy

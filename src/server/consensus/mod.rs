@@ -27,16 +27,16 @@
 //! The lease clock uses `leases::Leadership`, for which a member is the leader only once it has
 //! applied the first entry of its term.
 
-pub mod fast_failover;
 pub mod election;
-pub mod leader_transfer;
+pub mod fast_failover;
 pub mod heartbeats;
 mod leader_log;
+pub mod leader_transfer;
+mod learner_status;
 pub mod log_purging;
-pub mod quorum_loss;
 pub mod membership;
 pub mod peer_diagnosis;
-mod learner_status;
+pub mod quorum_loss;
 mod start;
 mod view;
 pub mod waiters;
@@ -97,7 +97,10 @@ impl Consensus {
 
     /// Runs `at` on the state in openraft's core; `None` once that has stopped. openraft's own
     /// `with_raft_state` logs an error whenever the caller was cancelled.
-    pub(crate) async fn read_state<T: Send + 'static>(&self, at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static) -> Option<T> {
+    pub(crate) async fn read_state<T: Send + 'static>(
+        &self,
+        at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+    ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         self.raft.external_request(|state| drop(sender.send(at(state)))).await.ok()?;
         receiver.await.ok()
@@ -143,7 +146,9 @@ impl Consensus {
     /// # Errors
     /// Consensus has stopped.
     pub async fn pinned_state(&self) -> Result<PinnedState, Error> {
-        let pinned = self.raft.with_state_machine(|state: &mut StateMachine| Box::pin(async { run_blocking(|| state.pinned_state()) }));
+        let pinned = self.raft.with_state_machine(|state: &mut StateMachine| {
+            Box::pin(async { run_blocking(|| state.pinned_state()) })
+        });
         pinned.await.map_err(|_| Error::Stopped)
     }
 
@@ -178,7 +183,8 @@ impl Consensus {
     pub fn backlog(&self) -> u64 {
         // The applied index is restored before openraft starts (`Waiters::recovered`). Otherwise a
         // log that starts at 2^32 would appear entirely unapplied.
-        let committed = self.data.borrow_watched().local_committed.as_ref().map_or(0, |id| id.index + 1);
+        let committed =
+            self.data.borrow_watched().local_committed.as_ref().map_or(0, |id| id.index + 1);
         committed.saturating_sub(self.waiters.applied_index())
     }
 

@@ -31,8 +31,15 @@ pub fn name(server: &Server, id: u64) -> String {
     let members = server.state.members();
     let urls = server.consensus.links().table.urls(id);
     let published = members.into_iter().find(|member| member.id == id).map(|member| member.name);
-    let given = || server.config.initial_cluster.iter().find(|(_, given)| given.iter().any(|url| urls.contains(url)));
-    let name = published.filter(|name| !name.is_empty()).or_else(|| given().map(|(name, _)| name.clone()));
+    let given = || {
+        server
+            .config
+            .initial_cluster
+            .iter()
+            .find(|(_, given)| given.iter().any(|url| urls.contains(url)))
+    };
+    let name =
+        published.filter(|name| !name.is_empty()).or_else(|| given().map(|(name, _)| name.clone()));
     name.unwrap_or_else(|| format!("{id:x}"))
 }
 
@@ -41,11 +48,18 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let links = server.consensus.links();
     let rejections = links.rejections.borrow().clone();
     let each = ids.iter().map(|id| {
-        let (name, urls, rejection) = (name(server, *id), links.table.to_dial(*id), rejections.verdict_of(*id).map(describe_rejection));
+        let (name, urls, rejection) = (
+            name(server, *id),
+            links.table.to_dial(*id),
+            rejections.verdict_of(*id).map(describe_rejection),
+        );
         async move {
             match rejection {
                 Some(rejection) => format!("{name} at {}: {rejection}", urls.join(" and ")),
-                None => format!("{name} {}", diagnose_urls(&links.dialer, &urls, server.identity.cluster_id).await),
+                None => format!(
+                    "{name} {}",
+                    diagnose_urls(&links.dialer, &urls, server.identity.cluster_id).await
+                ),
             }
         }
     });
@@ -56,7 +70,9 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
 
 /// Probes each URL and describes the result.
 pub async fn diagnose_urls(dialer: &Dialer, urls: &[String], cluster_id: u64) -> String {
-    let each = urls.iter().map(|url| async move { format!("at {url}: {}", diagnose(dialer, url, cluster_id).await) });
+    let each = urls
+        .iter()
+        .map(|url| async move { format!("at {url}: {}", diagnose(dialer, url, cluster_id).await) });
     join_all(each).await.join(", ")
 }
 
@@ -67,28 +83,41 @@ fn describe_rejection(verdict: Verdict) -> &'static str {
         Verdict::Removed => "it reports that this member was removed from the cluster",
         Verdict::Wiped => "it knows this member with a different data directory",
         Verdict::WipedHere => "this member knows it with a different data directory",
-        Verdict::OtherHistory => "its data belong to another history of this cluster (a different cluster incarnation)",
-        Verdict::OtherVersion => "incompatible peer protocol version; upgrade the older member first",
-        Verdict::WrongTarget => "a different member responds there; one of them has the wrong peer URL",
+        Verdict::OtherHistory => {
+            "its data belong to another history of this cluster (a different cluster incarnation)"
+        }
+        Verdict::OtherVersion => {
+            "incompatible peer protocol version; upgrade the older member first"
+        }
+        Verdict::WrongTarget => {
+            "a different member responds there; one of them has the wrong peer URL"
+        }
         Verdict::Myself => "this member itself responds there; two members have the same peer URL",
         Verdict::Stranger | Verdict::Welcome => "it doesn't know this member",
     }
 }
 
-const OTHER_CLUSTER: &str =
-    "it belongs to another cluster; --initial-cluster and --initial-cluster-token must be the same on all initial members";
+const OTHER_CLUSTER: &str = "it belongs to another cluster; --initial-cluster and --initial-cluster-token must be the \
+     same on all initial members";
 
 async fn diagnose(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
     match tokio::time::timeout(RESPONSE_TIMEOUT, remote::members(dialer, url)).await {
-        Ok(Ok(remote)) if remote.protocol.is_none() => "the peer is etcd; etcd and rusd members cannot form one cluster".into(),
+        Ok(Ok(remote)) if remote.protocol.is_none() => {
+            "the peer is etcd; etcd and rusd members cannot form one cluster".into()
+        }
         // The id is 0 while this member does not know its cluster.
-        Ok(Ok(remote)) if cluster_id != 0 && remote.cluster_id != cluster_id => OTHER_CLUSTER.into(),
+        Ok(Ok(remote)) if cluster_id != 0 && remote.cluster_id != cluster_id => {
+            OTHER_CLUSTER.into()
+        }
         Ok(Ok(_)) => "it responds, but the peer connection is not established yet".into(),
         Ok(Err(error)) => diagnose_error(dialer, url, &error).await,
         Err(_) if port_is_open(&[url.to_owned()], CONNECT_TIMEOUT).await => {
             "it accepts connections but does not respond; it may still be starting".into()
         }
-        Err(_) => format!("no response within {RESPONSE_TIMEOUT:?}; the host may be down, or a firewall may be dropping packets"),
+        Err(_) => format!(
+            "no response within {RESPONSE_TIMEOUT:?}; the host may be down, or a firewall may \
+             be dropping packets"
+        ),
     }
 }
 
@@ -111,7 +140,9 @@ async fn diagnose_error(dialer: &Dialer, url: &str, error: &PeerHttpError) -> St
         return "it uses TLS, but its URL is http".into();
     }
     match error {
-        PeerHttpError::Status(_) | PeerHttpError::NoClusterId | PeerHttpError::Json(_) => format!("the service at this URL is not a cluster member ({text})"),
+        PeerHttpError::Status(_) | PeerHttpError::NoClusterId | PeerHttpError::Json(_) => {
+            format!("the service at this URL is not a cluster member ({text})")
+        }
         _ => text,
     }
 }
@@ -160,17 +191,30 @@ mod tests {
             (&rusd[..], 10, "it responds, but the peer connection is not established"),
             (&rusd[..], 11, "it belongs to another cluster"),
             (&rusd[..], 0, "it responds"),
-            (&other[..], 10, "the service at this URL is not a cluster member (status 404 Not Found)"),
+            (
+                &other[..],
+                10,
+                "the service at this URL is not a cluster member (status 404 Not Found)",
+            ),
             (&alert[..], 10, "it uses TLS, but its URL is http"),
         ] {
             let text = diagnose(&dialer, &serve(response).await, cluster).await;
             assert!(text.starts_with(expected), "{text} instead of {expected}");
         }
         let plain = serve(other).await.replace("http:", "https:");
-        assert_eq!(diagnose(&dialer, &plain, 10).await, "it does not use TLS, but its URL is https");
-        assert_eq!(diagnose_urls(&dialer, &["http://127.0.0.1:1".into()], 10).await, "at http://127.0.0.1:1: connection refused");
+        assert_eq!(
+            diagnose(&dialer, &plain, 10).await,
+            "it does not use TLS, but its URL is https"
+        );
+        assert_eq!(
+            diagnose_urls(&dialer, &["http://127.0.0.1:1".into()], 10).await,
+            "at http://127.0.0.1:1: connection refused"
+        );
         let nowhere = diagnose(&dialer, "http://nowhere.invalid:1", 10).await;
         // Without DNS the lookup may time out instead.
-        assert!(nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no response"), "{nowhere}");
+        assert!(
+            nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no response"),
+            "{nowhere}"
+        );
     }
 }

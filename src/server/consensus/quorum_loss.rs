@@ -48,7 +48,9 @@ impl VoterReachability {
 fn reachability(server: &Server) -> VoterReachability {
     let (consensus, presence) = (&server.consensus, server.members.presence());
     let silent = consensus.unresponsive_voters();
-    VoterReachability::of(&consensus.voters(), consensus.member_id(), |id| presence.seen(id).is_some() && !silent.contains(&id))
+    VoterReachability::of(&consensus.voters(), consensus.member_id(), |id| {
+        presence.seen(id).is_some() && !silent.contains(&id)
+    })
 }
 
 /// Whether the reachable voters cannot commit anything.
@@ -91,7 +93,11 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
         if reach.has_quorum() && server.consensus.status().leader != 0 {
             let (reachable, voters) = (reach.reachable(), reach.voters);
             let lasted = began.elapsed();
-            tracing::info!(?lasted, "quorum restored after {}: {reachable} of {voters} voters reachable", format_duration(lasted));
+            tracing::info!(
+                ?lasted,
+                "quorum restored after {}: {reachable} of {voters} voters reachable",
+                format_duration(lasted)
+            );
             return;
         }
         if reminder.is_due() {
@@ -103,18 +109,28 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
 fn log_loss(server: &Server, reach: &VoterReachability) {
     let (reachable, voters, needed) = (reach.reachable(), reach.voters, reach.needed());
     if reach.has_quorum() {
-        return tracing::warn!("{reachable} of {voters} voters reachable again; waiting for a leader election");
+        return tracing::warn!(
+            "{reachable} of {voters} voters reachable again; waiting for a leader election"
+        );
     }
     let (presence, table) = (server.members.presence(), &server.consensus.links().table);
     let missing = reach.missing.iter().map(|id| {
         let (name, urls) = (peer_diagnosis::name(server, *id), table.to_dial(*id).join(" and "));
         match presence.gone(*id) {
-            Some(gone) => format!("{name} at {urls} for {}: {}", format_duration(gone.since.elapsed()), gone.cause),
+            Some(gone) => format!(
+                "{name} at {urls} for {}: {}",
+                format_duration(gone.since.elapsed()),
+                gone.cause
+            ),
             None => format!("{name} at {urls}: timed out"),
         }
     });
     let missing = missing.collect::<Vec<_>>().join("; ");
-    tracing::warn!(missing, "quorum lost, no majority: {reachable} of {voters} voters reachable, {needed} needed to write or elect a leader");
+    tracing::warn!(
+        missing,
+        "quorum lost, no majority: {reachable} of {voters} voters reachable, {needed} needed to \
+         write or elect a leader"
+    );
 }
 
 #[cfg(test)]

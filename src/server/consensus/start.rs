@@ -10,7 +10,7 @@ use crate::server::leader_change::LeaderChange;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use rusd_network::{NetworkFactory, LastSeen, PeerLinks, Raft, Timeouts};
+use rusd_network::{LastSeen, NetworkFactory, PeerLinks, Raft, Timeouts};
 use rusd_storage::raft::types::Node;
 use rusd_storage::raft::{LogStore, StateMachine};
 use std::collections::BTreeMap;
@@ -78,7 +78,13 @@ impl Consensus {
         let raft_config = raft_config(config, links.timeouts)?;
         let (vote, sole) = (log_store.vote_cell(), log_store.sole_member());
         let first_term = vote.get().map_or(0, |vote| vote.leader_id.term);
-        let raft = Raft::new(identity.member_id, Arc::new(raft_config), NetworkFactory::new(links.clone()), log_store, state_machine);
+        let raft = Raft::new(
+            identity.member_id,
+            Arc::new(raft_config),
+            NetworkFactory::new(links.clone()),
+            log_store,
+            state_machine,
+        );
         let raft = raft.await.map_err(|error| StartError::Storage(error.to_string()))?;
         let first = view_of(&raft.server_metrics().borrow_watched(), Instant::now());
         let leader = watch::Sender::new(first.leader);
@@ -117,15 +123,22 @@ impl Consensus {
     ///
     /// # Errors
     /// This member is not an initial member, or openraft has stopped.
-    pub async fn initialize(&self, initial_members: BTreeMap<u64, Vec<String>>, first: bool) -> Result<(), StartError> {
+    pub async fn initialize(
+        &self,
+        initial_members: BTreeMap<u64, Vec<String>>,
+        first: bool,
+    ) -> Result<(), StartError> {
         if !first {
             let mut leader = self.watch_leader();
-            let _ = tokio::time::timeout(self.timeouts().stall, leader.wait_for(|leader| *leader != 0)).await;
+            let _ =
+                tokio::time::timeout(self.timeouts().stall, leader.wait_for(|leader| *leader != 0))
+                    .await;
         }
         if self.raft.is_initialized().await.map_err(|_| StartError::Stopped)? {
             return Ok(());
         }
-        let initial_members: BTreeMap<u64, Node> = initial_members.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
+        let initial_members: BTreeMap<u64, Node> =
+            initial_members.into_iter().map(|(id, peer_urls)| (id, Node { peer_urls })).collect();
         match self.raft.initialize(initial_members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(error)) => Err(StartError::Founders(error.to_string())),

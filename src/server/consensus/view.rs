@@ -95,7 +95,9 @@ impl Consensus {
                 logger.log_changes(self.member_id, leader, term);
                 // After a restart a member briefly reports its former leader without having heard
                 // from it. That must not count, because peers use this number for fencing.
-                let serves = leader == self.member_id || (leader != 0 && self.links.contact.leader.is_within(self.timeouts().election));
+                let serves = leader == self.member_id
+                    || (leader != 0
+                        && self.links.contact.leader.is_within(self.timeouts().election));
                 let serving_voters = if serves { self.raft.voter_ids().count() as u64 } else { 0 };
                 self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
                 self.leader_cache.live_leader.store(leader, Ordering::Release);
@@ -117,7 +119,13 @@ impl Consensus {
         drop(data);
         let applied = self.waiters.applied_index();
         let leader = if self.has_leader(&view) { view.leader } else { 0 };
-        RaftStatus { term: view.term, leader, committed: committed.max(applied), applied, is_learner: self.is_learner() }
+        RaftStatus {
+            term: view.term,
+            leader,
+            committed: committed.max(applied),
+            applied,
+            is_learner: self.is_learner(),
+        }
     }
 
     /// Whether this member is the leader, recently confirmed by a quorum.

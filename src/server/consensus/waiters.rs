@@ -138,7 +138,10 @@ impl Waiters {
     /// `epoch`, because the snapshot may contain the proposal.
     pub async fn lost(&self, epoch: ApplyEpoch, term: u64) {
         let mut now = self.epoch.subscribe();
-        let later = now.wait_for(|now| now.term > term || now.installs != epoch.installs).await.map(|now| now.installs == epoch.installs);
+        let later = now
+            .wait_for(|now| now.term > term || now.installs != epoch.installs)
+            .await
+            .map(|now| now.installs == epoch.installs);
         if !matches!(later, Ok(true)) {
             std::future::pending::<()>().await;
         }

@@ -138,7 +138,10 @@ impl LeaseDeadline {
         let left = self.at.saturating_duration_since(now);
         let remaining = left.saturating_sub(extension.min(EXTENSION_MIN));
         let secs = (remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0)).max(1) as i64;
-        let is_useful = self.expiry == ExpiryState::Open && self.checkpoint != CheckpointState::Proposing && !left.is_zero() && secs < self.ttl_secs;
+        let is_useful = self.expiry == ExpiryState::Open
+            && self.checkpoint != CheckpointState::Proposing
+            && !left.is_zero()
+            && secs < self.ttl_secs;
         is_useful.then_some(secs)
     }
 
@@ -183,7 +186,8 @@ impl LeaseClock {
     /// Switches to a newer term and discards the old one's state. Returns true if deadlines must be
     /// set for the new term. A call with a stale `term`, from a racing caller, is ignored.
     pub fn enter_term(&mut self, term: Term) -> bool {
-        let newer = term.number > self.term.number || (term.number == self.term.number && term.ours && !self.term.ours);
+        let newer = term.number > self.term.number
+            || (term.number == self.term.number && term.ours && !self.term.ours);
         if newer {
             *self = Self { term, ..Self::new(self.extension) };
         }
@@ -224,9 +228,19 @@ impl LeaseClock {
 
     fn start_with(&mut self, lease: &state::Lease, left: Duration, delay: Duration) {
         let at = self.now + left;
-        let checkpoint = if lease.remaining_ttl_secs > 0 { CheckpointState::Set } else { CheckpointState::None };
+        let checkpoint =
+            if lease.remaining_ttl_secs > 0 { CheckpointState::Set } else { CheckpointState::None };
         let (ttl_secs, granted, expiry) = (lease.ttl_secs, lease.granted, ExpiryState::Open);
-        let deadline = LeaseDeadline { ttl_secs, granted, at, expiry, checkpoint, checkpoint_at: at, queued: None, settled: None };
+        let deadline = LeaseDeadline {
+            ttl_secs,
+            granted,
+            at,
+            expiry,
+            checkpoint,
+            checkpoint_at: at,
+            queued: None,
+            settled: None,
+        };
         if let Some(mut earlier) = self.leases.insert(lease.id, deadline) {
             earlier.settle();
         }
@@ -262,7 +276,8 @@ impl LeaseClock {
             ..=0 => secs(lease.ttl_secs) + extension,
             remaining => secs(remaining) + extension.max(EXTENSION_MIN),
         };
-        let mut expiries: Vec<(Duration, &state::Lease)> = leases.iter().map(|lease| (left(lease), lease)).collect();
+        let mut expiries: Vec<(Duration, &state::Lease)> =
+            leases.iter().map(|lease| (left(lease), lease)).collect();
         expiries.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
         let spread = expiries.len() >= MIN_LEASES_TO_SPREAD;
         // Earliest time for the next expiry, keeping expiries 1/750 s apart.
@@ -279,9 +294,17 @@ impl LeaseClock {
     pub fn take_expired(&mut self) -> Vec<i64> {
         let mut expired = Vec::new();
         while self.revokes < MAX_PENDING_REVOKES {
-            let Some(Reverse((at, id))) = self.expiries.peek().copied().filter(|Reverse((at, _))| *at <= self.now) else { break };
+            let Some(Reverse((at, id))) =
+                self.expiries.peek().copied().filter(|Reverse((at, _))| *at <= self.now)
+            else {
+                break;
+            };
             self.expiries.pop();
-            let Some(deadline) = self.leases.get_mut(&id).filter(|deadline| deadline.due() == Some(at)) else { continue };
+            let Some(deadline) =
+                self.leases.get_mut(&id).filter(|deadline| deadline.due() == Some(at))
+            else {
+                continue;
+            };
             deadline.expiry = ExpiryState::Revoking(self.now);
             self.revokes += 1;
             expired.push(id);
@@ -292,7 +315,10 @@ impl LeaseClock {
     /// Returns the grant to revoke, if the attempt is still needed. While it was queued, a client
     /// may have revoked the lease and reused its id.
     pub fn revoking(&self, id: i64) -> Option<u64> {
-        self.leases.get(&id).filter(|deadline| matches!(deadline.expiry, ExpiryState::Revoking(_))).map(|deadline| deadline.granted)
+        self.leases
+            .get(&id)
+            .filter(|deadline| matches!(deadline.expiry, ExpiryState::Revoking(_)))
+            .map(|deadline| deadline.granted)
     }
 
     /// Records the outcome of a revoke requested by `take_expired`.
@@ -317,16 +343,30 @@ impl LeaseClock {
     pub fn take_checkpoint(&mut self) -> Vec<lease_checkpoint::Item> {
         let mut items = Vec::new();
         while items.len() < CHECKPOINT_BATCH {
-            let Some(Reverse((due, id))) = self.checkpoints.peek().copied().filter(|Reverse((due, _))| *due <= self.now) else { break };
+            let Some(Reverse((due, id))) =
+                self.checkpoints.peek().copied().filter(|Reverse((due, _))| *due <= self.now)
+            else {
+                break;
+            };
             self.checkpoints.pop();
-            let Some(deadline) = self.leases.get_mut(&id).filter(|deadline| deadline.queued == Some(due)) else { continue };
+            let Some(deadline) =
+                self.leases.get_mut(&id).filter(|deadline| deadline.queued == Some(due))
+            else {
+                continue;
+            };
             deadline.queued = None;
             let mut delay = deadline.checkpoint_at.saturating_duration_since(self.now);
             if delay.is_zero() {
                 delay = checkpoint_interval(secs(deadline.ttl_secs));
-                if let Some(remaining_ttl_secs) = deadline.remaining_ttl_secs(self.now, self.extension) {
+                if let Some(remaining_ttl_secs) =
+                    deadline.remaining_ttl_secs(self.now, self.extension)
+                {
                     deadline.checkpoint = CheckpointState::Proposing;
-                    items.push(lease_checkpoint::Item { id, remaining_ttl_secs, granted: deadline.granted });
+                    items.push(lease_checkpoint::Item {
+                        id,
+                        remaining_ttl_secs,
+                        granted: deadline.granted,
+                    });
                 }
             }
             self.schedule_checkpoint(id, delay);
@@ -338,12 +378,17 @@ impl LeaseClock {
     /// are too many, leases with the smallest fraction of their TTL left take priority.
     pub fn take_remaining(&mut self) -> Vec<Vec<lease_checkpoint::Item>> {
         let left = |deadline: &LeaseDeadline| deadline.remaining_ttl_secs(self.now, self.extension);
-        let remaining = self.leases.iter().filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
+        let remaining = self
+            .leases
+            .iter()
+            .filter_map(|(id, deadline)| Some((left(deadline)?, deadline.ttl_secs, *id)));
         let mut remaining: Vec<(i64, i64, i64)> = remaining.collect();
         remaining.sort_unstable_by_key(|(left, ttl, id)| (left.saturating_mul(1000) / ttl, *id));
         remaining.truncate(MAX_FINAL_CHECKPOINT_BATCHES * CHECKPOINT_BATCH);
         for (_, _, id) in &remaining {
-            self.leases.entry(*id).and_modify(|deadline| deadline.checkpoint = CheckpointState::Proposing);
+            self.leases
+                .entry(*id)
+                .and_modify(|deadline| deadline.checkpoint = CheckpointState::Proposing);
         }
         let item = |&(remaining_ttl_secs, _, id): &(i64, i64, i64)| lease_checkpoint::Item {
             id,
@@ -374,7 +419,11 @@ impl LeaseClock {
     pub fn clear_ended(&mut self, ids: &[i64], left: CheckpointState) {
         self.clearing = false;
         for id in ids {
-            if let Some(deadline) = self.leases.get_mut(id).filter(|deadline| deadline.checkpoint == CheckpointState::Proposing) {
+            if let Some(deadline) = self
+                .leases
+                .get_mut(id)
+                .filter(|deadline| deadline.checkpoint == CheckpointState::Proposing)
+            {
                 deadline.checkpoint = left;
                 deadline.settle();
             }
@@ -441,10 +490,16 @@ impl LeaseClock {
     /// the number of leases. Each keep-alive leaves a stale entry behind.
     pub(super) fn shrink(&mut self) {
         if self.expiries.len() > 64 + 4 * self.leases.len() {
-            self.expiries = self.leases.iter().filter_map(|(id, deadline)| Some(Reverse((deadline.due()?, *id)))).collect();
+            self.expiries = self
+                .leases
+                .iter()
+                .filter_map(|(id, deadline)| Some(Reverse((deadline.due()?, *id))))
+                .collect();
         }
         if self.checkpoints.len() > 64 + 4 * self.leases.len() {
-            let due = |(id, deadline): (&i64, &LeaseDeadline)| deadline.queued.map(|due| Reverse((due, *id)));
+            let due = |(id, deadline): (&i64, &LeaseDeadline)| {
+                deadline.queued.map(|due| Reverse((due, *id)))
+            };
             self.checkpoints = self.leases.iter().filter_map(due).collect();
         }
     }

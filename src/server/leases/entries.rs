@@ -1,9 +1,11 @@
 //! Log entries proposed by the lease clock: revokes and checkpoints.
 
-use super::clock::{RevokeOutcome, CheckpointState};
+use super::clock::{CheckpointState, RevokeOutcome};
 use super::{Error, Leases};
 use rusd_storage::Rejection;
-use rusd_storage::command::{LeaseCheckpoint, LeaseExpire, LeaseRevoke, lease_checkpoint, proposal};
+use rusd_storage::command::{
+    LeaseCheckpoint, LeaseExpire, LeaseRevoke, lease_checkpoint, proposal,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -40,7 +42,8 @@ impl Leases {
         if !self.leadership.has_quorum(term) {
             return RevokeOutcome::Refused;
         }
-        let names_grant = id < MIN_SERVER_CHOSEN_ID && granted != 0 && self.leadership.all_support_grant_index();
+        let names_grant =
+            id < MIN_SERVER_CHOSEN_ID && granted != 0 && self.leadership.all_support_grant_index();
         // The state may hold a newer grant that the clock has not observed yet. Check this last,
         // after the members' protocol versions.
         if self.state.lease(id, false).is_some_and(|(lease, _)| lease.granted != granted) {
@@ -82,18 +85,26 @@ impl Leases {
 
     /// Drops the items of revoked leases, which the clock notices only later. The others carry
     /// their grant index, because a revoke and a new grant may still precede them in the log.
-    fn of_current_grants(&self, mut items: Vec<lease_checkpoint::Item>) -> Vec<lease_checkpoint::Item> {
+    fn of_current_grants(
+        &self,
+        mut items: Vec<lease_checkpoint::Item>,
+    ) -> Vec<lease_checkpoint::Item> {
         // An imported lease has no grant index. Any later grant of its id follows this index, which
         // must be read before the lease is looked up.
         let applied = self.state.applied_index();
-        items.retain(|item| self.state.lease(item.id, false).is_some_and(|(lease, _)| lease.granted == item.granted));
+        items.retain(|item| {
+            self.state.lease(item.id, false).is_some_and(|(lease, _)| lease.granted == item.granted)
+        });
         items.iter_mut().filter(|item| item.granted == 0).for_each(|item| item.granted = applied);
         items
     }
 
     /// Clears checkpoints through the log. Keep-alives for these leases wait for it.
     pub(super) async fn clear(self: Arc<Self>, ids: Vec<i64>, term: u64) {
-        let items = ids.iter().map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0, granted: 0 }).collect();
+        let items = ids
+            .iter()
+            .map(|id| lease_checkpoint::Item { id: *id, remaining_ttl_secs: 0, granted: 0 })
+            .collect();
         let left = match self.write(items, term).await {
             Ok(()) => CheckpointState::None,
             Err(error) => {
@@ -110,7 +121,10 @@ impl Leases {
     }
 
     async fn write(&self, items: Vec<lease_checkpoint::Item>, term: u64) -> Result<(), Error> {
-        self.leadership.submit_in_term(proposal::Command::LeaseCheckpoint(LeaseCheckpoint { items }), term).await.map(drop)
+        self.leadership
+            .submit_in_term(proposal::Command::LeaseCheckpoint(LeaseCheckpoint { items }), term)
+            .await
+            .map(drop)
     }
 
     /// Checkpoints all leases for the next leader. Called last before shutdown or a leader
@@ -123,7 +137,11 @@ impl Leases {
         let Some(term) = term else { return };
         // Spawn tasks, because an in-flight entry must be tracked to completion even after the
         // timeout.
-        let written: Vec<_> = batches.into_iter().map(|items| tokio::spawn(self.clone().checkpoint(items, term))).collect();
-        let _ = tokio::time::timeout(FINAL_CHECKPOINT_TIMEOUT, futures::future::join_all(written)).await;
+        let written: Vec<_> = batches
+            .into_iter()
+            .map(|items| tokio::spawn(self.clone().checkpoint(items, term)))
+            .collect();
+        let _ = tokio::time::timeout(FINAL_CHECKPOINT_TIMEOUT, futures::future::join_all(written))
+            .await;
     }
 }

@@ -39,7 +39,8 @@ impl Leadership for RaftLeadership {
     fn term(&self) -> Term {
         let Some(server) = self.server() else { return Term::default() };
         let (leader, number) = server.consensus.believed_leadership();
-        let ours = leader == server.identity.member_id && server.state.applied().is_some_and(|applied| applied.term == number);
+        let ours = leader == server.identity.member_id
+            && server.state.applied().is_some_and(|applied| applied.term == number);
         Term { number, ours }
     }
 
@@ -54,7 +55,9 @@ impl Leadership for RaftLeadership {
         let server = self.server()?;
         let consensus = &server.consensus;
         let (leader, term) = consensus.believed_leadership();
-        consensus.single_member_term().filter(|applied| *applied == term && leader == consensus.member_id())
+        consensus
+            .single_member_term()
+            .filter(|applied| *applied == term && leader == consensus.member_id())
     }
 
     /// A ReadIndex batch proves leadership by quorum, and is shared by many callers.
@@ -81,7 +84,11 @@ impl Leadership for RaftLeadership {
         })
     }
 
-    fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>> {
+    fn submit_in_term(
+        &self,
+        command: proposal::Command,
+        term: u64,
+    ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
             let server = self.server().ok_or(Error::Stopped)?;
             server.propose.submit_in_term(command, term).await
@@ -92,8 +99,18 @@ impl Leadership for RaftLeadership {
     /// member has tracked grants since then; the live one, that it has not been downgraded.
     fn all_support_grant_index(&self) -> bool {
         self.server().is_some_and(|server| {
-            let now = |member: &MemberRecord| server.members.presence().seen(member.id).map_or(LEASE_GRANTS_SINCE, |seen| seen.protocol);
-            server.state.members().iter().all(|member| member.protocol_version.min(now(member)) >= LEASE_GRANTS_SINCE)
+            let now = |member: &MemberRecord| {
+                server
+                    .members
+                    .presence()
+                    .seen(member.id)
+                    .map_or(LEASE_GRANTS_SINCE, |seen| seen.protocol)
+            };
+            server
+                .state
+                .members()
+                .iter()
+                .all(|member| member.protocol_version.min(now(member)) >= LEASE_GRANTS_SINCE)
         })
     }
 }

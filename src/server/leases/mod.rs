@@ -133,7 +133,11 @@ pub trait Leadership: Send + Sync + 'static {
         self.confirm()
     }
     /// Proposes only if this member is still the leader of `term`; never forwards.
-    fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>>;
+    fn submit_in_term(
+        &self,
+        command: proposal::Command,
+        term: u64,
+    ) -> BoxFuture<'_, Result<Response, Error>>;
     /// Whether all members support revokes that carry a grant index.
     fn all_support_grant_index(&self) -> bool {
         true
@@ -178,13 +182,18 @@ impl RenewWait {
 pub trait LeaderLeases: Send + Sync + 'static {
     /// Renews leases. Returns each id's TTL in order: 0 if the lease is gone, `None` if its revoke
     /// is pending.
-    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>>;
+    fn renew(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>>;
     /// Renews one lease if that needs no waiting; otherwise returns `None`.
     fn try_renew_now(&self, _id: i64) -> Option<i64> {
         None
     }
     /// Returns a lease's remaining TTL; `None` if there is no such lease.
-    fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>>;
+    fn time_to_live(&self, id: i64, keys: bool)
+    -> BoxFuture<'_, Result<Option<TimeToLive>, Error>>;
 }
 
 /// The leader's lease clock and its tasks. Idle on followers.
@@ -241,7 +250,12 @@ impl Leases {
             // be extended like an existing lease.
             && let Some(mut clock) = self.own_clock()
         {
-            clock.start(&state::Lease { id: *id, ttl_secs: *ttl_secs, remaining_ttl_secs: 0, granted: *granted });
+            clock.start(&state::Lease {
+                id: *id,
+                ttl_secs: *ttl_secs,
+                remaining_ttl_secs: 0,
+                granted: *granted,
+            });
         }
     }
 
@@ -303,7 +317,8 @@ impl Leases {
             self.reconcile();
         }
         let Ok(mut clock) = self.leading_clock() else { return };
-        let (revokes, checkpoint, term) = (clock.take_expired(), clock.take_checkpoint(), clock.term());
+        let (revokes, checkpoint, term) =
+            (clock.take_expired(), clock.take_checkpoint(), clock.term());
         drop(clock);
         let Some(term) = term else { return };
         for id in revokes {
@@ -324,8 +339,11 @@ impl Leases {
         }
         if clock.leases.len() > leases.len() {
             // A lease may have been granted since the listing, so check the state again.
-            let known: std::collections::HashSet<i64> = leases.iter().map(|lease| lease.id).collect();
-            clock.leases.retain(|id, _| known.contains(id) || self.state.lease(*id, false).is_some());
+            let known: std::collections::HashSet<i64> =
+                leases.iter().map(|lease| lease.id).collect();
+            clock
+                .leases
+                .retain(|id, _| known.contains(id) || self.state.lease(*id, false).is_some());
         }
         clock.shrink();
     }
@@ -349,7 +367,12 @@ impl Leases {
 
     /// Renews what can be renewed from memory, and returns what the rest wait for. A lease is
     /// reported as gone only if the state has `caught_up` since the request arrived.
-    fn try_renew(&self, ids: &[i64], ttls: &mut [Option<i64>], caught_up: bool) -> Result<PendingRenewals, Error> {
+    fn try_renew(
+        &self,
+        ids: &[i64],
+        ttls: &mut [Option<i64>],
+        caught_up: bool,
+    ) -> Result<PendingRenewals, Error> {
         let mut clock = self.leading_clock()?;
         let mut waiting = PendingRenewals::default();
         for (id, ttl) in ids.iter().zip(ttls.iter_mut()).filter(|(_, ttl)| ttl.is_none()) {
@@ -373,7 +396,11 @@ impl Leases {
         Ok(waiting)
     }
 
-    async fn renew_locally(&self, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
+    async fn renew_locally(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> Result<Vec<Option<i64>>, Error> {
         let mut ttls: Vec<Option<i64>> = vec![None; ids.len()];
         let (begun, mut oldest) = (Instant::now(), None);
         loop {
@@ -385,7 +412,9 @@ impl Leases {
             };
             if oldest.is_some_and(|oldest: Instant| oldest.elapsed() > MAX_RENEWAL_AGE) {
                 // A client counts the TTL from when it receives the response.
-                ttls.iter_mut().filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0)).for_each(|ttl| *ttl = None);
+                ttls.iter_mut()
+                    .filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0))
+                    .for_each(|ttl| *ttl = None);
                 oldest = None;
             }
             oldest = oldest.or_else(|| Some(Instant::now()));
@@ -397,7 +426,8 @@ impl Leases {
             let Some(settled) = settled else { break };
             let _ = tokio::time::timeout(TICK, settled.cancelled()).await;
         }
-        self.renewed.add(ttls.iter().filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0)).count() as u64);
+        self.renewed
+            .add(ttls.iter().filter(|ttl| ttl.is_some_and(|ttl_secs| ttl_secs > 0)).count() as u64);
         Ok(ttls)
     }
 
@@ -417,7 +447,11 @@ impl Leases {
 }
 
 impl LeaderLeases for Leases {
-    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(async move {
             match tokio::time::timeout(self.request_timeout, self.renew_locally(ids, until)).await {
                 Ok(ttl) => ttl,
@@ -449,7 +483,11 @@ impl LeaderLeases for Leases {
         }
     }
 
-    fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+    fn time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
         Box::pin(self.time_to_live_locally(id, keys))
     }
 }

@@ -6,8 +6,8 @@
 //! lease is revoked. Requests never wait for a deposed leader.
 
 use crate::server::Error;
-use crate::server::leases::{LeaderLeases, TimeToLive, RenewWait};
-use crate::server::leader_change::{LeaderView, LeaderChange};
+use crate::server::leader_change::{LeaderChange, LeaderView};
+use crate::server::leases::{LeaderLeases, RenewWait, TimeToLive};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -67,7 +67,12 @@ enum RenewFailure {
 
 impl LeaseRouter {
     /// See the type's documentation for `local` and `remote`.
-    pub fn new(local: Arc<dyn LeaderLeases>, remote: Arc<dyn LeaderLeases>, leader_change: LeaderChange, request_timeout: Duration) -> Arc<Self> {
+    pub fn new(
+        local: Arc<dyn LeaderLeases>,
+        remote: Arc<dyn LeaderLeases>,
+        leader_change: LeaderChange,
+        request_timeout: Duration,
+    ) -> Arc<Self> {
         Arc::new(Self { local, remote, leader_change, request_timeout, queue: Mutex::default() })
     }
 
@@ -78,22 +83,38 @@ impl LeaseRouter {
     }
 
     /// Waits for a local or remote leader's response, unless the leader changes first.
-    async fn unless_leader_changes<T>(&self, leader_view: LeaderView, pending: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.leader_change.unless_replaced(leader_view, pending).await.unwrap_or(Err(Error::NotLeader))
+    async fn unless_leader_changes<T>(
+        &self,
+        leader_view: LeaderView,
+        pending: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.leader_change
+            .unless_replaced(leader_view, pending)
+            .await
+            .unwrap_or(Err(Error::NotLeader))
     }
 
-    async fn renew(self: &Arc<Self>, ids: Vec<i64>, until: RenewWait) -> Result<Vec<Option<i64>>, Error> {
+    async fn renew(
+        self: &Arc<Self>,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> Result<Vec<Option<i64>>, Error> {
         let deadline = Instant::now() + self.request_timeout;
         let (mut delay, mut failure) = (RETRY_DELAY, RenewFailure::NoLeader);
         loop {
             let leader_view = self.leader_change.view();
-            match self.unless_leader_changes(leader_view, self.local.renew(ids.clone(), until)).await {
+            match self
+                .unless_leader_changes(leader_view, self.local.renew(ids.clone(), until))
+                .await
+            {
                 Err(Error::NotLeader) => {}
                 response => return response,
             }
             match tokio::time::timeout_at(deadline, self.enqueue(ids.clone())?).await {
                 Ok(Ok(Ok(ttls))) if until.is_met(&ttls) => return Ok(ttls),
-                Ok(Ok(Ok(_))) => (delay, failure) = ((2 * delay).min(MAX_RETRY_DELAY), RenewFailure::Timeout),
+                Ok(Ok(Ok(_))) => {
+                    (delay, failure) = ((2 * delay).min(MAX_RETRY_DELAY), RenewFailure::Timeout)
+                }
                 Ok(Ok(Err(reason))) => (delay, failure) = (RETRY_DELAY, reason),
                 Ok(Err(_)) | Err(_) => {}
             }
@@ -126,16 +147,23 @@ impl LeaseRouter {
     /// Forwards batches to the leader until the queue is empty.
     async fn forward_batches(self: Arc<Self>) {
         while let Some(requests) = self.next_batch() {
-            let ids: Vec<i64> = requests.iter().flat_map(|request| request.ids.iter().copied()).collect();
+            let ids: Vec<i64> =
+                requests.iter().flat_map(|request| request.ids.iter().copied()).collect();
             let count = ids.len();
-            let renewed = self.unless_leader_changes(self.leader_change.view(), self.remote.renew(ids, RenewWait::Soon));
+            let renewed = self.unless_leader_changes(
+                self.leader_change.view(),
+                self.remote.renew(ids, RenewWait::Soon),
+            );
             let mut result = match tokio::time::timeout(self.request_timeout, renewed).await {
                 Ok(Ok(ttls)) if ttls.len() == count => Ok(ttls.into_iter()),
                 Ok(Err(Error::Timeout)) | Err(_) => Err(RenewFailure::Timeout),
                 Ok(_) => Err(RenewFailure::NoLeader),
             };
             for RenewRequest { ids, reply } in requests {
-                let ttls = result.as_mut().map(|ttls| ttls.take(ids.len()).collect()).map_err(|failure| *failure);
+                let ttls = result
+                    .as_mut()
+                    .map(|ttls| ttls.take(ids.len()).collect())
+                    .map_err(|failure| *failure);
                 // An error means that the caller is gone.
                 let _ = reply.send(ttls);
             }
@@ -165,12 +193,20 @@ impl LeaseRouter {
         let attempts = async {
             loop {
                 let leader_view = self.leader_change.view();
-                match self.unless_leader_changes(leader_view, self.local.time_to_live(id, keys)).await {
+                match self
+                    .unless_leader_changes(leader_view, self.local.time_to_live(id, keys))
+                    .await
+                {
                     Err(Error::NotLeader) => {}
                     response => return response,
                 }
-                match self.unless_leader_changes(leader_view, self.remote.time_to_live(id, keys)).await {
-                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => self.leader_change.backoff(leader_view, RETRY_DELAY).await,
+                match self
+                    .unless_leader_changes(leader_view, self.remote.time_to_live(id, keys))
+                    .await
+                {
+                    Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged) => {
+                        self.leader_change.backoff(leader_view, RETRY_DELAY).await
+                    }
                     response => return response,
                 }
             }
@@ -182,13 +218,21 @@ impl LeaseRouter {
 struct Routed(Arc<LeaseRouter>);
 
 impl LeaderLeases for Routed {
-    fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+    fn renew(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
         Box::pin(self.0.renew(ids, until))
     }
     fn try_renew_now(&self, id: i64) -> Option<i64> {
         self.0.local.try_renew_now(id)
     }
-    fn time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+    fn time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
         Box::pin(self.0.lookup_ttl(id, keys))
     }
 }
@@ -219,7 +263,11 @@ mod tests {
     }
 
     impl LeaderLeases for Leader {
-        fn renew(&self, ids: Vec<i64>, until: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+        fn renew(
+            &self,
+            ids: Vec<i64>,
+            until: RenewWait,
+        ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
             assert_eq!(until, RenewWait::Soon, "a batch never waits for expired leases");
             let number = {
                 let mut calls = self.calls.lock();
@@ -229,10 +277,18 @@ mod tests {
             Box::pin(async move {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 let response = |id: &i64| (*id != 13).then_some(id * 2);
-                if number <= self.fail { Err(Error::NotLeader) } else { Ok(ids.iter().map(response).collect()) }
+                if number <= self.fail {
+                    Err(Error::NotLeader)
+                } else {
+                    Ok(ids.iter().map(response).collect())
+                }
             })
         }
-        fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+        fn time_to_live(
+            &self,
+            _: i64,
+            _: bool,
+        ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
             Box::pin(async { Ok(Some(TimeToLive::default())) })
         }
     }
@@ -240,10 +296,18 @@ mod tests {
     struct Follower;
 
     impl LeaderLeases for Follower {
-        fn renew(&self, _: Vec<i64>, _: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+        fn renew(
+            &self,
+            _: Vec<i64>,
+            _: RenewWait,
+        ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
             Box::pin(async { Err(Error::NotLeader) })
         }
-        fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+        fn time_to_live(
+            &self,
+            _: i64,
+            _: bool,
+        ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
             Box::pin(async { Err(Error::NotLeader) })
         }
     }
@@ -252,9 +316,14 @@ mod tests {
         following(remote, &watch::Sender::new(1), &watch::Sender::new(1))
     }
 
-    fn following(remote: Arc<dyn LeaderLeases>, leader: &watch::Sender<u64>, term: &watch::Sender<u64>) -> Arc<dyn LeaderLeases> {
+    fn following(
+        remote: Arc<dyn LeaderLeases>,
+        leader: &watch::Sender<u64>,
+        term: &watch::Sender<u64>,
+    ) -> Arc<dyn LeaderLeases> {
         let leader_change = LeaderChange::new(leader.subscribe(), term.subscribe());
-        LeaseRouter::new(Arc::new(Follower), remote, leader_change, Duration::from_secs(7)).leader_leases()
+        LeaseRouter::new(Arc::new(Follower), remote, leader_change, Duration::from_secs(7))
+            .leader_leases()
     }
 
     /// Member 1 hangs. Member 2 rejects requests until its first entry, of term 2, is applied.
@@ -273,17 +342,26 @@ mod tests {
     }
 
     impl LeaderLeases for Successor {
-        fn renew(&self, ids: Vec<i64>, _: RenewWait) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+        fn renew(
+            &self,
+            ids: Vec<i64>,
+            _: RenewWait,
+        ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
             Box::pin(self.response(vec![Some(5); ids.len()]))
         }
-        fn time_to_live(&self, _: i64, _: bool) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+        fn time_to_live(
+            &self,
+            _: i64,
+            _: bool,
+        ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
             Box::pin(self.response(Some(TimeToLive::default())))
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_complete_as_soon_as_a_hung_leader_is_replaced() {
-        let remote = Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
+        let remote =
+            Arc::new(Successor { leader: watch::Sender::new(1), term: watch::Sender::new(1) });
         let routed = following(remote.clone(), &remote.leader, &remote.term);
         let (begun, step) = (Instant::now(), RETRY_DELAY / 10);
         let election = async {
@@ -292,7 +370,8 @@ mod tests {
                 signal.send_replace(2);
             }
         };
-        let (renewed, left, ()) = futures::join!(renew(&routed, 1), routed.time_to_live(1, false), election);
+        let (renewed, left, ()) =
+            futures::join!(renew(&routed, 1), routed.time_to_live(1, false), election);
         assert_eq!(renewed.expect("the successor responds"), Some(5));
         assert!(left.expect("the successor responds").is_some());
         assert_eq!(begun.elapsed(), 2 * step, "time is paused, so only delays count");
@@ -327,7 +406,10 @@ mod tests {
                 assert_eq!(renew(&routed, 1).await.expect("the leader responds"), Some(2));
                 assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
             }
-            assert_eq!(routed.renew(vec![1, 13, 2], RenewWait::First).await.expect("the leader responds"), [Some(2), None, Some(4)]);
+            assert_eq!(
+                routed.renew(vec![1, 13, 2], RenewWait::First).await.expect("the leader responds"),
+                [Some(2), None, Some(4)]
+            );
         };
         let (late, ()) = futures::join!(late, healthy);
         assert!(late.iter().all(|response| matches!(response, Err(Error::Timeout))));
@@ -338,7 +420,10 @@ mod tests {
         let routed = routing(Arc::new(Leader { fail: 20, ..Leader::default() }));
         assert_eq!(renew(&routed, 1).await.expect("found at last"), Some(2));
         let start = Instant::now();
-        assert!(matches!(renew(&routing(Arc::new(UnreachableLeader)), 1).await, Err(Error::NoLeader)));
+        assert!(matches!(
+            renew(&routing(Arc::new(UnreachableLeader)), 1).await,
+            Err(Error::NoLeader)
+        ));
         assert!(start.elapsed() <= Duration::from_secs(7));
     }
 }

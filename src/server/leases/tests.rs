@@ -40,7 +40,9 @@ struct Cluster {
 impl Cluster {
     fn grant(&self, id: i64, ttl_secs: i64) -> ApplyResult {
         let granted = self.grants.fetch_add(1, Ordering::SeqCst) + 1;
-        self.leases.lock().insert(id, state::Lease { id, ttl_secs, remaining_ttl_secs: 0, granted });
+        self.leases
+            .lock()
+            .insert(id, state::Lease { id, ttl_secs, remaining_ttl_secs: 0, granted });
         Ok(Response::LeaseGrant { revision: 1, id, ttl_secs, granted })
     }
     fn lead(&self, term: u64) {
@@ -72,7 +74,11 @@ impl Cluster {
                 for item in &checkpoint.items {
                     let mut lessor = rusd_storage::lessor::Lessor::default();
                     leases.get(&item.id).into_iter().for_each(|lease| lessor.upsert(*lease));
-                    leases.extend(lessor.checkpoint(item.id, item.granted, item.remaining_ttl_secs).map(|lease| (lease.id, lease)));
+                    leases.extend(
+                        lessor
+                            .checkpoint(item.id, item.granted, item.remaining_ttl_secs)
+                            .map(|lease| (lease.id, lease)),
+                    );
                 }
             }
             other => panic!("unexpected {other:?}"),
@@ -119,7 +125,11 @@ impl Leadership for Cluster {
     fn all_support_grant_index(&self) -> bool {
         !self.old_member.load(Ordering::SeqCst)
     }
-    fn submit_in_term(&self, command: proposal::Command, term: u64) -> BoxFuture<'_, Result<Response, Error>> {
+    fn submit_in_term(
+        &self,
+        command: proposal::Command,
+        term: u64,
+    ) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(async move {
             self.log.lock().push((term, command.clone()));
             if self.leader_term() != Some(term) {
@@ -178,7 +188,13 @@ impl Fixture {
         Ok(self.renew_all(vec![id]).await?[0])
     }
     async fn renew_all(&self, ids: Vec<i64>) -> Result<Vec<i64>, Error> {
-        Ok(self.leases.renew(ids, RenewWait::All).await?.into_iter().map(|ttl| ttl.expect("every lease has a result")).collect())
+        Ok(self
+            .leases
+            .renew(ids, RenewWait::All)
+            .await?
+            .into_iter()
+            .map(|ttl| ttl.expect("every lease has a result"))
+            .collect())
     }
     async fn left(&self, id: i64) -> i64 {
         self.leases.time_to_live(id, false).await.expect("leads").expect("exists").ttl_secs
@@ -288,7 +304,12 @@ async fn an_expired_lease_blocks_keep_alives_and_its_revoke_is_retried() {
     assert_eq!(renewed, 0);
     assert!(!fixture.cluster.alive(7));
     let log = fixture.cluster.log.lock();
-    assert!(log.iter().filter(|(_, command)| matches!(command, proposal::Command::LeaseExpire(_))).count() <= 4);
+    assert!(
+        log.iter()
+            .filter(|(_, command)| matches!(command, proposal::Command::LeaseExpire(_)))
+            .count()
+            <= 4
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,7 +393,10 @@ async fn no_acknowledged_keep_alive_is_followed_by_early_expiry() {
             if ttl_secs > 0 {
                 acknowledged += 1;
                 tokio::time::sleep_until(begun + Duration::from_millis(1990)).await;
-                assert!(fixture.cluster.alive(id), "a TTL of {ttl_secs} s was acknowledged after {silence} s without a quorum");
+                assert!(
+                    fixture.cluster.alive(id),
+                    "a TTL of {ttl_secs} s was acknowledged after {silence} s without a quorum"
+                );
             }
         }
         assert_eq!(acknowledged, 0, "all had expired");
@@ -444,10 +468,17 @@ async fn expired_leases_do_not_block_the_others() {
     fixture.grant(7, 60);
     after(2.3).await;
     let late: Vec<i64> = (0..3000).map(|id| id + 10).collect();
-    let soon = fixture.leases.renew([vec![7], late.clone()].concat(), RenewWait::Soon).await.expect("leads");
+    let soon = fixture
+        .leases
+        .renew([vec![7], late.clone()].concat(), RenewWait::Soon)
+        .await
+        .expect("leads");
     assert_eq!((soon[0], soon[1], soon[3000]), (Some(60), None, None));
     let begun = Instant::now();
-    assert_eq!(fixture.leases.renew(vec![7, 10], RenewWait::First).await.expect("leads"), [Some(60), None]);
+    assert_eq!(
+        fixture.leases.renew(vec![7, 10], RenewWait::First).await.expect("leads"),
+        [Some(60), None]
+    );
     assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
     let first = fixture.leases.renew(vec![10, 7], RenewWait::First).await.expect("leads");
     assert_eq!(first, [Some(0), Some(60)]);

@@ -15,7 +15,6 @@ mod token_bucket;
 use crate::client_stats::LimitExceeded;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use token_bucket::{TokenBucket, Writes};
 use rusd_storage::apply::State;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::proposal::Command;
@@ -25,6 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
+use token_bucket::{TokenBucket, Writes};
 
 /// Tracks the usage of all limits.
 pub struct Limiter {
@@ -50,7 +50,11 @@ struct Meter {
 
 impl Meter {
     fn new(max: u64) -> Self {
-        Self { max: AtomicU64::new(max), in_flight: AtomicU64::new(0), writes: Mutex::new(TokenBucket::new(Instant::now())) }
+        Self {
+            max: AtomicU64::new(max),
+            in_flight: AtomicU64::new(0),
+            writes: Mutex::new(TokenBucket::new(Instant::now())),
+        }
     }
 }
 
@@ -90,7 +94,8 @@ impl Limiter {
     /// Whether there are limits of a kind.
     pub fn has(&self, kind: Kind) -> bool {
         let first = LimitExceeded { kind, name: Bytes::new() };
-        self.has_any() && self.meters().all.range(first..).next().is_some_and(|(limit, _)| limit.kind == kind)
+        self.has_any()
+            && self.meters().all.range(first..).next().is_some_and(|(limit, _)| limit.kind == kind)
     }
 
     /// Returns the meters of the current limits. Limits that already existed keep their meters.
@@ -106,7 +111,8 @@ impl Limiter {
         for kind in [Kind::Size, Kind::Writes, Kind::User, Kind::Client] {
             for (name, max) in view.of(kind) {
                 let limit = LimitExceeded { kind, name: name.clone() };
-                let meter = current.all.get(&limit).cloned().unwrap_or_else(|| Arc::new(Meter::new(max)));
+                let meter =
+                    current.all.get(&limit).cloned().unwrap_or_else(|| Arc::new(Meter::new(max)));
                 meter.max.store(max, Ordering::Relaxed);
                 meters.all.insert(limit, meter);
             }
@@ -129,8 +135,12 @@ impl Limiter {
         let mut passed = Vec::new();
         for (index, wanted) in writes(&meters.writes, command) {
             let (prefix, meter) = meters.writes.at(index);
-            let Some(taken) = meter.writes.lock().take(meter.max.load(Ordering::Relaxed), wanted, now) else {
-                passed.into_iter().for_each(|(before, taken)| meters.writes.at(before).1.writes.lock().refund(taken));
+            let Some(taken) =
+                meter.writes.lock().take(meter.max.load(Ordering::Relaxed), wanted, now)
+            else {
+                passed.into_iter().for_each(|(before, taken)| {
+                    meters.writes.at(before).1.writes.lock().refund(taken)
+                });
                 return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
             };
             passed.push((index, taken));
@@ -174,7 +184,9 @@ fn writes<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, Writ
     if !prefixes.is_empty() {
         match command {
             Command::Put(put) => add(&mut writes, prefixes.of(&put.key), true),
-            Command::DeleteRange(delete) => add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false),
+            Command::DeleteRange(delete) => {
+                add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false)
+            }
             Command::Txn(txn) => writes = of_txn(prefixes, txn),
             _ => {}
         }
@@ -193,7 +205,8 @@ fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
     let mut writes = of_branch(prefixes, &txn.success);
     for (index, more) in of_branch(prefixes, &txn.failure) {
         let entry = writes.entry(index).or_default();
-        *entry = Writes { count: entry.count.max(more.count), has_puts: entry.has_puts | more.has_puts };
+        *entry =
+            Writes { count: entry.count.max(more.count), has_puts: entry.has_puts | more.has_puts };
     }
     writes
 }
@@ -209,7 +222,10 @@ fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<u
             Some(operation::Operation::Txn(nested)) => {
                 for (index, more) in of_txn(prefixes, &nested.0) {
                     let entry: &mut Writes = writes.entry(index).or_default();
-                    *entry = Writes { count: entry.count + more.count, has_puts: entry.has_puts | more.has_puts };
+                    *entry = Writes {
+                        count: entry.count + more.count,
+                        has_puts: entry.has_puts | more.has_puts,
+                    };
                 }
             }
             Some(operation::Operation::Range(_)) | None => {}
@@ -224,23 +240,38 @@ mod tests {
     use rusd_storage::command::{DeleteRange, Nested, Put};
 
     fn put(key: &'static str) -> Operation {
-        Operation { operation: Some(operation::Operation::Put(Put { key: key.into(), ..Put::default() })) }
+        Operation {
+            operation: Some(operation::Operation::Put(Put { key: key.into(), ..Put::default() })),
+        }
     }
 
     #[test]
     fn a_txn_counts_by_the_branch_that_writes_more() {
-        let prefixes: PrefixMap<()> = ["/a/", "/a/b/", "/c/"].map(|name| (Bytes::from(name), ())).into_iter().collect();
+        let prefixes: PrefixMap<()> =
+            ["/a/", "/a/b/", "/c/"].map(|name| (Bytes::from(name), ())).into_iter().collect();
         let nested = Txn { success: vec![put("/a/b/1"), put("/a/1")], ..Txn::default() };
         let nested = Operation { operation: Some(operation::Operation::Txn(Nested(nested))) };
-        let txn = Txn { success: vec![put("/a/b/2"), nested], failure: vec![put("/c/1"), put("/x")], ..Txn::default() };
-        let expected = [(0, 3), (1, 2), (2, 1)].map(|(index, count)| (index, Writes { count, has_puts: true }));
+        let txn = Txn {
+            success: vec![put("/a/b/2"), nested],
+            failure: vec![put("/c/1"), put("/x")],
+            ..Txn::default()
+        };
+        let expected = [(0, 3), (1, 2), (2, 1)]
+            .map(|(index, count)| (index, Writes { count, has_puts: true }));
         assert_eq!(writes(&prefixes, &Command::Txn(txn)), BTreeMap::from(expected));
         let delete = |key: &'static str, end: &'static str| {
-            let delete = DeleteRange { key: key.into(), range_end: end.into(), ..DeleteRange::default() };
+            let delete =
+                DeleteRange { key: key.into(), range_end: end.into(), ..DeleteRange::default() };
             let writes = writes(&prefixes, &Command::DeleteRange(delete));
-            assert!(writes.values().all(|entry| *entry == Writes { count: 1, has_puts: false }), "{writes:?}");
+            assert!(
+                writes.values().all(|entry| *entry == Writes { count: 1, has_puts: false }),
+                "{writes:?}"
+            );
             writes.into_keys().collect::<Vec<_>>()
         };
-        assert_eq!((delete("/a/b/1", ""), delete("/", "/b"), delete("/b", "\0")), (vec![0, 1], vec![0, 1], vec![2]));
+        assert_eq!(
+            (delete("/a/b/1", ""), delete("/", "/b"), delete("/b", "\0")),
+            (vec![0, 1], vec![0, 1], vec![2])
+        );
     }
 }

@@ -42,9 +42,16 @@ impl TokenBucket {
     }
 
     /// Takes tokens for these writes if they are admitted at a rate of `per_second`.
-    pub fn take(&mut self, per_second: u64, Writes { count, has_puts }: Writes, now: Instant) -> Option<TakenTokens> {
+    pub fn take(
+        &mut self,
+        per_second: u64,
+        Writes { count, has_puts }: Writes,
+        now: Instant,
+    ) -> Option<TakenTokens> {
         let (per_second, wanted) = (per_second as f64, count as f64);
-        self.tokens = (self.tokens + now.saturating_duration_since(self.at).as_secs_f64() * per_second).min(per_second);
+        self.tokens = (self.tokens
+            + now.saturating_duration_since(self.at).as_secs_f64() * per_second)
+            .min(per_second);
         self.at = now;
         let spent = match has_puts {
             true if per_second > 0.0 && self.tokens >= wanted.min(per_second) => wanted,
@@ -93,11 +100,15 @@ mod tests {
     #[test]
     fn deletions_leave_neither_debt_nor_credit() {
         let begin = Instant::now();
-        let (mut bucket, deletions) = (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
+        let (mut bucket, deletions) =
+            (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
         assert!(passes(&mut bucket, 2, deletions, begin));
         let taken = bucket.take(2, deletions, begin).expect("deletions pass");
         bucket.refund(taken);
-        assert!(!passes(&mut bucket, 2, puts(1), begin), "nothing was taken, so nothing comes back");
+        assert!(
+            !passes(&mut bucket, 2, puts(1), begin),
+            "nothing was taken, so nothing comes back"
+        );
         assert!(passes(&mut bucket, 2, puts(2), begin + SECOND));
     }
 
@@ -106,7 +117,11 @@ mod tests {
         let begin = Instant::now();
         let mut bucket = TokenBucket::new(begin);
         let mut passed = |from: u64, to: u64| {
-            (from..to).filter(|millis| passes(&mut bucket, 200, puts(1), begin + Duration::from_millis(*millis))).count()
+            (from..to)
+                .filter(|millis| {
+                    passes(&mut bucket, 200, puts(1), begin + Duration::from_millis(*millis))
+                })
+                .count()
         };
         // The bucket starts full. Rounding may cost one write.
         for (from, to, expected) in [(0, 1000, 400), (1000, 3000, 400), (9000, 10_000, 400)] {
@@ -120,8 +135,14 @@ mod tests {
         let at = |millis| begin + Duration::from_millis(millis);
         let mut bucket = TokenBucket::new(begin);
         assert!(passes(&mut bucket, 100, puts(300), at(0)));
-        assert!(!passes(&mut bucket, 100, puts(1), at(1900)) && passes(&mut bucket, 100, puts(1), at(2100)));
-        assert!(!passes(&mut bucket, 100, puts(300), at(2500)), "it waits until the bucket is full");
+        assert!(
+            !passes(&mut bucket, 100, puts(1), at(1900))
+                && passes(&mut bucket, 100, puts(1), at(2100))
+        );
+        assert!(
+            !passes(&mut bucket, 100, puts(300), at(2500)),
+            "it waits until the bucket is full"
+        );
         let taken = bucket.take(100, puts(300), at(4000)).expect("the bucket is full");
         bucket.refund(taken);
         assert!(passes(&mut bucket, 100, puts(100), at(4000)));
@@ -133,7 +154,8 @@ mod tests {
     fn deletions_always_pass_and_count() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let (mut bucket, deletion) = (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
+        let (mut bucket, deletion) =
+            (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
         assert!((0..250).all(|_| passes(&mut bucket, 100, deletion, at(0))));
         assert!(!passes(&mut bucket, 100, puts(1), at(0)), "they took all");
         assert!(passes(&mut bucket, 100, puts(1), at(20)), "deletions leave no debt");

@@ -2,7 +2,7 @@
 //! in `rusd_network::membership`; this gathers the facts for them, and measures the time.
 
 use crate::server::consensus::Consensus;
-use rusd_network::membership::{LocalView, Leaderless};
+use rusd_network::membership::{Leaderless, LocalView};
 use rusd_storage::apply::State;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,8 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
             let _ = changed.changed().await;
             continue;
         }
-        leaderless_since = (consensus.status().leader == 0).then(|| leaderless_since.unwrap_or_else(Instant::now));
+        leaderless_since =
+            (consensus.status().leader == 0).then(|| leaderless_since.unwrap_or_else(Instant::now));
         let leaderless = match leaderless_since.map(|since| since.elapsed()) {
             Some(time) if time >= timeouts.election * 5 => Leaderless::Long,
             Some(time) if time >= timeouts.election * 2 => Leaderless::Briefly,
@@ -35,7 +36,9 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
             voters: &voters,
             applied: state.applied(),
             last_index: consensus.last_index(),
-            data_dir_of: &|id| members.iter().find(|member| member.id == id).map_or(0, |member| member.data_dir_id),
+            data_dir_of: &|id| {
+                members.iter().find(|member| member.id == id).map_or(0, |member| member.data_dir_id)
+            },
             had_a_leader: consensus.had_a_leader(),
             leaderless,
         });
@@ -44,7 +47,10 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
         }
         // A peer that is not pinged cannot withdraw its rejection, so drop it. The peer's next RPC
         // repeats it.
-        rejections.peers().filter(|id| links.table.urls(*id).is_empty()).for_each(|id| links.set_rejection(id, None));
+        rejections
+            .peers()
+            .filter(|id| links.table.urls(*id).is_empty())
+            .for_each(|id| links.set_rejection(id, None));
         let _ = tokio::time::timeout(POLL_INTERVAL, changed.changed()).await;
     }
 }

@@ -14,7 +14,9 @@ use rusd_network::membership::is_voter;
 use rusd_network::pb;
 use rusd_storage::Rejection;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{EntryPayloadKind, ChangeMember, EncodedProposal, MemberRecord, proposal};
+use rusd_storage::command::{
+    ChangeMember, EncodedProposal, EntryPayloadKind, MemberRecord, proposal,
+};
 use std::time::Duration;
 
 /// Polling interval while waiting for an earlier change.
@@ -47,28 +49,41 @@ impl Members {
     /// Executes a change forwarded by another member.
     pub async fn serve_change(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
         use pb::ChangeRefusal as R;
-        let refuse = |refusal: R| pb::ChangeMemberResponse { refusal: refusal as i32, members: Vec::new() };
-        let (encoded, change) = match EncodedProposal::received(request.proposal, EntryPayloadKind::Members) {
-            Ok((encoded, proposal)) => match proposal.command {
-                Some(proposal::Command::ChangeMember(change)) => (encoded, change),
-                _ => return refuse(R::ChangeMemberNotFound),
-            },
-            Err(unfit) => {
-                tracing::warn!(%unfit, "rejected an invalid membership change from a peer");
-                return refuse(R::ChangeMemberNotFound);
-            }
-        };
-        match tokio::time::timeout(self.request_timeout, self.execute_change(&change, encoded, request.again)).await {
+        let refuse =
+            |refusal: R| pb::ChangeMemberResponse { refusal: refusal as i32, members: Vec::new() };
+        let (encoded, change) =
+            match EncodedProposal::received(request.proposal, EntryPayloadKind::Members) {
+                Ok((encoded, proposal)) => match proposal.command {
+                    Some(proposal::Command::ChangeMember(change)) => (encoded, change),
+                    _ => return refuse(R::ChangeMemberNotFound),
+                },
+                Err(unfit) => {
+                    tracing::warn!(%unfit, "rejected an invalid membership change from a peer");
+                    return refuse(R::ChangeMemberNotFound);
+                }
+            };
+        match tokio::time::timeout(
+            self.request_timeout,
+            self.execute_change(&change, encoded, request.again),
+        )
+        .await
+        {
             Ok(Ok(members)) => pb::ChangeMemberResponse { refusal: R::ChangeMade as i32, members },
             Ok(Err(ChangeFailure::Append(AppendFailure::NotLeader))) => refuse(R::ChangeNotLeader),
             Ok(Err(ChangeFailure::Append(AppendFailure::Busy))) => refuse(R::ChangeBusy),
-            Ok(Err(ChangeFailure::Append(AppendFailure::Unknown | AppendFailure::Stopped))) | Err(_) => refuse(R::ChangeUnknown),
+            Ok(Err(ChangeFailure::Append(AppendFailure::Unknown | AppendFailure::Stopped)))
+            | Err(_) => refuse(R::ChangeUnknown),
             Ok(Err(ChangeFailure::Refused(error))) => refuse(refusal_of(&error)),
         }
     }
 
     /// Executes the change and returns the resulting members once it is applied locally.
-    pub(super) async fn execute_change(&self, change: &ChangeMember, proposal: EncodedProposal, is_retry: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    pub(super) async fn execute_change(
+        &self,
+        change: &ChangeMember,
+        proposal: EncodedProposal,
+        is_retry: bool,
+    ) -> Result<Vec<MemberRecord>, ChangeFailure> {
         if let Some(Change::Remove(id)) = &change.change
             && *id == self.me
         {
@@ -84,7 +99,9 @@ impl Members {
                 continue;
             }
             let members = self.state.members();
-            self.check(change, &members).await.inspect_err(|error| self.count_refusal(change, error))?;
+            self.check(change, &members)
+                .await
+                .inspect_err(|error| self.count_refusal(change, error))?;
             let (change, proposal) = &self.without_pending(change, &proposal)?;
             let (base, next) = (effective.at, next(change, effective)?);
             match self.consensus.change_membership(next, proposal.clone(), base, term).await {
@@ -108,19 +125,34 @@ impl Members {
     async fn promote_before(&self, change: &ChangeMember) -> Result<bool, ChangeFailure> {
         let Some(Change::Remove(id)) = &change.change else { return Ok(false) };
         if self.strict {
-            self.evaluate(&|id| self.connected_for(id).is_some(), |view| view.may_remove(*id, self.me)).map_err(Error::from)?;
+            self.evaluate(&|id| self.connected_for(id).is_some(), |view| {
+                view.may_remove(*id, self.me)
+            })
+            .map_err(Error::from)?;
         }
         Ok(self.promote_due(&|_| false, Some(*id)).await?)
     }
 
     /// Returns the change to append: a new voter skips the pending state if that leaves the quorum
     /// size unchanged.
-    fn without_pending(&self, change: &ChangeMember, encoded: &EncodedProposal) -> Result<(ChangeMember, EncodedProposal), Error> {
+    fn without_pending(
+        &self,
+        change: &ChangeMember,
+        encoded: &EncodedProposal,
+    ) -> Result<(ChangeMember, EncodedProposal), Error> {
         match &change.change {
-            Some(Change::Add(record)) if record.pending_voter && self.evaluate(&|_| true, |view| view.vote_is_free()) => {
-                let change =
-                    ChangeMember { change: Some(Change::Add(MemberRecord { is_learner: false, pending_voter: false, ..record.clone() })) };
-                let (_, mut proposal) = EncodedProposal::received(encoded.bytes().clone(), EntryPayloadKind::Members)?;
+            Some(Change::Add(record))
+                if record.pending_voter && self.evaluate(&|_| true, |view| view.vote_is_free()) =>
+            {
+                let change = ChangeMember {
+                    change: Some(Change::Add(MemberRecord {
+                        is_learner: false,
+                        pending_voter: false,
+                        ..record.clone()
+                    })),
+                };
+                let (_, mut proposal) =
+                    EncodedProposal::received(encoded.bytes().clone(), EntryPayloadKind::Members)?;
                 proposal.command = Some(proposal::Command::ChangeMember(change.clone()));
                 Ok((change, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
             }
@@ -130,14 +162,17 @@ impl Members {
 
     /// Returns this leader's term and the effective membership, once that membership is applied
     /// locally.
-    pub(super) async fn settled_membership(&self) -> Result<(u64, EffectiveMembership), AppendFailure> {
+    pub(super) async fn settled_membership(
+        &self,
+    ) -> Result<(u64, EffectiveMembership), AppendFailure> {
         loop {
             let status = self.consensus.status();
             if status.leader != self.me {
                 return Err(AppendFailure::NotLeader);
             }
             let effective = self.consensus.effective_membership().await?;
-            let is_term_applied = self.state.applied().is_some_and(|applied| applied.term == status.term);
+            let is_term_applied =
+                self.state.applied().is_some_and(|applied| applied.term == status.term);
             if is_term_applied && self.state.membership_position() == effective.at {
                 return Ok((status.term, effective));
             }
@@ -153,7 +188,9 @@ impl Members {
             Some(Change::Add(added)) => record(added.id).is_some(),
             Some(Change::Remove(id)) => self.state.is_removed(*id),
             Some(Change::Promote(id)) => record(*id).is_some_and(is_voter),
-            Some(Change::Update(update)) => record(update.id).is_some_and(|record| record.peer_urls == update.peer_urls),
+            Some(Change::Update(update)) => {
+                record(update.id).is_some_and(|record| record.peer_urls == update.peer_urls)
+            }
             Some(Change::KeepOnly(_)) | None => true,
         }
     }
@@ -203,8 +240,14 @@ impl Members {
         }
     }
 
-    async fn check_promotion(&self, id: u64, members: &[MemberRecord], change: &ChangeMember) -> Result<(), Error> {
-        let record = members.iter().find(|record| record.id == id).ok_or(Rejection::MemberNotFound)?;
+    async fn check_promotion(
+        &self,
+        id: u64,
+        members: &[MemberRecord],
+        change: &ChangeMember,
+    ) -> Result<(), Error> {
+        let record =
+            members.iter().find(|record| record.id == id).ok_or(Rejection::MemberNotFound)?;
         // A member that is already a voter is rejected below, whether or not it is up.
         if record.is_learner && !self.is_ready(record).await? {
             return Err(Error::LearnerNotReady);
@@ -221,7 +264,11 @@ impl Members {
 
     /// Transfers leadership before this member is removed, to avoid an availability gap. The caller
     /// retries on the next leader, which performs the removal.
-    async fn transfer_before_removal(&self, change: &ChangeMember, is_retry: bool) -> Result<Vec<MemberRecord>, ChangeFailure> {
+    async fn transfer_before_removal(
+        &self,
+        change: &ChangeMember,
+        is_retry: bool,
+    ) -> Result<Vec<MemberRecord>, ChangeFailure> {
         {
             let _one_at_a_time = self.changing.lock().await;
             self.settled_membership().await?;
@@ -234,19 +281,31 @@ impl Members {
         let to = match self.leader_transfer.to_best(self.consensus.timeouts().round_trip).await {
             // The transfer may be in progress, in which case this member is not the leader. Either
             // way nothing changed, so the caller retries.
-            Err(Error::TimeoutLeaderTransfer | Error::NotLeader) => return Err(AppendFailure::NotLeader.into()),
+            Err(Error::TimeoutLeaderTransfer | Error::NotLeader) => {
+                return Err(AppendFailure::NotLeader.into());
+            }
             to => to?,
         };
-        tracing::info!(to = format!("{to:x}"), "transferred leadership before this member's removal");
+        tracing::info!(
+            to = format!("{to:x}"),
+            "transferred leadership before this member's removal"
+        );
         Err(AppendFailure::NotLeader.into())
     }
 }
 
 /// Computes the new membership. It is replicated as a whole and heads every snapshot, so it must
 /// fit in one message.
-fn next(change: &ChangeMember, mut effective: EffectiveMembership) -> Result<MembershipChange, Error> {
+fn next(
+    change: &ChangeMember,
+    mut effective: EffectiveMembership,
+) -> Result<MembershipChange, Error> {
     if let Some(Change::Add(record) | Change::Update(record)) = &change.change {
-        let others = effective.peer_urls.iter().filter(|(id, _)| **id != record.id).flat_map(|(_, urls)| urls);
+        let others = effective
+            .peer_urls
+            .iter()
+            .filter(|(id, _)| **id != record.id)
+            .flat_map(|(_, urls)| urls);
         let bytes: usize = others.chain(&record.peer_urls).map(String::len).sum();
         if bytes > PEER_URLS_BYTES_MAX {
             return Err(Error::RequestTooLarge);
@@ -266,7 +325,9 @@ fn next(change: &ChangeMember, mut effective: EffectiveMembership) -> Result<Mem
         Some(Change::Promote(id)) => {
             effective.voters.insert(*id);
         }
-        Some(Change::Update(record)) => return Ok(MembershipChange::Moved(record.id, record.peer_urls.clone())),
+        Some(Change::Update(record)) => {
+            return Ok(MembershipChange::Moved(record.id, record.peer_urls.clone()));
+        }
         Some(Change::KeepOnly(_)) | None => return Err(Rejection::MemberNotFound.into()),
     }
     Ok(MembershipChange::Members(effective))
@@ -274,12 +335,16 @@ fn next(change: &ChangeMember, mut effective: EffectiveMembership) -> Result<Mem
 
 fn describe(change: &ChangeMember) -> String {
     match &change.change {
-        Some(Change::Add(record)) if record.pending_voter => format!("added pending voter {:x}, to vote once it has caught up", record.id),
+        Some(Change::Add(record)) if record.pending_voter => {
+            format!("added pending voter {:x}, to vote once it has caught up", record.id)
+        }
         Some(Change::Add(record)) if !record.is_learner => format!("added voter {:x}", record.id),
         Some(Change::Add(record)) => format!("added learner {:x}", record.id),
         Some(Change::Remove(id)) => format!("removed {id:x}"),
         Some(Change::Promote(id)) => format!("promoted {id:x}"),
-        Some(Change::Update(record)) => format!("{:x} has the peer URLs {}", record.id, record.peer_urls.join(",")),
+        Some(Change::Update(record)) => {
+            format!("{:x} has the peer URLs {}", record.id, record.peer_urls.join(","))
+        }
         Some(Change::KeepOnly(id)) => format!("only {id:x} is left"),
         None => "nothing".into(),
     }
@@ -312,13 +377,23 @@ mod tests {
     #[test]
     fn a_membership_fits_into_a_message() {
         let url = |bytes: usize| vec![format!("http://{}", "a".repeat(bytes - 7))];
-        let effective =
-            |bytes| EffectiveMembership { at: None, voters: BTreeSet::from([1]), peer_urls: BTreeMap::from([(1, url(bytes)), (2, url(100))]) };
-        let record = |id, bytes| MemberRecord { id, peer_urls: url(bytes), ..MemberRecord::default() };
+        let effective = |bytes| EffectiveMembership {
+            at: None,
+            voters: BTreeSet::from([1]),
+            peer_urls: BTreeMap::from([(1, url(bytes)), (2, url(100))]),
+        };
+        let record =
+            |id, bytes| MemberRecord { id, peer_urls: url(bytes), ..MemberRecord::default() };
         let add = |bytes| ChangeMember { change: Some(Change::Add(record(3, bytes))) };
         assert!(next(&add(1000), effective(PEER_URLS_BYTES_MAX - 1100)).is_ok());
-        assert!(matches!(next(&add(1001), effective(PEER_URLS_BYTES_MAX - 1100)), Err(Error::RequestTooLarge)));
+        assert!(matches!(
+            next(&add(1001), effective(PEER_URLS_BYTES_MAX - 1100)),
+            Err(Error::RequestTooLarge)
+        ));
         let shorter = ChangeMember { change: Some(Change::Update(record(1, 100))) };
-        assert!(next(&shorter, effective(PEER_URLS_BYTES_MAX)).is_ok(), "the replaced URLs don't count");
+        assert!(
+            next(&shorter, effective(PEER_URLS_BYTES_MAX)).is_ok(),
+            "the replaced URLs don't count"
+        );
     }
 }

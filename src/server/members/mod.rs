@@ -99,7 +99,8 @@ impl Members {
         presence: Arc<Liveness>,
         leases: Arc<Leases>,
     ) -> Arc<Self> {
-        let leader_transfer = LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
+        let leader_transfer =
+            LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
         Arc::new(Self {
             me: consensus.member_id(),
             state,
@@ -118,12 +119,22 @@ impl Members {
 
     /// Adds a member under a new id. A voter is proposed as pending; the leader decides whether it
     /// stays so.
-    pub async fn add(&self, peer_urls: &[String], learner: bool) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
+    pub async fn add(
+        &self,
+        peer_urls: &[String],
+        learner: bool,
+    ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
         self.check_strict(|view| view.may_add(learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let id = identity::member_id(&peer_urls, "", Some(now));
-        let record = MemberRecord { id, peer_urls, is_learner: true, pending_voter: !learner, ..MemberRecord::default() };
+        let record = MemberRecord {
+            id,
+            peer_urls,
+            is_learner: true,
+            pending_voter: !learner,
+            ..MemberRecord::default()
+        };
         let members = self.change(Change::Add(record.clone())).await?;
         Ok((record, members))
     }
@@ -155,7 +166,10 @@ impl Members {
         &self.presence
     }
 
-    fn check_strict(&self, rule: impl Fn(Voters<'_>) -> Result<(), UnsafeChange>) -> Result<(), Error> {
+    fn check_strict(
+        &self,
+        rule: impl Fn(Voters<'_>) -> Result<(), UnsafeChange>,
+    ) -> Result<(), Error> {
         if !self.strict {
             return Ok(());
         }
@@ -170,13 +184,18 @@ impl Members {
 
     /// How long the connection to a member has been up; [`Duration::MAX`] for this member.
     fn connected_for(&self, id: u64) -> Option<Duration> {
-        if id == self.me { Some(Duration::MAX) } else { self.presence.seen(id).map(|seen| seen.since.elapsed()) }
+        if id == self.me {
+            Some(Duration::MAX)
+        } else {
+            self.presence.seen(id).map(|seen| seen.since.elapsed())
+        }
     }
 
     async fn change(&self, change: Change) -> Result<Vec<MemberRecord>, Error> {
         let begin = Instant::now();
         let change = ChangeMember { change: Some(change) };
-        let (mut waiter, encoded) = self.propose.prepare(proposal::Command::ChangeMember(change.clone()))?;
+        let (mut waiter, encoded) =
+            self.propose.prepare(proposal::Command::ChangeMember(change.clone()))?;
         let mut maybe_appended = false;
         let driven = self.drive(&change, &mut waiter, encoded, &mut maybe_appended);
         match tokio::time::timeout(self.request_timeout, driven).await {
@@ -209,11 +228,20 @@ impl Members {
             } else {
                 let is_retry = *maybe_appended;
                 *maybe_appended = true;
-                let sent = self.send_to_leader(leader, change, encoded.clone(), is_retry && !was_in_effect);
+                let sent = self.send_to_leader(
+                    leader,
+                    change,
+                    encoded.clone(),
+                    is_retry && !was_in_effect,
+                );
                 let sent = async {
                     // A hung leader never responds, so switch to its successor.
                     if idempotent && leader != self.me {
-                        self.consensus.leader_change().unless_replaced(leader_view, sent).await.unwrap_or(ChangeOutcome::Unknown)
+                        self.consensus
+                            .leader_change()
+                            .unless_replaced(leader_view, sent)
+                            .await
+                            .unwrap_or(ChangeOutcome::Unknown)
                     } else {
                         sent.await
                     }
@@ -223,11 +251,14 @@ impl Members {
                     outcome = waiter.outcome() => return applied(outcome),
                     reply = sent => reply,
                 };
-                *maybe_appended = is_retry || matches!(reply, ChangeOutcome::Unknown | ChangeOutcome::Made(_));
+                *maybe_appended =
+                    is_retry || matches!(reply, ChangeOutcome::Unknown | ChangeOutcome::Made(_));
                 reply
             };
             match reply {
-                ChangeOutcome::Made(members) => return self.wait_for_apply(change, waiter, members).await,
+                ChangeOutcome::Made(members) => {
+                    return self.wait_for_apply(change, waiter, members).await;
+                }
                 ChangeOutcome::Refused(error) => return Err(error),
                 ChangeOutcome::TryAgain | ChangeOutcome::Unknown => {}
             }
@@ -238,13 +269,20 @@ impl Members {
         }
     }
 
-    async fn send_to_leader(&self, leader: u64, change: &ChangeMember, encoded: EncodedProposal, is_retry: bool) -> ChangeOutcome {
+    async fn send_to_leader(
+        &self,
+        leader: u64,
+        change: &ChangeMember,
+        encoded: EncodedProposal,
+        is_retry: bool,
+    ) -> ChangeOutcome {
         if leader == self.me {
             return ChangeOutcome::of(self.execute_change(change, encoded, is_retry).await);
         }
         let request = pb::ChangeMemberRequest { proposal: encoded.into_bytes(), again: is_retry };
         let send = |mut client: Client, request| async move { client.change_member(request).await };
-        match self.consensus.links().call(leader, TrafficClass::Forward, None, request, send).await {
+        match self.consensus.links().call(leader, TrafficClass::Forward, None, request, send).await
+        {
             Ok(reply) => ChangeOutcome::from_wire(reply),
             Err(error) if error.had_no_effect() => ChangeOutcome::TryAgain,
             Err(_) => ChangeOutcome::Unknown,
@@ -253,7 +291,12 @@ impl Members {
 
     /// Briefly waits for the local apply, so that the client can read its change. A removed member
     /// may never apply its own removal.
-    async fn wait_for_apply(&self, change: &ChangeMember, waiter: &mut Waiter, members: Vec<MemberRecord>) -> Result<Vec<MemberRecord>, Error> {
+    async fn wait_for_apply(
+        &self,
+        change: &ChangeMember,
+        waiter: &mut Waiter,
+        members: Vec<MemberRecord>,
+    ) -> Result<Vec<MemberRecord>, Error> {
         if change.change == Some(Change::Remove(self.me)) {
             return Ok(members);
         }
@@ -278,9 +321,10 @@ impl ChangeOutcome {
         use leader::ChangeFailure;
         match result {
             Ok(members) => Self::Made(members),
-            Err(ChangeFailure::Refused(Error::NotLeader) | ChangeFailure::Append(AppendFailure::NotLeader | AppendFailure::Busy)) => {
-                Self::TryAgain
-            }
+            Err(
+                ChangeFailure::Refused(Error::NotLeader)
+                | ChangeFailure::Append(AppendFailure::NotLeader | AppendFailure::Busy),
+            ) => Self::TryAgain,
             Err(ChangeFailure::Refused(error)) => Self::Refused(error),
             Err(ChangeFailure::Append(AppendFailure::Unknown)) => Self::Unknown,
             Err(ChangeFailure::Append(AppendFailure::Stopped)) => Self::Refused(Error::Stopped),
@@ -307,7 +351,9 @@ impl ChangeOutcome {
     }
 }
 
-fn applied(outcome: Result<Result<Response, Rejection>, ProposalFailure>) -> Result<Vec<MemberRecord>, Error> {
+fn applied(
+    outcome: Result<Result<Response, Rejection>, ProposalFailure>,
+) -> Result<Vec<MemberRecord>, Error> {
     match outcome {
         Ok(Ok(Response::Members { members, .. })) => Ok(members),
         Ok(Ok(_)) => Ok(Vec::new()),
@@ -334,9 +380,20 @@ mod tests {
 
     #[test]
     fn peer_urls_are_checked_as_etcds() {
-        let parsed = |urls: &[&str]| parse(&urls.iter().map(ToString::to_string).collect::<Vec<_>>());
-        assert_eq!(parsed(&["http://b:1", " http://a:2"]).expect("good"), ["http://a:2", "http://b:1"]);
-        for bad in [&[][..], &["http://a"], &["ftp://a:1"], &["http://a:1/x"], &["a:1"], &["http://a:1", ""]] {
+        let parsed =
+            |urls: &[&str]| parse(&urls.iter().map(ToString::to_string).collect::<Vec<_>>());
+        assert_eq!(
+            parsed(&["http://b:1", " http://a:2"]).expect("good"),
+            ["http://a:2", "http://b:1"]
+        );
+        for bad in [
+            &[][..],
+            &["http://a"],
+            &["ftp://a:1"],
+            &["http://a:1/x"],
+            &["a:1"],
+            &["http://a:1", ""],
+        ] {
             assert!(matches!(parsed(bad), Err(Error::BadMemberUrls)), "{bad:?}");
         }
     }

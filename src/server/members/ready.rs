@@ -20,7 +20,11 @@ impl Members {
     pub(super) async fn is_ready(&self, learner: &MemberRecord) -> Result<bool, Error> {
         // Ping first, to avoid waiting for a dead learner to catch up.
         let alive = learner.data_dir_id != 0 && self.is_alive(learner.id).await;
-        Ok(alive && catches_up(learner.id, self.consensus.timeouts().round_trip, || self.consensus.progress()).await?)
+        Ok(alive
+            && catches_up(learner.id, self.consensus.timeouts().round_trip, || {
+                self.consensus.progress()
+            })
+            .await?)
     }
 
     /// Pings a member now; the periodic pings may not have noticed a recent exit.
@@ -31,7 +35,11 @@ impl Members {
 
 /// Whether a member reaches the current last index within `timeout`. `progress` returns `None`
 /// after a leader change.
-async fn catches_up(id: u64, timeout: Duration, progress: impl Fn() -> Option<Progress>) -> Result<bool, Error> {
+async fn catches_up(
+    id: u64,
+    timeout: Duration,
+    progress: impl Fn() -> Option<Progress>,
+) -> Result<bool, Error> {
     let progress = || progress().ok_or(Error::NotLeader);
     let (goal, began) = (progress()?.last, Instant::now());
     while !progress()?.has(id, goal) {
@@ -54,10 +62,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn readiness_depends_on_lag_not_on_absolute_indexes() {
         for begin in [0, 1 << 32] {
-            let at = |last: u64, matched: u64| Some(Progress { last: begin + last, matched: BTreeMap::from([(7, begin + matched)]) });
+            let at = |last: u64, matched: u64| {
+                Some(Progress {
+                    last: begin + last,
+                    matched: BTreeMap::from([(7, begin + matched)]),
+                })
+            };
             assert!(matches!(catches_up(7, TIMEOUT, || at(200, 200)).await, Ok(true)));
-            assert!(matches!(catches_up(7, TIMEOUT, || at(200, 10)).await, Ok(false)), "it lacks nearly all, from {begin} on");
-            assert!(matches!(catches_up(8, TIMEOUT, || at(200, 200)).await, Ok(false)), "no known match index");
+            assert!(
+                matches!(catches_up(7, TIMEOUT, || at(200, 10)).await, Ok(false)),
+                "it lacks nearly all, from {begin} on"
+            );
+            assert!(
+                matches!(catches_up(8, TIMEOUT, || at(200, 200)).await, Ok(false)),
+                "no known match index"
+            );
             // The log grows as fast as the learner, which is always a few entries behind.
             let last_index = Cell::new(200);
             let moving = || at(last_index.replace(last_index.get() + 10), last_index.get() - 50);

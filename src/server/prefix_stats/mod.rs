@@ -55,7 +55,11 @@ pub fn collect(server: &Server, hub: &Hub, prefix: &[u8]) -> PrefixStats {
     let (whole, parts) = (store.prefix_total(prefix), partition::partition(&store, prefix));
     let (window, changes, all) = write_rate::count(server, &store, prefix, &parts);
     let watched = WatcherCounts::new(hub.watched());
-    let stats = |part: KeyPartition, changes| PartitionStats { changes, watchers: watched.overlapping(&part), part };
+    let stats = |part: KeyPartition, changes| PartitionStats {
+        changes,
+        watchers: watched.overlapping(&part),
+        part,
+    };
     PrefixStats {
         revision: store.revision(),
         whole: stats(whole, all),

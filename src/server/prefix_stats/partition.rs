@@ -2,8 +2,8 @@
 //! large partition is split further only while that narrows down where the data is: pods in a
 //! thousand namespaces are reported together.
 
-use crate::backup::status::{separator_end, part_end};
-use rusd_storage::mvcc::{KeyPartition, Store, KeyTotals};
+use crate::backup::status::{part_end, separator_end};
+use rusd_storage::mvcc::{KeyPartition, KeyTotals, Store};
 
 /// Maximum number of partitions reported.
 const MAX_PARTITIONS: usize = 1000;
@@ -23,7 +23,9 @@ pub fn partition(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
     // A single partition is uninformative.
     for _ in 0..MAX_SPLITS {
         match &parts[..] {
-            [only] if !only.is_key && only.name.len() <= PREFIX_BYTES_MAX => parts = split_any(store, &only.name),
+            [only] if !only.is_key && only.name.len() <= PREFIX_BYTES_MAX => {
+                parts = split_any(store, &only.name)
+            }
             _ => break,
         }
     }
@@ -31,10 +33,18 @@ pub fn partition(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
     for _ in 0..MAX_SPLITS {
         // Largest first. Partitions that are not split keep their position.
         parts[settled..].sort_by_key(|part| std::cmp::Reverse(weight(&part.sum)));
-        let Some(heaviest) = parts.get(settled).filter(|part| is_large(&part.sum, &whole)) else { break };
-        let max_parts = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX { 0 } else { MAX_PARTITIONS.saturating_sub(parts.len()) };
+        let Some(heaviest) = parts.get(settled).filter(|part| is_large(&part.sum, &whole)) else {
+            break;
+        };
+        let max_parts = if heaviest.is_key || heaviest.name.len() > PREFIX_BYTES_MAX {
+            0
+        } else {
+            MAX_PARTITIONS.saturating_sub(parts.len())
+        };
         let inner = split_at_segments(store, &heaviest.name, max_parts);
-        match inner.filter(|inner| inner.iter().any(|part| !part.is_key && weight(&part.sum) > weight(&heaviest.sum) / 2)) {
+        match inner.filter(|inner| {
+            inner.iter().any(|part| !part.is_key && weight(&part.sum) > weight(&heaviest.sum) / 2)
+        }) {
             Some(inner) => drop(parts.splice(settled..=settled, inner)),
             None => settled += 1,
         }
@@ -71,7 +81,10 @@ fn split_any(store: &Store, prefix: &[u8]) -> Vec<KeyPartition> {
         let common = store.common_prefix_len(prefix).unwrap_or(prefix.len());
         store.parts(prefix, &|_| (common + 1).min(prefix.len() + MAX_SUFFIX_BYTES), MAX_PARTITIONS)
     };
-    split_at_segments(store, prefix, MAX_PARTITIONS).or_else(by_separators).or_else(by_next_byte).unwrap_or_default()
+    split_at_segments(store, prefix, MAX_PARTITIONS)
+        .or_else(by_separators)
+        .or_else(by_next_byte)
+        .unwrap_or_default()
 }
 
 /// Truncates a key to the bytes in which its partition name must end. The search blocks puts, and a

@@ -27,7 +27,8 @@ fn cumulative<T: Ord>(mut bounds: Vec<(T, u64)>) -> Vec<(T, u64)> {
 
 impl WatcherCounts {
     pub fn new(ranges: Vec<(KeyRange, usize)>) -> Self {
-        let (mut begins, mut ends) = (Vec::with_capacity(ranges.len()), Vec::with_capacity(ranges.len()));
+        let (mut begins, mut ends) =
+            (Vec::with_capacity(ranges.len()), Vec::with_capacity(ranges.len()));
         for (range, count) in ranges {
             let (begin, end) = match range {
                 KeyRange::Point(key) => {
@@ -45,9 +46,17 @@ impl WatcherCounts {
     /// Number of watchers on any key of the partition.
     pub fn overlapping(&self, part: &KeyPartition) -> u64 {
         let upto = |sums: Option<&u64>| sums.copied().unwrap_or(0);
-        let end = if part.is_key { Some([&part.name[..], &[0]].concat()) } else { prefix_end(&part.name) };
-        let ended = self.ends.partition_point(|(end, _)| matches!(end, RangeEnd::Before(end) if end[..] <= part.name[..]));
-        let begun = end.map_or(self.begins.len(), |end| self.begins.partition_point(|(begin, _)| begin[..] < end[..]));
+        let end = if part.is_key {
+            Some([&part.name[..], &[0]].concat())
+        } else {
+            prefix_end(&part.name)
+        };
+        let ended = self.ends.partition_point(
+            |(end, _)| matches!(end, RangeEnd::Before(end) if end[..] <= part.name[..]),
+        );
+        let begun = end.map_or(self.begins.len(), |end| {
+            self.begins.partition_point(|(begin, _)| begin[..] < end[..])
+        });
         let before = upto(self.ends[..ended].last().map(|(_, sum)| sum));
         let until = upto(self.begins[..begun].last().map(|(_, sum)| sum));
         until.saturating_sub(before)
@@ -57,16 +66,41 @@ impl WatcherCounts {
 #[test]
 fn watchers_are_counted_where_ranges_overlap() {
     let key = |key: &'static str| KeyRange::Point(key.into());
-    let span = |begin: &'static str, end: &'static str| KeyRange::Span(begin.into(), RangeEnd::Before(end.into()));
+    let span = |begin: &'static str, end: &'static str| {
+        KeyRange::Span(begin.into(), RangeEnd::Before(end.into()))
+    };
     let watched = WatcherCounts::new(vec![
         (key("/a"), 3),
         (span("/a/", "/a0"), 10),
         (span("/b/x", "/b/y"), 100),
         (KeyRange::Span("/b/".into(), RangeEnd::Open), 1000),
     ]);
-    let count_at = |name: &str, is_key| watched.overlapping(&KeyPartition { name: name.into(), is_key, sum: Default::default() });
-    assert_eq!((count_at("", false), count_at("/", false), count_at("/a", false), count_at("/a", true)), (1113, 1113, 13, 3));
-    assert_eq!((count_at("/a/", false), count_at("/b/", false), count_at("/b/x", true), count_at("/b/xx/", false)), (10, 1100, 1100, 1100));
-    assert_eq!((count_at("/b/y", true), count_at("/aa", false), count_at("/z", false)), (1000, 0, 1000));
-    assert_eq!(WatcherCounts::new(Vec::new()).overlapping(&KeyPartition { name: Vec::new(), is_key: false, sum: Default::default() }), 0);
+    let count_at = |name: &str, is_key| {
+        watched.overlapping(&KeyPartition { name: name.into(), is_key, sum: Default::default() })
+    };
+    assert_eq!(
+        (count_at("", false), count_at("/", false), count_at("/a", false), count_at("/a", true)),
+        (1113, 1113, 13, 3)
+    );
+    assert_eq!(
+        (
+            count_at("/a/", false),
+            count_at("/b/", false),
+            count_at("/b/x", true),
+            count_at("/b/xx/", false)
+        ),
+        (10, 1100, 1100, 1100)
+    );
+    assert_eq!(
+        (count_at("/b/y", true), count_at("/aa", false), count_at("/z", false)),
+        (1000, 0, 1000)
+    );
+    assert_eq!(
+        WatcherCounts::new(Vec::new()).overlapping(&KeyPartition {
+            name: Vec::new(),
+            is_key: false,
+            sum: Default::default()
+        }),
+        0
+    );
 }

@@ -20,14 +20,22 @@ const MAX_LOOKBEHIND: usize = 4;
 
 /// Returns the window's length, the changes per partition, and the total for keys that start with
 /// `prefix`. `parts` must be sorted by name.
-pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[KeyPartition]) -> (Duration, Vec<u64>, u64) {
+pub fn count(
+    server: &Server,
+    store: &Store,
+    prefix: &[u8],
+    parts: &[KeyPartition],
+) -> (Duration, Vec<u64>, u64) {
     let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
     let Some((since, window)) = server.revision_times.since(WINDOW) else { return unknown() };
     let to = store.revision();
     let from = (since + 1).max(store.oldest());
     let mut tally = ChangeCounts::new(prefix, parts);
     let step = (to - from) / SLICES + 1;
-    for first in (0..SLICES).map(|slice| from.saturating_add(slice * step)).take_while(|first| from <= to && *first <= to) {
+    for first in (0..SLICES)
+        .map(|slice| from.saturating_add(slice * step))
+        .take_while(|first| from <= to && *first <= to)
+    {
         // A concurrent compaction or snapshot install removed these revisions. The next request
         // will succeed.
         if tally.slice(store, first, to.min(first.saturating_add(step - 1))).is_err() {
@@ -36,7 +44,8 @@ pub fn count(server: &Server, store: &Store, prefix: &[u8], parts: &[KeyPartitio
     }
     // Assume that compacted revisions resembled the remaining ones.
     let factor = (to - since) as f64 / (to - from + 1).max(1) as f64;
-    let mut changes: Vec<u64> = tally.sums.iter().map(|sum| (sum * factor).round() as u64).collect();
+    let mut changes: Vec<u64> =
+        tally.sums.iter().map(|sum| (sum * factor).round() as u64).collect();
     let all = changes.iter().sum();
     changes.truncate(parts.len());
     (window, changes, all)
@@ -85,15 +94,31 @@ impl<'a> ChangeCounts<'a> {
 /// Index of the key's partition. A new key may have none yet.
 fn partition_index(parts: &[KeyPartition], key: &[u8]) -> Option<usize> {
     let upto = parts.partition_point(|part| part.name[..] <= *key);
-    let holds = |part: &KeyPartition| if part.is_key { part.name == key } else { key.starts_with(&part.name) };
+    let holds = |part: &KeyPartition| {
+        if part.is_key { part.name == key } else { key.starts_with(&part.name) }
+    };
     (upto.saturating_sub(MAX_LOOKBEHIND)..upto).rev().find(|index| holds(&parts[*index]))
 }
 
 #[test]
 fn a_key_maps_to_its_partition() {
-    let part = |name: &str, is_key| KeyPartition { name: name.into(), is_key, sum: Default::default() };
-    let parts = [part("/a", true), part("/a/", false), part("/b", true), part("/b/x/", false), part("/b/y/", false)];
-    for (key, expected) in [("/a", Some(0)), ("/a/1", Some(1)), ("/aa", None), ("/b", Some(2)), ("/b/x/1", Some(3)), ("/", None)] {
+    let part =
+        |name: &str, is_key| KeyPartition { name: name.into(), is_key, sum: Default::default() };
+    let parts = [
+        part("/a", true),
+        part("/a/", false),
+        part("/b", true),
+        part("/b/x/", false),
+        part("/b/y/", false),
+    ];
+    for (key, expected) in [
+        ("/a", Some(0)),
+        ("/a/1", Some(1)),
+        ("/aa", None),
+        ("/b", Some(2)),
+        ("/b/x/1", Some(3)),
+        ("/", None),
+    ] {
         assert_eq!(partition_index(&parts, key.as_bytes()), expected, "{key}");
     }
 }

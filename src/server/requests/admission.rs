@@ -40,8 +40,13 @@ impl ProposalBudget {
     ///
     /// # Errors
     /// No memory became free within `timeout`. Nothing was proposed.
-    pub async fn claim(&self, bytes: usize, timeout: Duration) -> Result<SemaphorePermit<'_>, Error> {
-        let wanted = u32::try_from((bytes.saturating_mul(COPIES) >> 10).clamp(1, self.kib)).unwrap_or(u32::MAX);
+    pub async fn claim(
+        &self,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<SemaphorePermit<'_>, Error> {
+        let wanted = u32::try_from((bytes.saturating_mul(COPIES) >> 10).clamp(1, self.kib))
+            .unwrap_or(u32::MAX);
         if bytes < LARGE_BYTES {
             return self.small.try_acquire_many(wanted).map_err(|_| Error::TooManyRequests);
         }

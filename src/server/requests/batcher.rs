@@ -93,7 +93,11 @@ impl<T: Clone> Batcher<T> {
     }
 
     /// Marks `batch` as running, if it is still the one being collected.
-    fn claim(&self, state: &mut BatcherState<T>, batch: &Arc<Batch<T>>) -> Option<RunningBatch<'_, T>> {
+    fn claim(
+        &self,
+        state: &mut BatcherState<T>,
+        batch: &Arc<Batch<T>>,
+    ) -> Option<RunningBatch<'_, T>> {
         state.next.take_if(|next| Arc::ptr_eq(next, batch))?;
         state.running = true;
         Some(RunningBatch { batcher: self, batch: batch.clone() })

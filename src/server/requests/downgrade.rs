@@ -35,7 +35,11 @@ pub async fn validate(server: &Server, version: &str) -> Result<String, Error> {
 }
 
 /// Starts a downgrade.
-pub async fn enable(server: &Server, version: &str, principal: &Principal) -> Result<String, Error> {
+pub async fn enable(
+    server: &Server,
+    version: &str,
+    principal: &Principal,
+) -> Result<String, Error> {
     let begin = async {
         let target = target_of(version).ok_or(DowngradeError::Format)?;
         check_target(server, target).await?;
@@ -57,7 +61,11 @@ pub async fn cancel(server: &Server, principal: &Principal) -> Result<String, Er
 
 /// Writes the target to the log; an empty one ends the downgrade.
 pub async fn set(server: &Server, target: String, principal: &Principal) -> Result<(), Error> {
-    server.propose.submit_idempotent(Command::SetDowngrade(SetDowngrade { target }), principal).await.map(drop)
+    server
+        .propose
+        .submit_idempotent(Command::SetDowngrade(SetDowngrade { target }), principal)
+        .await
+        .map(drop)
 }
 
 async fn check_target(server: &Server, target: MajorMinor) -> Result<(), Error> {
@@ -69,7 +77,11 @@ async fn check_target(server: &Server, target: MajorMinor) -> Result<(), Error> 
     if !is_previous_minor(target, now) {
         return Err(DowngradeError::Target.into());
     }
-    if current_target(&server.state).is_some() { Err(DowngradeError::UnderWay.into()) } else { Ok(()) }
+    if current_target(&server.state).is_some() {
+        Err(DowngradeError::UnderWay.into())
+    } else {
+        Ok(())
+    }
 }
 
 fn minor_version(state: &State) -> String {
@@ -85,10 +97,13 @@ fn target_of(text: &str) -> Option<MajorMinor> {
 fn semantic(text: &str) -> Option<MajorMinor> {
     let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (text, pre_release) = text.split_once('-').unwrap_or((text, ""));
-    let is_part = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_part = |part: &str| {
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
     let is_valid = |parts: &str| parts.is_empty() || parts.split('.').all(is_part);
     let number = |digits: &str| {
-        let number = digits.parse::<i64>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
+        let number =
+            digits.parse::<i64>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
         number.and_then(|number| u64::try_from(number).ok())
     };
     let mut numbers = text.splitn(3, '.').map(number);
@@ -103,7 +118,18 @@ mod tests {
     /// etcd 3.7.1 accepts and rejects the same strings.
     #[test]
     fn targets_are_read_as_etcd_reads_them() {
-        for text in ["3.6", "3.6.0", "3.6.5", "3.06", "03.6", "3.6.0-rc.1", "3.6.0-", "3.6.0-01", "3.6.0+x", "3.6.0+"] {
+        for text in [
+            "3.6",
+            "3.6.0",
+            "3.6.5",
+            "3.06",
+            "03.6",
+            "3.6.0-rc.1",
+            "3.6.0-",
+            "3.6.0-01",
+            "3.6.0+x",
+            "3.6.0+",
+        ] {
             assert_eq!(target_of(text), Some((3, 6)), "{text}");
         }
         for text in [
@@ -137,7 +163,13 @@ mod tests {
     #[test]
     fn only_one_step_down_is_possible() {
         assert!(is_previous_minor((3, 6), (3, 7)));
-        for (target, from) in [((3, 5), (3, 7)), ((3, 7), (3, 7)), ((3, 8), (3, 7)), ((2, 6), (3, 7)), ((3, u64::MAX), (3, 0))] {
+        for (target, from) in [
+            ((3, 5), (3, 7)),
+            ((3, 7), (3, 7)),
+            ((3, 8), (3, 7)),
+            ((2, 6), (3, 7)),
+            ((3, u64::MAX), (3, 0)),
+        ] {
             assert!(!is_previous_minor(target, from), "{target:?} from {from:?}");
         }
     }

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use rusd_storage::Rejection;
 use rusd_storage::apply::quoted;
 use rusd_storage::command::proposal::Command;
-use rusd_storage::measure::{CommandKind, Counter, Histogram, Inflight, Measures, Outcomes, Stopwatch};
+use rusd_storage::measure::{
+    CommandKind, Counter, Histogram, Inflight, Measures, Outcomes, Stopwatch,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,9 +55,17 @@ impl RequestMetrics {
     /// Starts timing a proposal.
     pub fn propose(&self, command: Option<&Command>) -> ProposalTimer<'_> {
         let kind = command.and_then(CommandKind::of);
-        let logged_as = kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
+        let logged_as =
+            kind.filter(|_| command.is_some_and(comes_from_a_client)).map(CommandKind::name);
         let kind = kind.map(|kind| &self.proposals[kind as usize]);
-        ProposalTimer { requests: self, kind, logged_as, _pending: self.pending.begin(), watch: Stopwatch::start(), success: false }
+        ProposalTimer {
+            requests: self,
+            kind,
+            logged_as,
+            _pending: self.pending.begin(),
+            watch: Stopwatch::start(),
+            success: false,
+        }
     }
 
     /// Starts timing a client's range, before ReadIndex.
@@ -72,7 +82,14 @@ impl RequestMetrics {
     }
 
     fn read<'a>(&'a self, outcomes: &'a Outcomes, name: Option<&'static str>) -> ReadTimer<'a> {
-        ReadTimer { requests: self, outcomes, name, keys: None, watch: Stopwatch::start(), success: false }
+        ReadTimer {
+            requests: self,
+            outcomes,
+            name,
+            keys: None,
+            watch: Stopwatch::start(),
+            success: false,
+        }
     }
 }
 
@@ -149,7 +166,10 @@ impl Drop for ReadTimer<'_> {
         self.outcomes.took(self.success, took);
         if let Some(kind) = self.name.filter(|_| took > self.requests.slow_threshold) {
             self.requests.measures.slow.inc();
-            let request = self.keys.as_ref().map(|(key, end)| format!("key:{} range_end:{}", quoted(key), quoted(end)));
+            let request = self
+                .keys
+                .as_ref()
+                .map(|(key, end)| format!("key:{} range_end:{}", quoted(key), quoted(end)));
             tracing::warn!(
                 ?took,
                 expected_duration = ?self.requests.slow_threshold,

@@ -2,13 +2,13 @@
 //! ReadIndex.
 
 mod admission;
+mod batcher;
 pub mod downgrade;
+mod latency;
 pub mod principal;
 pub mod propose;
 pub mod quota;
 pub mod read;
 pub mod version_gate;
-mod batcher;
-mod latency;
 
 pub use latency::RequestMetrics;

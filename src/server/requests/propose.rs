@@ -15,17 +15,19 @@
 use crate::server::Error;
 use crate::server::consensus::Consensus;
 use crate::server::consensus::waiters::{ProposalFailure, Waiter, Waiters};
+use crate::server::leader_change::LeaderView;
 use crate::server::requests::RequestMetrics;
 use crate::server::requests::admission::ProposalBudget;
 use crate::server::requests::principal::Principal;
 use crate::server::requests::version_gate::VersionGate;
-use crate::server::leader_change::LeaderView;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
 use prost::Message;
-use rusd_network::{Forwarder, ForwardFailures, pb};
-use rusd_storage::command::{ApplyResult, EntryPayloadKind, EncodedProposal, Proposal, Response, proposal};
+use rusd_network::{ForwardFailures, Forwarder, pb};
+use rusd_storage::command::{
+    ApplyResult, EncodedProposal, EntryPayloadKind, Proposal, Response, proposal,
+};
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::Responder;
 use rusd_storage::raft::types::{Command, CommittedLeaderId};
@@ -95,7 +97,8 @@ impl Proposer {
         version_gate: VersionGate,
     ) -> (Self, BoxFuture<'static, ()>) {
         let broken = Arc::new(ForwardObserver { waiters: waiters.clone(), at: Mutex::new(None) });
-        let (forwarder, forwarding) = Forwarder::new(consensus.links().clone(), consensus.watch_leader(), broken.clone());
+        let (forwarder, forwarding) =
+            Forwarder::new(consensus.links().clone(), consensus.watch_leader(), broken.clone());
         let propose = Self(Arc::new(ProposerInner {
             consensus,
             waiters,
@@ -120,7 +123,11 @@ impl Proposer {
     /// Like [`Self::submit`], for an idempotent command. If a snapshot is installed meanwhile, the
     /// command is resubmitted immediately: the snapshot may contain it, in which case no result
     /// would ever arrive.
-    pub async fn submit_idempotent(&self, command: proposal::Command, principal: &Principal) -> Result<Response, Error> {
+    pub async fn submit_idempotent(
+        &self,
+        command: proposal::Command,
+        principal: &Principal,
+    ) -> Result<Response, Error> {
         loop {
             let epoch = self.0.waiters.epoch();
             tokio::select! {
@@ -133,14 +140,22 @@ impl Proposer {
 
     /// Proposes locally or through the leader, and returns once the entry is applied locally. A
     /// proposal is retried only if it is proven lost.
-    pub async fn submit(&self, command: proposal::Command, principal: &Principal) -> Result<Response, Error> {
+    pub async fn submit(
+        &self,
+        command: proposal::Command,
+        principal: &Principal,
+    ) -> Result<Response, Error> {
         let inner = &*self.0;
         let (mut waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
         let _reserved = inner.budget.claim(bytes, inner.request_timeout).await?;
         let begin = Instant::now();
         let proposing = inner.requests.propose(proposal.command.as_ref());
         let maybe_appended = AtomicBool::new(false);
-        let result = tokio::time::timeout(inner.request_timeout, inner.drive(&mut waiter, &mut proposal, &maybe_appended)).await;
+        let result = tokio::time::timeout(
+            inner.request_timeout,
+            inner.drive(&mut waiter, &mut proposal, &maybe_appended),
+        )
+        .await;
         let response = proposing.ended(match result {
             Ok(Ok(result)) => result.map_err(Error::from),
             Ok(Err(error)) => Err(error),
@@ -152,7 +167,11 @@ impl Proposer {
 
     /// Proposes an internal command only if this member is the leader of `term`; otherwise returns
     /// NotLeader. Never forwards or retries.
-    pub async fn submit_in_term(&self, command: proposal::Command, term: u64) -> Result<Response, Error> {
+    pub async fn submit_in_term(
+        &self,
+        command: proposal::Command,
+        term: u64,
+    ) -> Result<Response, Error> {
         let inner = &*self.0;
         let begin = Instant::now();
         let (mut waiter, proposal, _) = inner.build_proposal(command, &Principal::member())?;
@@ -163,7 +182,12 @@ impl Proposer {
                 return Err(ProposalFailure::NotLeader);
             }
             let responder = Responder::new(inner.waiters.clone(), waiter.sequence());
-            let write = inner.consensus.raft().write(Command::from(command)).responder(responder).with_leader(CommittedLeaderId::new(term));
+            let write = inner
+                .consensus
+                .raft()
+                .write(Command::from(command))
+                .responder(responder)
+                .with_leader(CommittedLeaderId::new(term));
             write.await.map_err(|_| ProposalFailure::Stopped)?;
             waiter.outcome().await
         };
@@ -176,7 +200,10 @@ impl Proposer {
 
     /// Registers and encodes a command without proposing it. Used for membership changes, which
     /// have their own openraft API.
-    pub(crate) fn prepare(&self, command: proposal::Command) -> Result<(Waiter, EncodedProposal), Error> {
+    pub(crate) fn prepare(
+        &self,
+        command: proposal::Command,
+    ) -> Result<(Waiter, EncodedProposal), Error> {
         let (waiter, proposal, _) = self.0.build_proposal(command, &Principal::member())?;
         Ok((waiter, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
     }
@@ -187,16 +214,28 @@ impl Proposer {
     }
 
     /// Appends proposals forwarded by another member. Returns those that were rejected or lost.
-    pub async fn submit_encoded(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal> {
+    pub async fn submit_encoded(
+        &self,
+        batch: Vec<pb::ForwardedProposal>,
+    ) -> Vec<pb::ForwardRefusal> {
         let inner = &*self.0;
         let (leader, term) = inner.consensus.believed_leadership();
-        let refuse = |sequence, refusal: pb::Refusal| pb::ForwardRefusal { sequence, refusal: refusal as i32, leader };
+        let refuse = |sequence, refusal: pb::Refusal| pb::ForwardRefusal {
+            sequence,
+            refusal: refusal as i32,
+            leader,
+        };
         // A proposal is valid only in the term it names; its proposer's loss detection relies on
         // that.
-        let (batch, other_term): (Vec<_>, Vec<_>) = batch.into_iter().partition(|proposal| proposal.term == term);
-        let mut refused: Vec<_> = other_term.iter().map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader)).collect();
+        let (batch, other_term): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|proposal| proposal.term == term);
+        let mut refused: Vec<_> = other_term
+            .iter()
+            .map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader))
+            .collect();
         // These proposals come from another member, so validate each before appending it.
-        let (mut commands, mut accepted) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let (mut commands, mut accepted) =
+            (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
             match EncodedProposal::received(proposal.proposal, EntryPayloadKind::Command) {
                 Ok((encoded, _)) => {
@@ -217,7 +256,12 @@ impl Proposer {
         } else if !inner.is_leader() {
             Err(pb::Refusal::NotLeader)
         } else {
-            inner.consensus.raft().client_write_many(commands).await.map_err(|_| pb::Refusal::Stopped)
+            inner
+                .consensus
+                .raft()
+                .client_write_many(commands)
+                .await
+                .map_err(|_| pb::Refusal::Stopped)
         };
         let results = match results {
             Ok(results) => results,
@@ -267,8 +311,15 @@ fn failed(failure: ProposalFailure) -> Error {
 
 impl ProposerInner {
     /// Registers a waiter and builds the proposal. Returns both, and the proposal's size in bytes.
-    fn build_proposal(&self, command: proposal::Command, principal: &Principal) -> Result<(Waiter, Proposal, usize), Error> {
-        let backlog_max = if matches!(command, proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)) {
+    fn build_proposal(
+        &self,
+        command: proposal::Command,
+        principal: &Principal,
+    ) -> Result<(Waiter, Proposal, usize), Error> {
+        let backlog_max = if matches!(
+            command,
+            proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)
+        ) {
             MAX_PRIORITY_APPLY_BACKLOG
         } else {
             MAX_APPLY_BACKLOG
@@ -281,8 +332,14 @@ impl ProposerInner {
         self.version_gate.check(&command)?;
         let waiter = self.waiters.register();
         let (origin, sequence) = (self.waiters.origin(), waiter.sequence());
-        let proposal =
-            Proposal { origin, sequence, user: principal.name().into(), auth_revision: principal.auth_revision(), term: 0, command: Some(command) };
+        let proposal = Proposal {
+            origin,
+            sequence,
+            user: principal.name().into(),
+            auth_revision: principal.auth_revision(),
+            term: 0,
+            command: Some(command),
+        };
         let bytes = proposal.encoded_len();
         if bytes > self.request_bytes_max {
             return Err(Error::RequestTooLarge);
@@ -292,7 +349,12 @@ impl ProposerInner {
 
     /// Retries until the proposal has an outcome, waiting for a leader if there is none.
     /// `maybe_appended` tracks whether a leader may have appended it.
-    async fn drive(&self, waiter: &mut Waiter, proposal: &mut Proposal, maybe_appended: &AtomicBool) -> Result<ApplyResult, Error> {
+    async fn drive(
+        &self,
+        waiter: &mut Waiter,
+        proposal: &mut Proposal,
+        maybe_appended: &AtomicBool,
+    ) -> Result<ApplyResult, Error> {
         let mut encoded: Option<EncodedProposal> = None;
         loop {
             let epoch = self.waiters.epoch();
@@ -304,7 +366,9 @@ impl ProposerInner {
             }
             let command = match &encoded {
                 Some(command) => command.clone(),
-                None => encoded.insert(EncodedProposal::of(proposal, EntryPayloadKind::Command)?).clone(),
+                None => encoded
+                    .insert(EncodedProposal::of(proposal, EntryPayloadKind::Command)?)
+                    .clone(),
             };
             let settled = tokio::select! {
                 biased;
@@ -351,7 +415,10 @@ impl ProposerInner {
             return Ok(Err(ProposalFailure::NotLeader));
         }
         if leader != self.consensus.member_id() {
-            self.forwarder.send(waiter.sequence(), term, command.into_bytes()).await.map_err(|_| Error::Stopped)?;
+            self.forwarder
+                .send(waiter.sequence(), term, command.into_bytes())
+                .await
+                .map_err(|_| Error::Stopped)?;
             return Ok(waiter.outcome().await);
         }
         if !self.is_leader() {
@@ -366,11 +433,19 @@ impl ProposerInner {
         self.consensus.leader() == self.consensus.member_id()
     }
 
-    async fn write_locally(&self, waiter: &mut Waiter, command: EncodedProposal) -> Result<ApplyResult, ProposalFailure> {
+    async fn write_locally(
+        &self,
+        waiter: &mut Waiter,
+        command: EncodedProposal,
+    ) -> Result<ApplyResult, ProposalFailure> {
         let responder = Responder::new(self.waiters.clone(), waiter.sequence());
         // openraft's future is large and short-lived. Boxing it keeps it out of the waiting
         // request's future.
-        match Box::pin(self.consensus.raft().client_write_ff(Command::from(command), Some(responder))).await {
+        match Box::pin(
+            self.consensus.raft().client_write_ff(Command::from(command), Some(responder)),
+        )
+        .await
+        {
             Ok(()) => waiter.outcome().await,
             Err(_) => Err(ProposalFailure::Stopped),
         }
@@ -386,6 +461,10 @@ impl ProposerInner {
         }
         let leader = self.consensus.status().leader;
         let broke = self.broken.at.lock().is_some_and(|at| at >= begin);
-        if leader != 0 && leader != self.consensus.member_id() && broke { Error::TimeoutConnectionLost } else { Error::Timeout }
+        if leader != 0 && leader != self.consensus.member_id() && broke {
+            Error::TimeoutConnectionLost
+        } else {
+            Error::Timeout
+        }
     }
 }

@@ -10,7 +10,9 @@ use crate::server::requests::principal::Principal;
 use crate::server::{Error, Server};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
-use rusd_storage::command::{Alarm, AlarmType, Operation, Put, Txn, alarm::Action, operation, proposal::Command};
+use rusd_storage::command::{
+    Alarm, AlarmType, Operation, Put, Txn, alarm::Action, operation, proposal::Command,
+};
 use rusd_storage::engine::format_mib;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -51,7 +53,8 @@ impl Quota {
     /// larger quota may admit writes that exceed this one's.
     pub fn is_exceeded(&self, server: &Server) -> bool {
         let puts = server.measures.keys.puts.get();
-        self.puts.swap(puts, Relaxed) != puts && server.config.quota_bytes.is_some_and(|limit| self.measured.load(Relaxed) >= limit)
+        self.puts.swap(puts, Relaxed) != puts
+            && server.config.quota_bytes.is_some_and(|limit| self.measured.load(Relaxed) >= limit)
     }
 
     /// Whether the disk is so full that writes must stop.
@@ -114,7 +117,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
         // elsewhere.
         server.read.linearizable().await?;
         // In the same order as at apply time.
-        for (alarm, rejection) in [(AlarmType::Corrupt, Rejection::Corrupt), (AlarmType::Nospace, Rejection::NoSpace)] {
+        for (alarm, rejection) in
+            [(AlarmType::Corrupt, Rejection::Corrupt), (AlarmType::Nospace, Rejection::NoSpace)]
+        {
             if server.state.has_alarm(alarm) {
                 return Err(rejection.into());
             }
@@ -131,8 +136,13 @@ pub async fn raise(server: &Server) {
     }
     let size = server.state.held_bytes();
     let free = server.engine.space().map_or(0, |space| space.free);
-    let alarm = Alarm { action: Action::Activate as i32, member_id, r#type: AlarmType::Nospace as i32 };
-    let why = if server.quota.is_disk_full(server) { disk_full_message(server) } else { quota_exceeded_message(server, size) };
+    let alarm =
+        Alarm { action: Action::Activate as i32, member_id, r#type: AlarmType::Nospace as i32 };
+    let why = if server.quota.is_disk_full(server) {
+        disk_full_message(server)
+    } else {
+        quota_exceeded_message(server, size)
+    };
     match server.propose.submit(Command::Alarm(alarm), &Principal::member()).await {
         Ok(_) => tracing::warn!(
             alarm = "NOSPACE",
@@ -148,9 +158,12 @@ pub async fn raise(server: &Server) {
 
 /// Describes a full disk and the remedy.
 fn disk_full_message(server: &Server) -> String {
-    let Some(space) = server.engine.space() else { return "this member's disk is full. Make room on it".into() };
+    let Some(space) = server.engine.space() else {
+        return "this member's disk is full. Make room on it".into();
+    };
     format!(
-        "this member's disk is nearly full: {} of {} free, {} required. Delete other files on the disk of {}, or run {}",
+        "this member's disk is nearly full: {} of {} free, {} required. Delete other files on \
+         the disk of {}, or run {}",
         format_mib(space.free),
         format_mib(space.total),
         format_mib(space.low()),
@@ -162,14 +175,21 @@ fn disk_full_message(server: &Server) -> String {
 /// Describes an exceeded quota and the remedy.
 fn quota_exceeded_message(server: &Server, size: u64) -> String {
     let limit = server.config.quota_bytes.unwrap_or(u64::MAX);
-    let full = format!("quota exceeded, {} of {} used (--quota-backend-bytes)", format_mib(size), format_mib(limit));
+    let full = format!(
+        "quota exceeded, {} of {} used (--quota-backend-bytes)",
+        format_mib(size),
+        format_mib(limit)
+    );
     // Compaction alone would leave it nearly full.
     match server.state.sizes().live > limit / 10 * 9 {
         true => format!(
-            "{full}. It holds hardly any history, so delete keys or raise the quota of all members, and run {}",
+            "{full}. It holds hardly any history, so delete keys or raise the quota of all \
+             members, and run {}",
             compaction_commands(server)
         ),
-        false => format!("{full}. Most of that may be history: run {}", compaction_commands(server)),
+        false => {
+            format!("{full}. Most of that may be history: run {}", compaction_commands(server))
+        }
     }
 }
 
@@ -189,7 +209,11 @@ mod tests {
     }
 
     fn put(value: usize) -> Operation {
-        of(operation::Operation::Put(Put { key: "k".into(), value: vec![0; value].into(), ..Default::default() }))
+        of(operation::Operation::Put(Put {
+            key: "k".into(),
+            value: vec![0; value].into(),
+            ..Default::default()
+        }))
     }
 
     #[test]

@@ -131,7 +131,13 @@ enum AttemptError {
 
 impl ReadIndex {
     /// Confirms reads through `consensus`, each within `request_timeout`.
-    pub fn new(consensus: Arc<Consensus>, waiters: Arc<Waiters>, state: Arc<State>, engine: Engine, request_timeout: Duration) -> Self {
+    pub fn new(
+        consensus: Arc<Consensus>,
+        waiters: Arc<Waiters>,
+        state: Arc<State>,
+        engine: Engine,
+        request_timeout: Duration,
+    ) -> Self {
         Self(Arc::new(ReadIndexInner {
             consensus,
             waiters,
@@ -173,13 +179,23 @@ impl ReadIndex {
             return Ok(());
         }
         let deadline = apply_timeout.map_or(deadline, |timeout| Instant::now() + timeout);
-        tokio::time::timeout_at(deadline, inner.waiters.wait_applied(index)).await.map_err(|_| Error::TimeoutApplied)
+        tokio::time::timeout_at(deadline, inner.waiters.wait_applied(index))
+            .await
+            .map_err(|_| Error::TimeoutApplied)
     }
 
     /// Whether this member's leader has a quorum. Makes one attempt.
     pub async fn has_quorum(&self) -> bool {
         let leader = self.0.consensus.believed_leader();
-        leader != 0 && matches!(tokio::time::timeout(self.0.consensus.timeouts().round_trip, self.0.index_from_leader(leader)).await, Ok(Ok(_)))
+        leader != 0
+            && matches!(
+                tokio::time::timeout(
+                    self.0.consensus.timeouts().round_trip,
+                    self.0.index_from_leader(leader)
+                )
+                .await,
+                Ok(Ok(_))
+            )
     }
 
     /// Returns the numbers of ReadIndex requests since startup that timed out, and that saw a
@@ -199,7 +215,9 @@ impl ReadIndex {
         }
         // The batch in flight must finish first.
         let deadline = Instant::now() + inner.consensus.timeouts().round_trip * 2;
-        if let Ok(Some(index)) = tokio::time::timeout_at(deadline, inner.index_granted(from, granted_term)).await {
+        if let Ok(Some(index)) =
+            tokio::time::timeout_at(deadline, inner.index_granted(from, granted_term)).await
+        {
             return Ok(index);
         }
         match tokio::time::timeout_at(deadline, inner.index()).await {
@@ -249,16 +267,22 @@ impl ReadIndexInner {
             let began = Instant::now();
             let attempt = match now {
                 0 => Err(AttemptError::NotLeader),
-                _ if now == self.consensus.member_id() => {
-                    leader_change.unless_replaced(leader_view, self.index_as_leader()).await.unwrap_or(Err(AttemptError::NotLeader))
-                }
-                _ => leader_change.unless_replaced(leader_view, self.index_from_leader(now)).await.unwrap_or(Err(AttemptError::NotLeader)),
+                _ if now == self.consensus.member_id() => leader_change
+                    .unless_replaced(leader_view, self.index_as_leader())
+                    .await
+                    .unwrap_or(Err(AttemptError::NotLeader)),
+                _ => leader_change
+                    .unless_replaced(leader_view, self.index_from_leader(now))
+                    .await
+                    .unwrap_or(Err(AttemptError::NotLeader)),
             };
             let delay = match attempt {
                 Ok(index) => return Ok(index),
                 Err(AttemptError::Stopped) => return Err(Stopped),
                 Err(AttemptError::NotLeader) => RETRY_DELAY.saturating_sub(began.elapsed()),
-                Err(AttemptError::Unconfirmed) => ATTEMPT_TIMEOUT.saturating_sub(began.elapsed()).max(RETRY_DELAY),
+                Err(AttemptError::Unconfirmed) => {
+                    ATTEMPT_TIMEOUT.saturating_sub(began.elapsed()).max(RETRY_DELAY)
+                }
             };
             leader_change.backoff(leader_view, delay).await;
         }
@@ -270,7 +294,8 @@ impl ReadIndexInner {
         if granted_term == 0 || self.consensus.raft().voter_ids().count() > 3 {
             return None;
         }
-        let taken = self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
+        let taken =
+            self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
         let me = self.consensus.member_id();
         let leads = taken.term == granted_term && self.consensus.vote().confirms(taken.term, me);
         (leads && taken.is_quorum(&BTreeSet::from([me, from]))).then_some(taken.index)
@@ -292,16 +317,26 @@ impl ReadIndexInner {
         // that both results postdate the start of the batch.
         let (linearizer, voters) = tokio::join!(
             raft.get_read_linearizer(option),
-            self.consensus.read_state(|state| state.membership_state.effective().get_joint_config().clone()),
+            self.consensus.read_state(|state| state
+                .membership_state
+                .effective()
+                .get_joint_config()
+                .clone()),
         );
         let linearizer = linearizer.map_err(|error| match error {
-            RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => AttemptError::NotLeader,
+            RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(_)) => {
+                AttemptError::NotLeader
+            }
             RaftError::APIError(_) => AttemptError::Unconfirmed,
             RaftError::Fatal(_) => AttemptError::Stopped,
         })?;
         let voters = voters.ok_or(AttemptError::Stopped)?;
         let read = linearizer.read_log_id();
-        Ok(Unconfirmed { index: read.index() + 1, term: read.committed_leader_id().term, voters: Arc::new(voters) })
+        Ok(Unconfirmed {
+            index: read.index() + 1,
+            term: read.committed_leader_id().term,
+            voters: Arc::new(voters),
+        })
     }
 
     /// Fast path: takes the index without waking openraft's thread, if this leader's whole log is
@@ -316,7 +351,10 @@ impl ReadIndexInner {
     /// `enable_leader_restore` is off.
     fn take_index_if_idle(&self) -> Option<Unconfirmed> {
         let (leader, term) = self.consensus.believed_leadership();
-        let applied = self.state.applied().filter(|applied| leader == self.consensus.member_id() && applied.term == term)?;
+        let applied = self
+            .state
+            .applied()
+            .filter(|applied| leader == self.consensus.member_id() && applied.term == term)?;
         let voters = self.consensus.settled_voters()?;
         let (_, last) = self.engine.log_bounds().0?;
         (last == applied).then(|| Unconfirmed { index: applied.index + 1, term, voters })
@@ -332,10 +370,13 @@ impl ReadIndexInner {
         if taken.is_quorum(&granted) {
             return true;
         }
-        let others: BTreeSet<u64> = voters.iter().flatten().copied().filter(|id| *id != me).collect();
+        let others: BTreeSet<u64> =
+            voters.iter().flatten().copied().filter(|id| *id != me).collect();
         let mut later = self.in_order(others);
         let mut responses = FuturesUnordered::new();
-        let mut to_send = later.drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() }).collect::<Vec<_>>();
+        let mut to_send = later
+            .drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() })
+            .collect::<Vec<_>>();
         let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE_DELAY));
         loop {
             responses.extend(to_send.drain(..).map(|id| self.confirm_by(id, term)));
@@ -365,7 +406,8 @@ impl ReadIndexInner {
     /// Orders the members so that those that confirmed last time come first.
     fn in_order(&self, ids: BTreeSet<u64>) -> Vec<u64> {
         let last_confirmers = self.last_confirmers.lock();
-        let (mut first, rest): (Vec<u64>, Vec<u64>) = ids.into_iter().partition(|id| last_confirmers.contains(id));
+        let (mut first, rest): (Vec<u64>, Vec<u64>) =
+            ids.into_iter().partition(|id| last_confirmers.contains(id));
         first.extend(rest);
         first
     }
@@ -376,8 +418,12 @@ impl ReadIndexInner {
             // Bound the RPCs in flight to an unresponsive peer.
             let metrics = links.metrics(id);
             let Some(_slot) = metrics.confirmation_slot() else { return (id, false) };
-            let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
-            let (timeout, request) = (links.timeouts.round_trip, pb::ConfirmRequest { term, leader: me, heartbeat: false });
+            let send =
+                |mut client: Client, request| async move { client.confirm_leader(request).await };
+            let (timeout, request) = (
+                links.timeouts.round_trip,
+                pb::ConfirmRequest { term, leader: me, heartbeat: false },
+            );
             let response = links.call(id, TrafficClass::Read, Some(timeout), request, send).await;
             (id, response.is_ok_and(|response| response.granted))
         }
@@ -386,9 +432,21 @@ impl ReadIndexInner {
     async fn index_from_leader(&self, leader: u64) -> Result<u64, AttemptError> {
         let links = self.consensus.links();
         let (believed, term) = self.consensus.believed_leadership();
-        let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) { term } else { 0 };
+        let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) {
+            term
+        } else {
+            0
+        };
         let send = |mut client: Client, request| async move { client.read_index(request).await };
-        let response = links.call(leader, TrafficClass::Read, Some(links.timeouts.stall), pb::ReadIndexRequest { granted_term }, send).await;
+        let response = links
+            .call(
+                leader,
+                TrafficClass::Read,
+                Some(links.timeouts.stall),
+                pb::ReadIndexRequest { granted_term },
+                send,
+            )
+            .await;
         let response = response.map_err(|_| AttemptError::Unconfirmed)?;
         match response.refusal() {
             pb::Refusal::None => Ok(response.index),

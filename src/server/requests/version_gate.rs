@@ -29,7 +29,9 @@ impl VersionGate {
         if since == command::FIRST_PROTOCOL {
             return None;
         }
-        let protocol_of = |member: &MemberRecord| self.presence.seen(member.id).map_or(member.protocol_version, |seen| seen.protocol);
+        let protocol_of = |member: &MemberRecord| {
+            self.presence.seen(member.id).map_or(member.protocol_version, |seen| seen.protocol)
+        };
         self.state.members().into_iter().find(|member| (1..since).contains(&protocol_of(member)))
     }
 
@@ -41,7 +43,11 @@ impl VersionGate {
         match self.unsupporting_member(command) {
             Some(old) => {
                 let member = format!("{:x}", old.id);
-                tracing::warn!(member, name = old.name, "command not supported: this member runs an older release; upgrade it first");
+                tracing::warn!(
+                    member,
+                    name = old.name,
+                    "command not supported: this member runs an older release; upgrade it first"
+                );
                 Err(Error::NotCapable)
             }
             None => Ok(()),

@@ -1,9 +1,9 @@
 //! Catch-up task: syncs unsynced watchers from history, which is read and matched outside the lock.
 
 use super::super::event::{Event, Events};
+use super::super::watcher::{QueueItem, SyncState, Watcher};
 use super::super::watcher_index::{GroupId, WatcherIndex};
-use super::super::watcher::{SyncState, QueueItem, Watcher};
-use super::{CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY, BATCH_BYTES};
+use super::{BATCH_BYTES, CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY};
 use rusd_storage::Record;
 use rusd_storage::mvcc::ReadError;
 use std::sync::Arc;
@@ -25,7 +25,9 @@ impl Hub {
                 Chunk::Synced => tokio::task::yield_now().await,
                 Chunk::Read { from, to, watchers } => {
                     let hub = self.clone();
-                    match tokio::task::spawn_blocking(move || hub.read_chunk(from, to, watchers)).await {
+                    match tokio::task::spawn_blocking(move || hub.read_chunk(from, to, watchers))
+                        .await
+                    {
                         Ok(Some(reached)) => position = reached,
                         // The store has failed or is stopping; back off instead of spinning.
                         Ok(None) => tokio::time::sleep(READ_RETRY_DELAY).await,
@@ -48,7 +50,8 @@ impl Hub {
         }
         // No watcher steps through a `--bump-revision` gap: all of it is compacted.
         let to = (shared.next - 1).min(from.saturating_add(CATCH_UP_REVISIONS - 1)).max(from);
-        let within: Vec<(i64, u64)> = shared.unsynced.range((from, 0)..=(to, u64::MAX)).map(|(key, _)| *key).collect();
+        let within: Vec<(i64, u64)> =
+            shared.unsynced.range((from, 0)..=(to, u64::MAX)).map(|(key, _)| *key).collect();
         let mut watchers = Vec::with_capacity(within.len());
         for key in within {
             if let Some(watcher) = shared.unsynced.remove(&key) {
@@ -62,7 +65,8 @@ impl Hub {
     /// Reads one chunk and delivers it to its watchers. Returns the revision reached, or `None` on
     /// a read error. Runs on the blocking pool.
     fn read_chunk(&self, from: i64, to: i64, watchers: Vec<(i64, Arc<Watcher>)>) -> Option<i64> {
-        let (too_old, watchers): (Vec<_>, Vec<_>) = watchers.into_iter().partition(|(cursor, watcher)| *cursor < watcher.compacted);
+        let (too_old, watchers): (Vec<_>, Vec<_>) =
+            watchers.into_iter().partition(|(cursor, watcher)| *cursor < watcher.compacted);
         if !too_old.is_empty() {
             self.cancel_compacted(i64::MAX, too_old);
         }
@@ -88,7 +92,12 @@ impl Hub {
 
     /// Queues the deliveries and updates each watcher's state. `deliveries` is parallel to
     /// `watchers`.
-    fn end_chunk(&self, next: i64, watchers: Vec<(i64, Arc<Watcher>)>, deliveries: Vec<Option<Events>>) {
+    fn end_chunk(
+        &self,
+        next: i64,
+        watchers: Vec<(i64, Arc<Watcher>)>,
+        deliveries: Vec<Option<Events>>,
+    ) {
         let revision = self.history.revision();
         let mut deliveries = deliveries.into_iter();
         let mut shared = self.shared.lock();
@@ -128,7 +137,10 @@ impl Hub {
                 shared.set_unsynced(&watcher, cursor);
                 continue;
             }
-            match watcher.stream_queue.offer(QueueItem::Compacted { watcher: watcher.clone(), compact_revision }) {
+            match watcher
+                .stream_queue
+                .offer(QueueItem::Compacted { watcher: watcher.clone(), compact_revision })
+            {
                 Ok(()) => shared.set_state(&watcher, SyncState::Compacted),
                 Err(_) => shared.set_blocked(&watcher, cursor),
             }
@@ -154,10 +166,13 @@ fn match_chunk(watchers: &[(i64, Arc<Watcher>)], records: Vec<Record>) -> Vec<Op
     matched.resize_with(index.group_bound(), Vec::new);
     for record in records {
         let event = Arc::new(Event::new(record));
-        index.matches(&event.record.kv.key, &mut |group| matched[group as usize].push(event.clone()));
+        index.matches(&event.record.kv.key, &mut |group| {
+            matched[group as usize].push(event.clone())
+        });
     }
     let mut deliveries = vec![None; watchers.len()];
-    for (group, events) in matched.into_iter().enumerate().filter(|(_, events)| !events.is_empty()) {
+    for (group, events) in matched.into_iter().enumerate().filter(|(_, events)| !events.is_empty())
+    {
         let events: Events = events.into();
         for at in index.group(group as GroupId).members() {
             let (cursor, watcher) = &watchers[*at];

@@ -12,13 +12,13 @@ mod state;
 use super::delay::{DelayMetrics, PublishTimes};
 use super::event::{self, Event};
 use super::history::History;
-use super::watcher_index::{GroupId, WatcherIndex};
 use super::range::KeyRange;
 use super::recent::RecentEvents;
 use super::sending::SendTimes;
-use super::watcher::{StreamQueue, SyncState, QueueItem, EventBatch, Watcher};
+use super::watcher::{EventBatch, QueueItem, StreamQueue, SyncState, Watcher};
+use super::watcher_index::{GroupId, WatcherIndex};
+use crate::client_stats::{Client, ClientConn};
 use crate::memory_limit;
-use crate::client_stats::{ClientConn, Client};
 use parking_lot::Mutex;
 use rusd_storage::Record;
 use rusd_storage::measure::Counter;
@@ -147,7 +147,8 @@ impl Hub {
             missed: None,
             matched: Vec::new(),
         };
-        let events_bytes_max = (memory_limit::memory_bytes() / EVENT_MEMORY_DIVISOR).max(MIN_EVENT_MEMORY_BYTES) as usize;
+        let events_bytes_max = (memory_limit::memory_bytes() / EVENT_MEMORY_DIVISOR)
+            .max(MIN_EVENT_MEMORY_BYTES) as usize;
         Arc::new(Self {
             history,
             shared: Mutex::new(shared),
@@ -185,10 +186,22 @@ impl Hub {
             let shared = self.shared.lock();
             let bound = shared.index.group_bound();
             let upto = bound.min(next + RANGES_PER_LOCK);
-            let groups = (next..upto).filter_map(|id| GroupId::try_from(id).ok()).map(|id| shared.index.group(id));
-            watched.extend(groups.filter_map(|group| Some((group.members().next()?.range.clone(), group.size()))));
+            let groups = (next..upto)
+                .filter_map(|id| GroupId::try_from(id).ok())
+                .map(|id| shared.index.group(id));
+            watched.extend(
+                groups.filter_map(|group| {
+                    Some((group.members().next()?.range.clone(), group.size()))
+                }),
+            );
             if upto == bound || watched.len() >= RANGES_MAX {
-                watched.extend(shared.unsynced.values().take(RANGES_PER_LOCK).map(|watcher| (watcher.range.clone(), 1)));
+                watched.extend(
+                    shared
+                        .unsynced
+                        .values()
+                        .take(RANGES_PER_LOCK)
+                        .map(|watcher| (watcher.range.clone(), 1)),
+                );
                 return watched;
             }
             next = upto;
@@ -198,15 +211,26 @@ impl Hub {
     /// Returns the client and queued event count of each stream that has any.
     pub fn pending_events_by_client(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
-        let outlets = shared.streams.iter().flatten().map(|stream| &stream.outlet).filter(|outlet| outlet.events() > 0);
-        outlets.filter_map(|outlet| Some((outlet.caller.as_ref()?.client().clone(), outlet.events()))).collect()
+        let outlets = shared
+            .streams
+            .iter()
+            .flatten()
+            .map(|stream| &stream.outlet)
+            .filter(|outlet| outlet.events() > 0);
+        outlets
+            .filter_map(|outlet| Some((outlet.caller.as_ref()?.client().clone(), outlet.events())))
+            .collect()
     }
 
     /// Returns the client and watcher count of each stream.
     pub fn watchers_by_client(&self) -> Vec<(Arc<Client>, usize)> {
         let shared = self.shared.lock();
         let streams = shared.streams.iter().flatten();
-        streams.filter_map(|stream| Some((stream.outlet.caller.as_ref()?.client().clone(), stream.watchers))).collect()
+        streams
+            .filter_map(|stream| {
+                Some((stream.outlet.caller.as_ref()?.client().clone(), stream.watchers))
+            })
+            .collect()
     }
 
     /// Loads missing previous values. Large sets are loaded in batches on the blocking pool,
@@ -218,7 +242,9 @@ impl Hub {
         for part in events.chunks(LOOKUP_BATCH) {
             let _alone = self.lookup_lock.lock().await;
             let (part, history) = (part.to_vec(), self.history.clone());
-            if let Err(error) = tokio::task::spawn_blocking(move || event::load_previous(&part, &*history)).await {
+            if let Err(error) =
+                tokio::task::spawn_blocking(move || event::load_previous(&part, &*history)).await
+            {
                 error!(%error, "watch: failed to load previous values");
             }
         }
@@ -226,11 +252,21 @@ impl Hub {
 
     // ---- streams
 
-    pub(super) fn open(&self, caller: Option<Arc<ClientConn>>) -> (Arc<StreamQueue>, mpsc::Receiver<QueueItem>) {
+    pub(super) fn open(
+        &self,
+        caller: Option<Arc<ClientConn>>,
+    ) -> (Arc<StreamQueue>, mpsc::Receiver<QueueItem>) {
         let mut shared = self.shared.lock();
         let slot = shared.free_slots.pop().unwrap_or(shared.streams.len());
         let (outlet, receiver) = StreamQueue::new(slot, caller, self.events_bytes_max);
-        let state = StreamState { outlet: outlet.clone(), watchers: 0, behind: 0, lags_since: None, blocked: Vec::new(), batch: None };
+        let state = StreamState {
+            outlet: outlet.clone(),
+            watchers: 0,
+            behind: 0,
+            lags_since: None,
+            blocked: Vec::new(),
+            batch: None,
+        };
         if slot == shared.streams.len() {
             shared.streams.push(Some(state));
         } else {
@@ -239,7 +275,11 @@ impl Hub {
         (outlet, receiver)
     }
 
-    pub(super) fn close<'a>(&self, outlet: &Arc<StreamQueue>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
+    pub(super) fn close<'a>(
+        &self,
+        outlet: &Arc<StreamQueue>,
+        watchers: impl Iterator<Item = &'a Arc<Watcher>>,
+    ) {
         let mut shared = self.shared.lock();
         if let Some(stream) = &mut shared.streams[outlet.slot] {
             stream.blocked = Vec::new();
@@ -297,14 +337,21 @@ impl Hub {
     }
 
     /// Queues a progress notification for these watchers of one stream, skipping unsynced ones.
-    pub(super) fn notify_progress<'a>(&self, outlet: &Arc<StreamQueue>, watchers: impl Iterator<Item = &'a Arc<Watcher>>) {
+    pub(super) fn notify_progress<'a>(
+        &self,
+        outlet: &Arc<StreamQueue>,
+        watchers: impl Iterator<Item = &'a Arc<Watcher>>,
+    ) {
         let shared = self.shared.lock();
         let revision = shared.next - 1;
-        let is_due = |watcher: &&Arc<Watcher>| watcher.state() == SyncState::Synced && watcher.requested_start <= revision;
+        let is_due = |watcher: &&Arc<Watcher>| {
+            watcher.state() == SyncState::Synced && watcher.requested_start <= revision
+        };
         let watch_ids: Vec<i64> = watchers.filter(is_due).map(|watcher| watcher.id).collect();
         if !watch_ids.is_empty() {
             // If the queue is full, its events already carry the revision.
-            let _ = outlet.offer(QueueItem::Progress { watch_ids, revision, newest: shared.serial });
+            let _ =
+                outlet.offer(QueueItem::Progress { watch_ids, revision, newest: shared.serial });
         }
     }
 
@@ -383,7 +430,8 @@ impl Hub {
 
     /// Dispatches the records and returns the new position.
     fn dispatch_records(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
-        let events: Vec<Arc<Event>> = records.into_iter().map(|record| Arc::new(Event::new(record))).collect();
+        let events: Vec<Arc<Event>> =
+            records.into_iter().map(|record| Arc::new(Event::new(record))).collect();
         let published = self.history.published_since(from).unwrap_or_else(Instant::now);
         let mut shared = self.shared.lock();
         shared.published.record(from, published);
@@ -404,7 +452,8 @@ impl Hub {
         let oldest = self.history.oldest().max(from + 1);
         warn!(from, oldest, "watch: history was compacted before it was dispatched");
         let mut shared = self.shared.lock();
-        let missed: Vec<Arc<Watcher>> = shared.index.iter().filter(|watcher| watcher.start < oldest).cloned().collect();
+        let missed: Vec<Arc<Watcher>> =
+            shared.index.iter().filter(|watcher| watcher.start < oldest).cloned().collect();
         for watcher in missed {
             let cursor = from.max(watcher.start);
             shared.set_unsynced(&watcher, cursor);

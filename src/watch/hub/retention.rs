@@ -23,7 +23,8 @@ impl HubState {
     /// Must be called when a synced watcher's queue rejects the events from `from` on. Watchers
     /// that fall behind during a grace period share it.
     pub(super) fn fell_behind(&mut self, from: i64) {
-        self.missed.get_or_insert_with(|| MissedEvents { from, until: Instant::now() + GRACE_PERIOD });
+        self.missed
+            .get_or_insert_with(|| MissedEvents { from, until: Instant::now() + GRACE_PERIOD });
     }
 
     /// Returns the oldest revision still needed and, if it is kept for watchers that fell behind,

@@ -3,8 +3,8 @@
 
 use super::super::delay::PendingSince;
 use super::super::event::{Event, Events};
+use super::super::watcher::{Delivery, EventBatch, QueueItem, StreamQueue, SyncState, Watcher};
 use super::super::watcher_index::GroupId;
-use super::super::watcher::{Delivery, StreamQueue, SyncState, QueueItem, EventBatch, Watcher};
 use super::{HubState, StreamState};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -30,7 +30,8 @@ impl HubState {
         }
         let behind = |state| usize::from(!matches!(state, SyncState::Synced | SyncState::Gone));
         if let Some(stream) = &mut self.streams[watcher.stream_queue.slot] {
-            stream.watchers = stream.watchers + usize::from(state != SyncState::Gone) - usize::from(old != SyncState::Gone);
+            stream.watchers = stream.watchers + usize::from(state != SyncState::Gone)
+                - usize::from(old != SyncState::Gone);
             stream.behind = stream.behind + behind(state) - behind(old);
             match stream.behind {
                 0 => stream.lags_since = None,
@@ -40,7 +41,8 @@ impl HubState {
             }
         }
         self.behind = self.behind + behind(state) - behind(old);
-        self.compacted = self.compacted + usize::from(state == SyncState::Compacted) - usize::from(old == SyncState::Compacted);
+        self.compacted = self.compacted + usize::from(state == SyncState::Compacted)
+            - usize::from(old == SyncState::Compacted);
     }
 
     pub(super) fn remove(&mut self, watcher: &Arc<Watcher>) {
@@ -94,7 +96,13 @@ impl HubState {
     /// the queue full.
     pub(super) fn unblock_emptied(&mut self) {
         let ready = |stream: &&StreamState| !stream.blocked.is_empty() && stream.outlet.is_empty();
-        let outlets: Vec<Arc<StreamQueue>> = self.streams.iter().flatten().filter(ready).map(|stream| stream.outlet.clone()).collect();
+        let outlets: Vec<Arc<StreamQueue>> = self
+            .streams
+            .iter()
+            .flatten()
+            .filter(ready)
+            .map(|stream| stream.outlet.clone())
+            .collect();
         for outlet in outlets {
             self.unblock(&outlet);
         }
@@ -123,10 +131,15 @@ impl HubState {
     }
 
     pub(super) fn offer_progress(&mut self, outlet: &Arc<StreamQueue>) {
-        let all_synced = self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
+        let all_synced =
+            self.streams[outlet.slot].as_ref().is_some_and(|stream| stream.behind == 0);
         if all_synced {
             // As in etcd, there is no response while the stream's queue is full.
-            let _ = outlet.offer(QueueItem::Progress { watch_ids: vec![-1], revision: self.next - 1, newest: self.serial });
+            let _ = outlet.offer(QueueItem::Progress {
+                watch_ids: vec![-1],
+                revision: self.next - 1,
+                newest: self.serial,
+            });
         }
     }
 
@@ -134,7 +147,12 @@ impl HubState {
 
     /// Matches and offers one batch, whose oldest event was `published` then. Returns true if a
     /// stream's queue was full.
-    pub(super) fn dispatch_events(&mut self, from: i64, published: Instant, events: &[Arc<Event>]) -> bool {
+    pub(super) fn dispatch_events(
+        &mut self,
+        from: i64,
+        published: Instant,
+        events: &[Arc<Event>],
+    ) -> bool {
         let Self { index: interest, matched, .. } = self;
         matched.resize_with(interest.group_bound(), Vec::new);
         let mut groups: Vec<GroupId> = Vec::new();
@@ -147,7 +165,8 @@ impl HubState {
                 list.push(event.clone());
             });
         }
-        let (mut touched, since) = (Vec::new(), Some(PendingSince { at: published, kept_up: true }));
+        let (mut touched, since) =
+            (Vec::new(), Some(PendingSince { at: published, kept_up: true }));
         for group in groups {
             let events: Events = std::mem::take(&mut self.matched[group as usize]).into();
             let Self { index: interest, streams, .. } = self;
@@ -164,7 +183,13 @@ impl HubState {
         })
     }
 
-    pub(super) fn add_to_batch(&mut self, watcher: &Arc<Watcher>, events: Events, revision: i64, touched: &mut Vec<usize>) {
+    pub(super) fn add_to_batch(
+        &mut self,
+        watcher: &Arc<Watcher>,
+        events: Events,
+        revision: i64,
+        touched: &mut Vec<usize>,
+    ) {
         let since = self.pending_since(watcher, &events);
         push_delivery(&mut self.streams, watcher, events, (revision, since), touched);
     }
@@ -179,7 +204,11 @@ impl HubState {
 
     /// Offers the batches built for the `touched` streams and reports each delivery's outcome.
     /// Returns true if any was rejected.
-    pub(super) fn offer_batches(&mut self, touched: &[usize], mut on_outcome: impl FnMut(&mut Self, &Arc<Watcher>, bool)) -> bool {
+    pub(super) fn offer_batches(
+        &mut self,
+        touched: &[usize],
+        mut on_outcome: impl FnMut(&mut Self, &Arc<Watcher>, bool),
+    ) -> bool {
         let mut any_refused = false;
         for slot in touched {
             let Some(stream) = &mut self.streams[*slot] else { continue };
@@ -211,14 +240,20 @@ impl HubState {
     /// Syncs up to [`SYNC_BATCH`] watchers with cursors from `from` on, serving their missed events
     /// from the recent-event cache. Returns false if there is no such watcher.
     pub(super) fn sync_from_recent(&mut self, from: i64, revision: i64) -> bool {
-        let candidates = self.unsynced.range((from, 0)..).filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
-        let ready: Vec<((i64, u64), Arc<Watcher>)> = candidates.take(SYNC_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
+        let candidates = self
+            .unsynced
+            .range((from, 0)..)
+            .filter(|((cursor, _), watcher)| *cursor > watcher.compacted);
+        let ready: Vec<((i64, u64), Arc<Watcher>)> =
+            candidates.take(SYNC_BATCH).map(|(key, watcher)| (*key, watcher.clone())).collect();
         let (any, mut any_blocked) = (!ready.is_empty(), false);
         for ((cursor, _), watcher) in ready {
             let missed: Vec<Arc<Event>> = self
                 .recent
                 .since(cursor)
-                .filter(|event| watcher.range.contains(&event.record.kv.key) && watcher.wants(event))
+                .filter(|event| {
+                    watcher.range.contains(&event.record.kv.key) && watcher.wants(event)
+                })
                 .cloned()
                 .collect();
             if !missed.is_empty() {

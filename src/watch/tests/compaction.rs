@@ -46,7 +46,11 @@ async fn compacted_history_cancels_even_while_it_is_cached() {
     for _ in 0..4 {
         fixture.history.put("a");
     }
-    assert_eq!(collect(&mut stream, 5).await, [2, 3, 4, 5], "they are now in the recent-event cache");
+    assert_eq!(
+        collect(&mut stream, 5).await,
+        [2, 3, 4, 5],
+        "they are now in the recent-event cache"
+    );
     fixture.history.compact(4);
     stream.create(CreateRequest { start_revision: 2, watch_id: 9, ..create("a") });
     assert!(next(&mut stream).await.created);

@@ -1,7 +1,7 @@
 //! Reporting of late events.
 
 use super::{CreateRequest, Fixture, collect, create, next};
-use crate::client_stats::{ClientStats, ClientCounter};
+use crate::client_stats::{ClientCounter, ClientStats};
 use crate::watch::WatchStream;
 use crate::watch::delay::LATE_THRESHOLD;
 use crate::watch::stream::Options;
@@ -13,7 +13,11 @@ use std::time::Duration;
 
 /// How many delays there were, and how many of them were late.
 fn late(observed: &HistogramSnapshot) -> (u64, u64) {
-    let in_time = observed.buckets.iter().rfind(|(bound, _)| *bound <= LATE_THRESHOLD.as_secs_f64()).map_or(0, |(_, count)| *count);
+    let in_time = observed
+        .buckets
+        .iter()
+        .rfind(|(bound, _)| *bound <= LATE_THRESHOLD.as_secs_f64())
+        .map_or(0, |(_, count)| *count);
     (observed.count, observed.count - in_time)
 }
 
@@ -38,14 +42,21 @@ async fn a_slow_client_is_counted_and_a_quick_one_is_not() {
         assert_eq!(next(&mut quick).await.events().len(), 1);
     }
     let delays = &fixture.hub.delays;
-    assert_eq!((late(&delays.kept_up.observed()), late(&delays.caught_up.observed())), ((2 * QUEUE_ITEMS as u64, 0), (0, 0)));
+    assert_eq!(
+        (late(&delays.kept_up.observed()), late(&delays.caught_up.observed())),
+        ((2 * QUEUE_ITEMS as u64, 0), (0, 0))
+    );
     let waiting = fixture.hub.pending_events_by_client();
-    assert_eq!(waiting.iter().map(|(client, events)| (&client.host[..], *events)).collect::<Vec<_>>(), [("slow", QUEUE_ITEMS)]);
+    assert_eq!(
+        waiting.iter().map(|(client, events)| (&client.host[..], *events)).collect::<Vec<_>>(),
+        [("slow", QUEUE_ITEMS)]
+    );
 
     tokio::time::sleep(10 * LATE_THRESHOLD).await;
     // The slow client has not polled in all that time.
     assert_eq!(collect(&mut slow, last).await.len(), 2 * QUEUE_ITEMS);
-    let (kept_up, caught_up) = (late(&delays.kept_up.observed()), late(&delays.caught_up.observed()));
+    let (kept_up, caught_up) =
+        (late(&delays.kept_up.observed()), late(&delays.caught_up.observed()));
     assert_eq!(kept_up, (3 * QUEUE_ITEMS as u64, QUEUE_ITEMS as u64));
     assert!(caught_up.0 > 0 && caught_up.0 == caught_up.1, "{caught_up:?}");
 }
@@ -68,7 +79,11 @@ async fn historical_events_are_not_late() {
 async fn a_client_that_disconnects_with_late_events_counts_as_slow() {
     let (fixture, callers) = (Fixture::new(), Arc::new(ClientStats::default()));
     let options = Options { progress_interval: Duration::from_secs(600), fragment_bytes: 1 << 20 };
-    let mut stream = WatchStream::open_for(Some(callers.connected(Address::Unix, "@".into(), "ann")), fixture.hub.clone(), options);
+    let mut stream = WatchStream::open_for(
+        Some(callers.connected(Address::Unix, "@".into(), "ann")),
+        fixture.hub.clone(),
+        options,
+    );
     stream.create(create("a"));
     assert!(next(&mut stream).await.created);
     fixture.history.put("a");

@@ -5,7 +5,10 @@ use crate::watch::WatchStream;
 use crate::watch::merge::MAX_MERGED_BYTES;
 use crate::watch::stream::{INVALID_ID, SLOW_CLIENT_ITEMS};
 
-async fn watching(fixture: &Fixture, creates: impl IntoIterator<Item = CreateRequest>) -> WatchStream {
+async fn watching(
+    fixture: &Fixture,
+    creates: impl IntoIterator<Item = CreateRequest>,
+) -> WatchStream {
     let mut stream = fixture.stream();
     for create in creates {
         stream.create(create);
@@ -29,13 +32,19 @@ async fn a_short_backlog_is_sent_as_is_and_a_long_one_is_merged() {
     let fixture = Fixture::new();
     let mut stream = watching(&fixture, [create("a"), create("a")]).await;
     for revision in write_batches(&fixture, SLOW_CLIENT_ITEMS - 1, "v").await {
-        assert_eq!([revisions(&next(&mut stream).await), revisions(&next(&mut stream).await)], [[revision], [revision]]);
+        assert_eq!(
+            [revisions(&next(&mut stream).await), revisions(&next(&mut stream).await)],
+            [[revision], [revision]]
+        );
     }
     let written = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     let responses = [next(&mut stream).await, next(&mut stream).await];
     assert_eq!(responses[0].watch_id + responses[1].watch_id, 1, "one is for each watch");
     for response in responses {
-        assert_eq!((revisions(&response), Some(&response.revision)), (written.clone(), written.last()));
+        assert_eq!(
+            (revisions(&response), Some(&response.revision)),
+            (written.clone(), written.last())
+        );
     }
     nothing_more(&mut stream).await;
 }
@@ -95,14 +104,24 @@ async fn a_merged_response_stays_small_and_no_event_overtakes_a_large_one() {
 async fn events_with_previous_values_of_unknown_size_stay_apart() {
     let fixture = Fixture::new();
     let previous = CreateRequest { prev_kv: true, ..create("a") };
-    let (mut alone, mut mixed) = (watching(&fixture, [previous.clone()]).await, watching(&fixture, [previous, create("a")]).await);
+    let (mut alone, mut mixed) = (
+        watching(&fixture, [previous.clone()]).await,
+        watching(&fixture, [previous, create("a")]).await,
+    );
     let written = write_batches(&fixture, SLOW_CLIENT_ITEMS, "v").await;
     let mut got = [Vec::new(), Vec::new()];
     for _ in 0..=SLOW_CLIENT_ITEMS {
         let response = next(&mut mixed).await;
         got[usize::from(response.prev_kv)].push(revisions(&response));
     }
-    assert_eq!(got, [vec![written.clone()], written.iter().map(|revision| vec![*revision]).collect()]);
+    assert_eq!(
+        got,
+        [vec![written.clone()], written.iter().map(|revision| vec![*revision]).collect()]
+    );
     assert_eq!(revisions(&next(&mut alone).await), written[..1]);
-    assert_eq!(fixture.hub.counts().pending_events, SLOW_CLIENT_ITEMS - 1, "the others wait where they are counted");
+    assert_eq!(
+        fixture.hub.counts().pending_events,
+        SLOW_CLIENT_ITEMS - 1,
+        "the others wait where they are counted"
+    );
 }

@@ -11,7 +11,9 @@ async fn a_value_before_the_compact_revision_is_gone_even_if_cached() {
     for _ in 0..4 {
         fixture.history.put("a");
     }
-    let previous = |response: &Response| response.events().iter().map(|event| event.previous().is_some()).collect::<Vec<_>>();
+    let previous = |response: &Response| {
+        response.events().iter().map(|event| event.previous().is_some()).collect::<Vec<_>>()
+    };
     assert_eq!(previous(&next(&mut stream).await), [false, true, true, true]);
     fixture.history.compact(4);
     let mut late = fixture.stream();
@@ -26,20 +28,34 @@ async fn previous_values_of_many_events_are_looked_up_together() {
     let fixture = Fixture::new();
     let keys: Vec<String> = (0..1000).map(|number| format!("k{number:04}")).collect();
     fixture.history.write(&keys.iter().map(|key| (key.as_str(), Some("v"))).collect::<Vec<_>>());
-    let deleted = fixture.history.write(&keys.iter().map(|key| (key.as_str(), None)).collect::<Vec<_>>());
+    let deleted =
+        fixture.history.write(&keys.iter().map(|key| (key.as_str(), None)).collect::<Vec<_>>());
     for fragment in [false, true] {
         let mut stream = fixture.stream();
-        stream.create(CreateRequest { prev_kv: true, fragment, start_revision: deleted, ..prefix("k", "l") });
+        stream.create(CreateRequest {
+            prev_kv: true,
+            fragment,
+            start_revision: deleted,
+            ..prefix("k", "l")
+        });
         assert!(next(&mut stream).await.created);
         let mut values = 0;
         while values < keys.len() {
             let response = next(&mut stream).await;
-            assert!(response.events().iter().all(|event| event.previous().is_some_and(|kv| kv.value == "v")));
+            assert!(
+                response
+                    .events()
+                    .iter()
+                    .all(|event| event.previous().is_some_and(|kv| kv.value == "v"))
+            );
             values += response.events().len();
         }
         nothing_more(&mut stream).await;
     }
-    assert!(fixture.history.lookup_calls.load(Ordering::SeqCst) <= 2, "one for each stream at most");
+    assert!(
+        fixture.history.lookup_calls.load(Ordering::SeqCst) <= 2,
+        "one for each stream at most"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,9 +76,14 @@ async fn previous_values_are_looked_up_once() {
         while previous.len() < 3 {
             let response = next(stream).await;
             assert!(response.prev_kv);
-            previous.extend(response.events().iter().map(|event| event.previous().map(|kv| kv.value.clone())));
+            previous.extend(
+                response.events().iter().map(|event| event.previous().map(|kv| kv.value.clone())),
+            );
         }
-        assert_eq!(previous, [None, Some(Bytes::from_static(b"v")), Some(Bytes::from_static(b"w"))]);
+        assert_eq!(
+            previous,
+            [None, Some(Bytes::from_static(b"v")), Some(Bytes::from_static(b"w"))]
+        );
     }
     assert_eq!(fixture.history.lookups.load(Ordering::SeqCst), 2);
 }

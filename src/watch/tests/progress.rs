@@ -21,7 +21,11 @@ async fn progress_never_overtakes_events() {
         loop {
             let response = next(&mut stream).await;
             if response.watch_id == -1 {
-                assert!(response.revision >= last, "round {round}: progress {} below {last}", response.revision);
+                assert!(
+                    response.revision >= last,
+                    "round {round}: progress {} below {last}",
+                    response.revision
+                );
                 break;
             }
             events += response.events().len();
@@ -31,7 +35,11 @@ async fn progress_never_overtakes_events() {
     stream.create(CreateRequest { start_revision: 2, ..create("a") });
     stream.request_progress();
     assert!(next(&mut stream).await.created);
-    assert_eq!(next(&mut stream).await.watch_id, 3, "no progress while a watch is unsynced, then its events");
+    assert_eq!(
+        next(&mut stream).await.watch_id,
+        3,
+        "no progress while a watch is unsynced, then its events"
+    );
     nothing_more(&mut stream).await;
 }
 
@@ -47,7 +55,11 @@ async fn progress_does_not_cover_a_later_watch() {
     stream.request_progress();
     stream.create(CreateRequest { start_revision: 2, ..create("b") });
     let progress = next(&mut stream).await;
-    assert_eq!((progress.watch_id, progress.revision), (-1, last), "sent before the new watch's create response");
+    assert_eq!(
+        (progress.watch_id, progress.revision),
+        (-1, last),
+        "sent before the new watch's create response"
+    );
     assert!(next(&mut stream).await.created);
     // From here on, a client that reconnects resumes after the highest revision it has received.
     stream.request_progress();
@@ -73,7 +85,11 @@ async fn progress_queued_during_a_create_is_requested_again() {
     stream.create(CreateRequest { start_revision: 2, ..create("b") });
     stream.unpack(early());
     assert!(next(&mut stream).await.created);
-    assert_eq!(collect(&mut stream, last).await, (2..=last).collect::<Vec<_>>(), "no progress precedes its events");
+    assert_eq!(
+        collect(&mut stream, last).await,
+        (2..=last).collect::<Vec<_>>(),
+        "no progress precedes its events"
+    );
     // Once it has all events, the notification is sent.
     fixture.settle().await;
     stream.unpack(early());

@@ -22,8 +22,13 @@ async fn random_scenarios_are_complete_and_ordered() {
                 0 => {
                     let key = format!("k{}", random(4));
                     let start = random(*fixture.history.published.borrow() as u64 + 5) as i64;
-                    let from = if start == 0 { *fixture.history.published.borrow() + 1 } else { start };
-                    stream.create(CreateRequest { start_revision: start, watch_id: 1000 + step, ..create(&key) });
+                    let from =
+                        if start == 0 { *fixture.history.published.borrow() + 1 } else { start };
+                    stream.create(CreateRequest {
+                        start_revision: start,
+                        watch_id: 1000 + step,
+                        ..create(&key)
+                    });
                     expected.push((1000 + step, key, from, Vec::new()));
                 }
                 1..=3 => fixture.settle().await,
@@ -31,7 +36,10 @@ async fn random_scenarios_are_complete_and_ordered() {
                     let _ = tokio::time::timeout(Duration::from_millis(1), stream.wait()).await;
                     while let Some(response) = stream.pop().await {
                         assert!(!response.canceled, "seed {seed}: {response:?}");
-                        let watch = expected.iter_mut().find(|watch| watch.0 == response.watch_id).expect("a known id");
+                        let watch = expected
+                            .iter_mut()
+                            .find(|watch| watch.0 == response.watch_id)
+                            .expect("a known id");
                         watch.3.extend(revisions(&response));
                     }
                 }
@@ -45,13 +53,20 @@ async fn random_scenarios_are_complete_and_ordered() {
         }
         while tokio::time::timeout(Duration::from_secs(5), stream.wait()).await.is_ok() {}
         while let Some(response) = stream.pop().await {
-            let watch = expected.iter_mut().find(|watch| watch.0 == response.watch_id).expect("a known id");
+            let watch =
+                expected.iter_mut().find(|watch| watch.0 == response.watch_id).expect("a known id");
             watch.3.extend(revisions(&response));
         }
         for (id, key, from, seen) in expected {
             let records = fixture.history.records.lock();
-            let all = records.iter().filter(|record| record.kv.key == key.as_bytes() && record.revision.main >= from);
-            assert_eq!(seen, all.map(|record| record.revision.main).collect::<Vec<_>>(), "seed {seed}, watch {id} from {from}");
+            let all = records
+                .iter()
+                .filter(|record| record.kv.key == key.as_bytes() && record.revision.main >= from);
+            assert_eq!(
+                seen,
+                all.map(|record| record.revision.main).collect::<Vec<_>>(),
+                "seed {seed}, watch {id} from {from}"
+            );
         }
     }
 }

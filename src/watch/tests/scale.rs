@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::watch::KeyRange;
-use crate::watch::hub::{CATCH_UP_REVISIONS, BATCH_BYTES};
+use crate::watch::hub::{BATCH_BYTES, CATCH_UP_REVISIONS};
 use crate::watch::recent::RECENT_EVENTS;
 
 const KEYS: u64 = 2 * RECENT_EVENTS as u64;
@@ -31,13 +31,20 @@ impl Client {
     async fn read(&mut self, stream: &mut WatchStream, max_responses: usize) {
         let mut taken = 0;
         // Paused time advances only when all tasks are idle.
-        while taken < max_responses && tokio::time::timeout(Duration::from_millis(1), stream.wait()).await.is_ok() {
+        while taken < max_responses
+            && tokio::time::timeout(Duration::from_millis(1), stream.wait()).await.is_ok()
+        {
             while let Some(response) = stream.pop().await {
                 taken += 1;
                 let watch = &mut self.watches[usize::try_from(response.watch_id).expect("an id")];
                 assert!(!watch.overtaken, "a response after the cancellation");
                 watch.overtaken = response.canceled;
-                watch.seen.extend(response.events().iter().map(|event| (event.revision(), event.record.revision.sub)));
+                watch.seen.extend(
+                    response
+                        .events()
+                        .iter()
+                        .map(|event| (event.revision(), event.record.revision.sub)),
+                );
             }
         }
     }
@@ -47,10 +54,23 @@ impl Client {
     fn check(&self, history: &FakeHistory, may_be_overtaken: bool, label: &str) {
         let records = history.records.lock();
         for (id, watch) in self.watches.iter().enumerate() {
-            let wanted = records.iter().filter(|record| record.revision.main >= watch.start && watch.range.contains(&record.kv.key));
-            let all: Vec<(i64, i64)> = wanted.map(|record| (record.revision.main, record.revision.sub)).collect();
-            let expected = if watch.overtaken && may_be_overtaken { &all[..watch.seen.len().min(all.len())] } else { &all };
-            assert!(watch.seen == *expected, "{label}, watch {id} from {}: {} events of {}", watch.start, watch.seen.len(), all.len());
+            let wanted = records.iter().filter(|record| {
+                record.revision.main >= watch.start && watch.range.contains(&record.kv.key)
+            });
+            let all: Vec<(i64, i64)> =
+                wanted.map(|record| (record.revision.main, record.revision.sub)).collect();
+            let expected = if watch.overtaken && may_be_overtaken {
+                &all[..watch.seen.len().min(all.len())]
+            } else {
+                &all
+            };
+            assert!(
+                watch.seen == *expected,
+                "{label}, watch {id} from {}: {} events of {}",
+                watch.start,
+                watch.seen.len(),
+                all.len()
+            );
         }
     }
 }
@@ -59,7 +79,14 @@ fn write(history: &FakeHistory, first: u64, changes: u64, len: usize) {
     let main = *history.published.borrow() + 1;
     let value = Bytes::from(vec![1; len]);
     let record = |sub: u64| {
-        let kv = KeyValue { key: key(first + sub), value: value.clone(), create_revision: main, mod_revision: main, version: 1, lease: 0 };
+        let kv = KeyValue {
+            key: key(first + sub),
+            value: value.clone(),
+            create_revision: main,
+            mod_revision: main,
+            version: 1,
+            lease: 0,
+        };
         Record { revision: Revision::new(main, sub as i64), tombstone: false, kv }
     };
     history.records.lock().extend((0..changes).map(record));
@@ -72,11 +99,14 @@ async fn hundreds_of_watches_beyond_all_bounds() {
     for seed in 1..=2u64 {
         let mut state = seed;
         let mut random = |below: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % below
         };
         let fixture = Fixture::new();
-        let mut streams: Vec<(WatchStream, Client)> = (0..12).map(|_| (fixture.stream_with(100_000), Client::default())).collect();
+        let mut streams: Vec<(WatchStream, Client)> =
+            (0..12).map(|_| (fixture.stream_with(100_000), Client::default())).collect();
         for step in 0..600u64 {
             let published = *fixture.history.published.borrow();
             let (stream, client) = &mut streams[step as usize % 12];
@@ -84,15 +114,27 @@ async fn hundreds_of_watches_beyond_all_bounds() {
                 let (first, second) = (random(KEYS), random(KEYS));
                 let (from, end) = match step % 3 {
                     0 => (key(first), Bytes::new()),
-                    1 => (key(first.min(second)), key(first.max(second)).into_iter().chain([0]).collect()),
+                    1 => (
+                        key(first.min(second)),
+                        key(first.max(second)).into_iter().chain([0]).collect(),
+                    ),
                     _ => (key(first), Bytes::from_static(&[0])),
                 };
                 // The watch starts now, or in the past as far as history is there.
                 let oldest = (*fixture.history.compacted.lock()).max(2) as u64;
-                let start_revision =
-                    if random(2) == 0 { 0 } else { (oldest + random(published as u64 + 3 - oldest.min(published as u64))) as i64 };
+                let start_revision = if random(2) == 0 {
+                    0
+                } else {
+                    (oldest + random(published as u64 + 3 - oldest.min(published as u64))) as i64
+                };
                 let range = KeyRange::from_request(from.clone(), end.clone()).expect("a range");
-                stream.create(CreateRequest { key: from, range_end: end, start_revision, fragment: random(2) == 0, ..CreateRequest::default() });
+                stream.create(CreateRequest {
+                    key: from,
+                    range_end: end,
+                    start_revision,
+                    fragment: random(2) == 0,
+                    ..CreateRequest::default()
+                });
                 let start = if start_revision == 0 { published + 1 } else { start_revision };
                 client.watches.push(Watch { range, start, seen: Vec::new(), overtaken: false });
                 // A watch that starts in the past may be overtaken before it has caught up.
@@ -103,8 +145,10 @@ async fn hundreds_of_watches_beyond_all_bounds() {
             match random(100) {
                 0 => write(&fixture.history, random(KEYS), RECENT_EVENTS as u64 + 100, 10),
                 1 => write(&fixture.history, random(KEYS), 3, BATCH_BYTES),
-                2 => (0..=CATCH_UP_REVISIONS).for_each(|_| write(&fixture.history, random(KEYS), 1, 10)),
-                _ => (0..random(12)).for_each(|_| write(&fixture.history, random(KEYS), 1 + random(3), 300)),
+                2 => (0..=CATCH_UP_REVISIONS)
+                    .for_each(|_| write(&fixture.history, random(KEYS), 1, 10)),
+                _ => (0..random(12))
+                    .for_each(|_| write(&fixture.history, random(KEYS), 1 + random(3), 300)),
             }
             if random(40) == 0 {
                 fixture.history.compact(*fixture.history.published.borrow());
@@ -127,6 +171,10 @@ async fn hundreds_of_watches_beyond_all_bounds() {
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
         fixture.history.erase();
-        assert_eq!(fixture.history.oldest(), *fixture.history.compacted.lock(), "seed {seed}: nothing is held back for ever");
+        assert_eq!(
+            fixture.history.oldest(),
+            *fixture.history.compacted.lock(),
+            "seed {seed}: nothing is held back for ever"
+        );
     }
 }

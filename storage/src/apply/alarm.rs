@@ -10,11 +10,22 @@ pub fn alarm(parts: &StateParts, change: &Alarm) -> ApplyResult {
     let member = AlarmMember { member_id: change.member_id, r#type: change.r#type };
     let mut alarms = parts.alarms.write();
     let raise = change.action == Action::Activate as i32;
-    let changed = if raise { alarms.raise(change.member_id, change.r#type) } else { alarms.disarm(change.member_id, change.r#type) };
+    let changed = if raise {
+        alarms.raise(change.member_id, change.r#type)
+    } else {
+        alarms.disarm(change.member_id, change.r#type)
+    };
     drop(alarms);
     if changed {
-        parts.delta(if raise { delta::Delta::AlarmOn(member) } else { delta::Delta::AlarmOff(member) });
+        parts.delta(if raise {
+            delta::Delta::AlarmOn(member)
+        } else {
+            delta::Delta::AlarmOff(member)
+        });
     }
     let touched = changed || (raise && change.r#type != AlarmType::NoAlarm as i32);
-    Ok(Response::Alarms { revision: parts.store.revision(), alarms: if touched { vec![member] } else { Vec::new() } })
+    Ok(Response::Alarms {
+        revision: parts.store.revision(),
+        alarms: if touched { vec![member] } else { Vec::new() },
+    })
 }

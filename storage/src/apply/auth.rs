@@ -16,7 +16,16 @@ pub fn change(parts: &StateParts, rule: impl FnOnce(&AuthView) -> RuleResult) ->
 
 /// Admits a login whose password was verified at `auth_revision`. The token is not part of the
 /// state: each member is notified of it as it applies this entry.
-pub fn authenticate(parts: &StateParts, position: LogPosition, auth_revision: u64, user: &str) -> ApplyResult {
+pub fn authenticate(
+    parts: &StateParts,
+    position: LogPosition,
+    auth_revision: u64,
+    user: &str,
+) -> ApplyResult {
     parts.auth.view().admit(user, auth_revision)?;
-    Ok(Response::Authenticated { revision: parts.store.revision(), index: position.index, auth_revision })
+    Ok(Response::Authenticated {
+        revision: parts.store.revision(),
+        index: position.index,
+        auth_revision,
+    })
 }

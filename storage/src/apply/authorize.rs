@@ -38,22 +38,47 @@ struct Authorizer<'r> {
 }
 
 /// Authorizes an entry. Call only with auth enabled.
-pub fn check(parts: &StateParts, proposal: &Proposal, command: &Command) -> Result<(), AuthRejection> {
+pub fn check(
+    parts: &StateParts,
+    proposal: &Proposal,
+    command: &Command,
+) -> Result<(), AuthRejection> {
     let auth = parts.auth.view();
-    let authorizer = Authorizer { parts, permissions: auth.authorize(&proposal.user, proposal.auth_revision), at_apply: true };
+    let authorizer = Authorizer {
+        parts,
+        permissions: auth.authorize(&proposal.user, proposal.auth_revision),
+        at_apply: true,
+    };
     authorize(&auth, &authorizer, &proposal.user, command)
 }
 
 /// Authorizes a client request before it is proposed. Call only with auth enabled.
-pub fn precheck(parts: &StateParts, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
+pub fn precheck(
+    parts: &StateParts,
+    user: &str,
+    auth_revision: u64,
+    command: &Command,
+) -> AuthPrecheck {
     let auth = parts.auth.view();
-    let mut authorizer = Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
-    let Err(rejection) = authorize(&auth, &authorizer, user, command) else { return AuthPrecheck::Allowed };
+    let mut authorizer =
+        Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
+    let Err(rejection) = authorize(&auth, &authorizer, user, command) else {
+        return AuthPrecheck::Allowed;
+    };
     authorizer.at_apply = true;
-    if authorize(&auth, &authorizer, user, command).is_ok() { AuthPrecheck::Forbidden(rejection) } else { AuthPrecheck::LikelyDenied }
+    if authorize(&auth, &authorizer, user, command).is_ok() {
+        AuthPrecheck::Forbidden(rejection)
+    } else {
+        AuthPrecheck::LikelyDenied
+    }
 }
 
-fn authorize(auth: &AuthView, authorizer: &Authorizer<'_>, user: &str, command: &Command) -> Result<(), AuthRejection> {
+fn authorize(
+    auth: &AuthView,
+    authorizer: &Authorizer<'_>,
+    user: &str,
+    command: &Command,
+) -> Result<(), AuthRejection> {
     // Exhaustive on purpose: a new command must state who may use it.
     match command {
         Command::Put(put) => authorizer.put(put),
@@ -62,7 +87,9 @@ fn authorize(auth: &AuthView, authorizer: &Authorizer<'_>, user: &str, command: 
         // At any auth revision: an expired lease must be revoked, and the leader can't
         // reauthenticate.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) if auth.is_root(user) => Ok(()),
-        Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseExpire(LeaseExpire { id, .. }) => authorizer.lease(*id),
+        Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseExpire(LeaseExpire { id, .. }) => {
+            authorizer.lease(*id)
+        }
         // Also at any auth revision, as in etcd.
         Command::AuthEnable(_)
         | Command::AuthDisable(_)
@@ -97,12 +124,24 @@ impl Authorizer<'_> {
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
         let at_apply = self.at_apply;
-        self.require(|may| if at_apply { may.may_read_by_entry(key, range_end) } else { may.may_read(key, range_end) })
+        self.require(|may| {
+            if at_apply {
+                may.may_read_by_entry(key, range_end)
+            } else {
+                may.may_read(key, range_end)
+            }
+        })
     }
 
     fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
         let at_apply = self.at_apply;
-        self.require(|may| if at_apply { may.may_write_by_entry(key, range_end) } else { may.may_write(key, range_end) })
+        self.require(|may| {
+            if at_apply {
+                may.may_write_by_entry(key, range_end)
+            } else {
+                may.may_write(key, range_end)
+            }
+        })
     }
 
     fn put(&self, put: &Put) -> Result<(), AuthRejection> {
@@ -131,13 +170,15 @@ impl Authorizer<'_> {
     /// not read.
     fn txn(&self, txn: &Txn) -> Result<(), AuthRejection> {
         txn.compare.iter().try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
-        txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.operation {
-            Some(Operation::Range(range)) => self.read(&range.key, &range.range_end),
-            Some(Operation::Put(put)) => self.put(put),
-            Some(Operation::DeleteRange(delete)) => self.delete(delete),
-            Some(Operation::Txn(nested)) => self.txn(&nested.0),
-            // A newer release's operation: applying the txn will stop this member.
-            None => Ok(()),
+        txn.success.iter().chain(&txn.failure).try_for_each(|operation| {
+            match &operation.operation {
+                Some(Operation::Range(range)) => self.read(&range.key, &range.range_end),
+                Some(Operation::Put(put)) => self.put(put),
+                Some(Operation::DeleteRange(delete)) => self.delete(delete),
+                Some(Operation::Txn(nested)) => self.txn(&nested.0),
+                // A newer release's operation: applying the txn will stop this member.
+                None => Ok(()),
+            }
         })
     }
 }

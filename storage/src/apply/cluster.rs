@@ -10,9 +10,14 @@ use crate::types::LogPosition;
 /// Applies a change of openraft's membership at `position`. Bootstrap members get their records
 /// here.
 pub fn membership(parts: &StateParts, position: LogPosition, membership: state::Membership) {
-    let voters: Vec<u64> = membership.configs.iter().flat_map(|config| config.ids.iter().copied()).collect();
+    let voters: Vec<u64> =
+        membership.configs.iter().flat_map(|config| config.ids.iter().copied()).collect();
     for node in &membership.nodes {
-        let found = parts.cluster.write().add_bootstrap_member(node.id, &node.peer_urls, !voters.contains(&node.id));
+        let found = parts.cluster.write().add_bootstrap_member(
+            node.id,
+            &node.peer_urls,
+            !voters.contains(&node.id),
+        );
         if let Some(record) = found {
             parts.delta(delta::Delta::Member(record));
         }
@@ -32,7 +37,10 @@ pub fn change(parts: &StateParts, change: &ChangeMember) -> ApplyResult {
             MemberDelta::Removed(id) => delta::Delta::RemovedMember(id),
         });
     }
-    Ok(Response::Members { revision: parts.store.revision(), members: parts.cluster.read().members() })
+    Ok(Response::Members {
+        revision: parts.store.revision(),
+        members: parts.cluster.read().members(),
+    })
 }
 
 /// Publishes a member's name and client URLs.
@@ -63,7 +71,11 @@ pub fn require_protocol(parts: &StateParts, command: &Command) {
     // Releases that know downgrades but no later command don't know this delta either. For them it
     // suffices that a downgrade was requested.
     if protocol > command::DOWNGRADES_SINCE && parts.cluster.write().raise_oldest_reader(protocol) {
-        tracing::warn!(protocol, "minimum protocol version raised: the log holds a command that older releases don't know, so they can't be members any more");
+        tracing::warn!(
+            protocol,
+            "minimum protocol version raised: the log holds a command that older releases don't \
+             know, so they can't be members any more"
+        );
         parts.delta(delta::Delta::OldestReader(protocol));
     }
 }

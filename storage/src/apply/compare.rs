@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn a_missing_key_is_zero_but_has_no_value() {
-        let compare = |result: i32, target| Compare { result, target: Some(target), ..Compare::default() };
+        let compare =
+            |result: i32, target| Compare { result, target: Some(target), ..Compare::default() };
         assert!(holds(&compare(Wanted::Equal as i32, Target::Version(0)), None));
         assert!(holds(&compare(99, Target::Version(5)), None));
         for result in [Wanted::Equal as i32, Wanted::NotEqual as i32, 99] {
@@ -46,7 +47,9 @@ mod tests {
 
     #[test]
     fn a_missing_key_is_all_zeros_but_has_no_value() {
-        let compare = |result: i32, target| holds(&Compare { result, target: Some(target), ..Default::default() }, None);
+        let compare = |result: i32, target| {
+            holds(&Compare { result, target: Some(target), ..Default::default() }, None)
+        };
         assert!(compare(Op::Equal as i32, Target::Version(0)));
         assert!(compare(Op::Less as i32, Target::CreateRevision(1)));
         assert!(!compare(Op::Equal as i32, Target::Value("".into())));
@@ -59,8 +62,20 @@ mod tests {
 
     #[test]
     fn a_key_is_compared_by_what_it_has() {
-        let kv = KeyValue { version: 2, create_revision: 3, mod_revision: 5, lease: 7, value: "v".into(), ..Default::default() };
-        let compare = |op: Op, target| holds(&Compare { result: op as i32, target: Some(target), ..Default::default() }, Some(&kv));
+        let kv = KeyValue {
+            version: 2,
+            create_revision: 3,
+            mod_revision: 5,
+            lease: 7,
+            value: "v".into(),
+            ..Default::default()
+        };
+        let compare = |op: Op, target| {
+            holds(
+                &Compare { result: op as i32, target: Some(target), ..Default::default() },
+                Some(&kv),
+            )
+        };
         assert!(compare(Op::Equal, Target::Version(2)));
         assert!(compare(Op::Greater, Target::CreateRevision(2)));
         assert!(compare(Op::Less, Target::ModRevision(6)));

@@ -26,18 +26,28 @@ pub fn put_response(parts: &StateParts, revision: i64, previous: Option<Replaced
     match previous.and_then(|previous| previous.kv) {
         None => Response::Put { revision, prev_kv: None },
         Some(MaybeDeferred::Ready(kv)) => Response::Put { revision, prev_kv: Some(kv) },
-        Some(MaybeDeferred::Deferred(range)) => deferred(parts, range, move |mut found| Response::Put { revision, prev_kv: found.kvs.pop() }),
+        Some(MaybeDeferred::Deferred(range)) => deferred(parts, range, move |mut found| {
+            Response::Put { revision, prev_kv: found.kvs.pop() }
+        }),
     }
 }
 
 /// Builds a deferred response, which is read from the store on demand.
-pub fn deferred(parts: &StateParts, range: PinnedRange, build_response: impl Fn(RangeResult) -> Response + Send + Sync + 'static) -> Response {
+pub fn deferred(
+    parts: &StateParts,
+    range: PinnedRange,
+    build_response: impl Fn(RangeResult) -> Response + Send + Sync + 'static,
+) -> Response {
     let store = Arc::clone(&parts.store);
     Response::Later(Later::new(move || Ok(build_response(store.read_pinned(&range)?))))
 }
 
 /// Applies a put within a write txn, and updates the lease attachments.
-pub fn put_in(parts: &StateParts, write: &mut WriteTxn<'_>, put: &Put) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
+pub fn put_in(
+    parts: &StateParts,
+    write: &mut WriteTxn<'_>,
+    put: &Put,
+) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
     }
@@ -64,7 +74,11 @@ pub fn delete_range(parts: &StateParts, delete: &DeleteRange) -> Result<ApplyRes
 }
 
 /// Applies a delete within a write txn.
-pub fn delete_in(parts: &StateParts, write: &mut WriteTxn<'_>, delete: &DeleteRange) -> Result<DeletedKeys, StorageError> {
+pub fn delete_in(
+    parts: &StateParts,
+    write: &mut WriteTxn<'_>,
+    delete: &DeleteRange,
+) -> Result<DeletedKeys, StorageError> {
     let deleted = write.delete_range(delete)?;
     if !deleted.leased.is_empty() {
         let mut lessor = parts.lessor.write();
@@ -77,10 +91,12 @@ pub fn delete_in(parts: &StateParts, write: &mut WriteTxn<'_>, delete: &DeleteRa
 pub fn deleted_response(parts: &StateParts, revision: i64, deleted: DeletedKeys) -> Response {
     let count = i64::try_from(deleted.count).expect("keys fit in memory");
     match deleted.kvs {
-        MaybeDeferred::Ready(prev_kvs) => Response::DeleteRange { revision, deleted: count, prev_kvs },
-        MaybeDeferred::Deferred(range) => {
-            deferred(parts, range, move |found| Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs })
+        MaybeDeferred::Ready(prev_kvs) => {
+            Response::DeleteRange { revision, deleted: count, prev_kvs }
         }
+        MaybeDeferred::Deferred(range) => deferred(parts, range, move |found| {
+            Response::DeleteRange { revision, deleted: count, prev_kvs: found.kvs }
+        }),
     }
 }
 

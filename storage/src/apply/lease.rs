@@ -20,7 +20,10 @@ pub fn grant(parts: &StateParts, position: LogPosition, grant: &LeaseGrant) -> A
 
 /// Revokes an expired lease. If its id was revoked and granted again before this entry, the new
 /// lease is kept.
-pub fn expire(parts: &StateParts, LeaseExpire { id, granted }: &LeaseExpire) -> Result<ApplyResult, StorageError> {
+pub fn expire(
+    parts: &StateParts,
+    LeaseExpire { id, granted }: &LeaseExpire,
+) -> Result<ApplyResult, StorageError> {
     // Members that applied a grant on an older release recorded its index as 0, so only a later
     // index counts.
     let is_regranted = parts.lessor.read().get(*id).is_some_and(|lease| lease.granted > *granted);
@@ -29,7 +32,9 @@ pub fn expire(parts: &StateParts, LeaseExpire { id, granted }: &LeaseExpire) -> 
 
 /// Revokes a lease, and deletes its keys in key order, in one revision.
 pub fn revoke(parts: &StateParts, id: i64) -> Result<ApplyResult, StorageError> {
-    let Some(keys) = parts.lessor.write().revoke(id) else { return Ok(Err(Rejection::LeaseNotFound)) };
+    let Some(keys) = parts.lessor.write().revoke(id) else {
+        return Ok(Err(Rejection::LeaseNotFound));
+    };
     parts.log.measures().leases.revoked.inc();
     parts.delta(delta::Delta::RevokedLease(id));
     let mut write = parts.store.write();

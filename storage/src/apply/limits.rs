@@ -7,7 +7,11 @@ use crate::error::StorageError;
 use crate::types::LogPosition;
 
 /// Changes limits atomically.
-pub fn change(parts: &StateParts, position: LogPosition, change: &ChangeLimits) -> Result<ApplyResult, StorageError> {
+pub fn change(
+    parts: &StateParts,
+    position: LogPosition,
+    change: &ChangeLimits,
+) -> Result<ApplyResult, StorageError> {
     if !change.is_known() {
         return Err(unknown(position, "a kind of limit"));
     }

@@ -4,23 +4,23 @@
 //! Each entry is one unit (atomic change set) of the state log: `begin`, the changes of every part,
 //! `publish`, `end`.
 
-mod describe;
 mod alarm;
 mod auth;
+mod authorize;
 mod cluster;
 mod compare;
+mod describe;
 mod kv;
 mod lease;
 mod limits;
-mod authorize;
 mod read_txn;
 mod recover;
 mod size;
 mod txn;
 
-pub use describe::quoted;
-pub use compare::holds;
 pub use authorize::AuthPrecheck;
+pub use compare::holds;
+pub use describe::quoted;
 pub use read_txn::{may_read_txn, ranges, read_txn};
 pub(crate) use recover::StateRecovery;
 
@@ -29,11 +29,13 @@ use crate::auth::{Auth, AuthView, Permissions};
 use crate::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use crate::command::proposal::Command;
 use crate::command::state::{self, Delta, delta};
-use crate::command::{self, AlarmType, ApplyResult, ChangeMember, MemberRecord, Proposal, Response};
+use crate::command::{
+    self, AlarmType, ApplyResult, ChangeMember, MemberRecord, Proposal, Response,
+};
 use crate::error::{Rejection, StorageError};
 use crate::lessor::Lessor;
 use crate::limits::Limits;
-use crate::measure::{CommandKind, Stopwatch, PublishTimer};
+use crate::measure::{CommandKind, PublishTimer, Stopwatch};
 use crate::mvcc::Store;
 use crate::statelog::{Sizes, StateLog};
 use crate::types::{LogPosition, REVISION_MAX};
@@ -116,7 +118,15 @@ impl State {
     pub(crate) fn new(parts: StateParts, slow_threshold: Option<Duration>) -> Self {
         let (revision, auth) = (watch::channel(parts.store.revision()).0, Arc::clone(&parts.auth));
         let (limits, unread) = (Arc::clone(&parts.limits), PublishTimer::default());
-        Self { parts: RwLock::new(Arc::new(parts)), auth, limits, revision, unread, members: watch::channel(0).0, slow_threshold }
+        Self {
+            parts: RwLock::new(Arc::new(parts)),
+            auth,
+            limits,
+            revision,
+            unread,
+            members: watch::channel(0).0,
+            slow_threshold,
+        }
     }
 
     pub(crate) fn parts(&self) -> Arc<StateParts> {
@@ -209,7 +219,11 @@ impl State {
     pub fn oldest_reader(&self) -> u32 {
         let parts = self.parts();
         let cluster = parts.cluster.read();
-        let downgrade = if cluster.downgrade().is_some() { command::DOWNGRADES_SINCE } else { command::FIRST_PROTOCOL };
+        let downgrade = if cluster.downgrade().is_some() {
+            command::DOWNGRADES_SINCE
+        } else {
+            command::FIRST_PROTOCOL
+        };
         downgrade.max(cluster.oldest_reader())
     }
     /// Changes whenever members, removed ids, peer URLs, the cluster version or its
@@ -238,7 +252,11 @@ impl State {
     pub fn lease(&self, id: i64, keys: bool) -> Option<(state::Lease, Vec<Bytes>)> {
         let parts = self.parts();
         let lessor = parts.lessor.read();
-        let attached = if keys { lessor.keys(id).into_iter().flatten().cloned().collect() } else { Vec::new() };
+        let attached = if keys {
+            lessor.keys(id).into_iter().flatten().cloned().collect()
+        } else {
+            Vec::new()
+        };
         lessor.get(id).map(|lease| (*lease, attached))
     }
     /// The current users, roles and permissions. See [`crate::auth`] for how to authorize a read.
@@ -270,11 +288,16 @@ impl State {
     }
     /// Predicts from this member's current state whether a user is authorized for a command.
     pub fn precheck_auth(&self, user: &str, auth_revision: u64, command: &Command) -> AuthPrecheck {
-        if self.is_auth_enabled() { authorize::precheck(&self.parts(), user, auth_revision, command) } else { AuthPrecheck::Allowed }
+        if self.is_auth_enabled() {
+            authorize::precheck(&self.parts(), user, auth_revision, command)
+        } else {
+            AuthPrecheck::Allowed
+        }
     }
     /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {
-        permissions.is_root() || self.parts().lessor.read().all_keys(|keys| permissions.may_read_all(keys))
+        permissions.is_root()
+            || self.parts().lessor.read().all_keys(|keys| permissions.may_read_all(keys))
     }
     /// All leases.
     pub fn leases(&self) -> Vec<state::Lease> {
@@ -306,20 +329,35 @@ impl State {
         }
         // Such a command may raise the minimum protocol version.
         let proposed = proposal.and_then(|proposal| proposal.command.as_ref());
-        let reader = proposed.filter(|command| command::since(command) != command::FIRST_PROTOCOL).map(|_| self.oldest_reader());
+        let reader = proposed
+            .filter(|command| command::since(command) != command::FIRST_PROTOCOL)
+            .map(|_| self.oldest_reader());
         let changes_cluster = membership.is_some()
             || matches!(
                 proposed,
-                Some(Command::PublishMember(_) | Command::ChangeMember(_) | Command::SetClusterVersion(_) | Command::SetDowngrade(_))
+                Some(
+                    Command::PublishMember(_)
+                        | Command::ChangeMember(_)
+                        | Command::SetClusterVersion(_)
+                        | Command::SetDowngrade(_)
+                )
             );
         let mut membership = membership;
-        let mut set_membership = || membership.take().into_iter().for_each(|membership| cluster::membership(&parts, position, membership));
+        let mut set_membership = || {
+            membership
+                .take()
+                .into_iter()
+                .for_each(|membership| cluster::membership(&parts, position, membership))
+        };
         // A `ChangeMember` writes its own record, so only members without one after it are
         // bootstrap members. Other commands may publish, which ends the unit.
         if !matches!(proposed, Some(Command::ChangeMember(_))) {
             set_membership();
         }
-        let (result, took) = proposal.map(|proposal| self.apply_timed(&parts, position, proposal)).transpose()?.unzip();
+        let (result, took) = proposal
+            .map(|proposal| self.apply_timed(&parts, position, proposal))
+            .transpose()?
+            .unzip();
         set_membership();
         // Already ended if the entry published key changes: history must hold them before watchers
         // are notified.
@@ -349,9 +387,13 @@ impl State {
         let watch = Stopwatch::start();
         let result = command(parts, position, proposal)?;
         let (took, measures) = (watch.elapsed(), parts.log.measures());
-        let Some(kind) = proposal.command.as_ref().and_then(CommandKind::of) else { return Ok((result, (watch, took))) };
-        measures.applies[kind as usize].took(matches!(result, Ok(_) | Err(Rejection::Compacted)), took);
-        if let Some(expected) = self.slow_threshold.filter(|slow_threshold| took > *slow_threshold) {
+        let Some(kind) = proposal.command.as_ref().and_then(CommandKind::of) else {
+            return Ok((result, (watch, took)));
+        };
+        measures.applies[kind as usize]
+            .took(matches!(result, Ok(_) | Err(Rejection::Compacted)), took);
+        if let Some(expected) = self.slow_threshold.filter(|slow_threshold| took > *slow_threshold)
+        {
             measures.slow.inc();
             let request = proposal.command.as_ref().map(describe::request);
             tracing::warn!(
@@ -379,7 +421,11 @@ fn origin(cluster: &Cluster, applied: Option<LogPosition>) -> Origin {
     }
 }
 
-fn command(parts: &StateParts, position: LogPosition, proposal: &Proposal) -> Result<ApplyResult, StorageError> {
+fn command(
+    parts: &StateParts,
+    position: LogPosition,
+    proposal: &Proposal,
+) -> Result<ApplyResult, StorageError> {
     let Some(command) = &proposal.command else {
         return Err(unknown(position, "a proposal without a known command"));
     };
@@ -405,22 +451,42 @@ fn command(parts: &StateParts, position: LogPosition, proposal: &Proposal) -> Re
         Command::PublishMember(publish) => Ok(cluster::publish(parts, publish)),
         Command::SetClusterVersion(set) => Ok(cluster::set_version(parts, &set.version)),
         Command::SetDowngrade(set) => Ok(cluster::set_downgrade(parts, &set.target)),
-        Command::ChangeMember(change) if change.change.is_some() => Ok(cluster::change(parts, change)),
+        Command::ChangeMember(change) if change.change.is_some() => {
+            Ok(cluster::change(parts, change))
+        }
         Command::ChangeMember(_) => Err(unknown(position, "a change of a member")),
-        Command::Authenticate(login) => Ok(auth::authenticate(parts, position, proposal.auth_revision, &login.name)),
+        Command::Authenticate(login) => {
+            Ok(auth::authenticate(parts, position, proposal.auth_revision, &login.name))
+        }
         Command::AuthEnable(_) => Ok(auth::change(parts, AuthView::enable)),
         Command::AuthDisable(_) => Ok(auth::change(parts, AuthView::disable)),
         Command::UserAdd(add) => Ok(auth::change(parts, |auth| auth.add_user(add))),
-        Command::UserDelete(delete) => Ok(auth::change(parts, |auth| auth.delete_user(&delete.name))),
-        Command::UserChangePassword(change) => Ok(auth::change(parts, |auth| auth.change_password(change))),
-        Command::UserGrantRole(grant) => Ok(auth::change(parts, |auth| auth.grant_role(&grant.user, &grant.role))),
-        Command::UserRevokeRole(revoke) => Ok(auth::change(parts, |auth| auth.revoke_role(&revoke.user, &revoke.role))),
+        Command::UserDelete(delete) => {
+            Ok(auth::change(parts, |auth| auth.delete_user(&delete.name)))
+        }
+        Command::UserChangePassword(change) => {
+            Ok(auth::change(parts, |auth| auth.change_password(change)))
+        }
+        Command::UserGrantRole(grant) => {
+            Ok(auth::change(parts, |auth| auth.grant_role(&grant.user, &grant.role)))
+        }
+        Command::UserRevokeRole(revoke) => {
+            Ok(auth::change(parts, |auth| auth.revoke_role(&revoke.user, &revoke.role)))
+        }
         Command::RoleAdd(add) => Ok(auth::change(parts, |auth| auth.add_role(&add.name))),
-        Command::RoleDelete(delete) => Ok(auth::change(parts, |auth| auth.delete_role(&delete.name))),
-        Command::RoleGrantPermission(grant) => Ok(auth::change(parts, |auth| auth.grant_permission(grant))),
-        Command::RoleAddPermission(grant) => Ok(auth::change(parts, |auth| auth.add_permission(grant))),
+        Command::RoleDelete(delete) => {
+            Ok(auth::change(parts, |auth| auth.delete_role(&delete.name)))
+        }
+        Command::RoleGrantPermission(grant) => {
+            Ok(auth::change(parts, |auth| auth.grant_permission(grant)))
+        }
+        Command::RoleAddPermission(grant) => {
+            Ok(auth::change(parts, |auth| auth.add_permission(grant)))
+        }
         Command::ChangeLimits(change) => limits::change(parts, position, change),
-        Command::RoleRevokePermission(revoke) => Ok(auth::change(parts, |auth| auth.revoke_permission(revoke))),
+        Command::RoleRevokePermission(revoke) => {
+            Ok(auth::change(parts, |auth| auth.revoke_permission(revoke)))
+        }
     }
 }
 
@@ -433,11 +499,16 @@ fn unknown(position: LogPosition, what: &str) -> StorageError {
 /// Rejects commands that an alarm forbids, or for which no revision is left.
 fn check_alarms(parts: &StateParts, command: &Command) -> Result<(), Rejection> {
     let alarms = parts.alarms.read();
-    let puts = matches!(command, Command::Put(_) | Command::LeaseGrant(_)) || matches!(command, Command::Txn(txn) if txn::has_put(txn));
+    let puts = matches!(command, Command::Put(_) | Command::LeaseGrant(_))
+        || matches!(command, Command::Txn(txn) if txn::has_put(txn));
     let changes = puts
         || matches!(
             command,
-            Command::DeleteRange(_) | Command::Txn(_) | Command::Compact(_) | Command::LeaseRevoke(_) | Command::LeaseExpire(_)
+            Command::DeleteRange(_)
+                | Command::Txn(_)
+                | Command::Compact(_)
+                | Command::LeaseRevoke(_)
+                | Command::LeaseExpire(_)
         );
     if changes && alarms.is_on(AlarmType::Corrupt) {
         return Err(Rejection::Corrupt);
@@ -456,7 +527,8 @@ fn check_alarms(parts: &StateParts, command: &Command) -> Result<(), Rejection> 
 fn may_change_keys(parts: &StateParts, command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
-        Command::LeaseRevoke(command::LeaseRevoke { id }) | Command::LeaseExpire(command::LeaseExpire { id, .. }) => {
+        Command::LeaseRevoke(command::LeaseRevoke { id })
+        | Command::LeaseExpire(command::LeaseExpire { id, .. }) => {
             parts.lessor.read().keys(*id).is_some_and(|keys| !keys.is_empty())
         }
         _ => false,

@@ -23,24 +23,40 @@ pub fn ranges(operations: &[Operation]) -> impl Iterator<Item = &Range> {
 /// chosen branch could leak data.
 pub fn may_read_txn(txn: &Txn, may: &Permissions) -> bool {
     let compared = txn.compare.iter().all(|compare| may.may_read(&compare.key, &compare.range_end));
-    compared && ranges(&txn.success).chain(ranges(&txn.failure)).all(|range| may.may_read(&range.key, &range.range_end))
+    compared
+        && ranges(&txn.success)
+            .chain(ranges(&txn.failure))
+            .all(|range| may.may_read(&range.key, &range.range_end))
 }
 
 /// Executes a txn whose operations are all ranges.
 ///
 /// # Errors
 /// One of its ranges is rejected, or the disk fails.
-pub fn read_txn(store: &Store, txn: &Txn, tally: &mut OperationCounts) -> Result<Response, ReadError> {
+pub fn read_txn(
+    store: &Store,
+    txn: &Txn,
+    tally: &mut OperationCounts,
+) -> Result<Response, ReadError> {
     loop {
         let revision = store.revision();
         match read_at(store, txn, revision, tally) {
-            Err(ReadError::Rejected(Rejection::Compacted)) if store.compact_revision() > revision => continue,
+            Err(ReadError::Rejected(Rejection::Compacted))
+                if store.compact_revision() > revision =>
+            {
+                continue;
+            }
             result => return result,
         }
     }
 }
 
-fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut OperationCounts) -> Result<Response, ReadError> {
+fn read_at(
+    store: &Store,
+    txn: &Txn,
+    revision: i64,
+    tally: &mut OperationCounts,
+) -> Result<Response, ReadError> {
     let mut succeeded = true;
     for compare in &txn.compare {
         tally.ranges += 1;
@@ -52,7 +68,8 @@ fn read_at(store: &Store, txn: &Txn, revision: i64, tally: &mut OperationCounts)
     let branch = if succeeded { &txn.success } else { &txn.failure };
     let mut responses = Vec::with_capacity(branch.len());
     for range in ranges(branch) {
-        let range = Range { revision: read_revision(store, range.revision, revision)?, ..range.clone() };
+        let range =
+            Range { revision: read_revision(store, range.revision, revision)?, ..range.clone() };
         tally.ranges += 1;
         let mut result = store.range(&range)?;
         result.revision = revision;

@@ -59,7 +59,8 @@ impl StateRecovery {
             builder
         };
         let builder = std::thread::Builder::new().name("rusd-index".into()).spawn(build);
-        let builder = builder.map_err(|error| StorageError::NoThread { task: "index", detail: error.to_string() })?;
+        let builder = builder
+            .map_err(|error| StorageError::NoThread { task: "index", detail: error.to_string() })?;
         Ok(Self { batch: Vec::new(), bytes: 0, sender, builder })
     }
 
@@ -79,7 +80,11 @@ impl StateRecovery {
     }
 
     /// Replays the deltas, which are in log order, and returns the state.
-    pub fn finish(mut self, log: StateLog, deltas: Vec<(LogPosition, Delta)>) -> Result<StateParts, StorageError> {
+    pub fn finish(
+        mut self,
+        log: StateLog,
+        deltas: Vec<(LogPosition, Delta)>,
+    ) -> Result<StateParts, StorageError> {
         let count = deltas.len();
         let mut non_key = NonKeyState::default();
         deltas.into_iter().try_for_each(|(at, delta)| non_key.apply(at, delta))?;
@@ -87,12 +92,15 @@ impl StateRecovery {
         drop(self.sender);
         let builder = self.builder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let (log, leased) = (Arc::new(log), builder.has_leases());
-        let store = Arc::new(builder.finish(Arc::clone(&log), non_key.compact_revision.unwrap_or(-1)));
+        let store =
+            Arc::new(builder.finish(Arc::clone(&log), non_key.compact_revision.unwrap_or(-1)));
         if store.revision() > REVISION_MAX {
             return Err(revision_overflow(store.revision()));
         }
         if leased {
-            store.for_each_leased(&mut |key, lease| non_key.lessor.attach(lease, Bytes::copy_from_slice(key)));
+            store.for_each_leased(&mut |key, lease| {
+                non_key.lessor.attach(lease, Bytes::copy_from_slice(key))
+            });
         }
         Ok(StateParts {
             store,
@@ -141,7 +149,10 @@ impl NonKeyState {
             Some(delta::Delta::Limits(change)) if change.is_known() => self.limits.apply(&change),
             // Skipping a newer version's delta would make the state diverge.
             Some(delta::Delta::Auth(_) | delta::Delta::Limits(_)) | None => {
-                return Err(StorageError::UnknownCommand { index: at.index, detail: "a state change unknown to this version".into() });
+                return Err(StorageError::UnknownCommand {
+                    index: at.index,
+                    detail: "a state change unknown to this version".into(),
+                });
             }
         }
         Ok(())

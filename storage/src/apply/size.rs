@@ -8,7 +8,7 @@
 use super::StateParts;
 use crate::command::{DeleteRange, Put};
 use crate::error::Rejection;
-use crate::mvcc::{Spans, Store, prefix_end, in_range};
+use crate::mvcc::{Spans, Store, in_range, prefix_end};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -37,7 +37,13 @@ impl<'t> SizeEffect<'t> {
     pub fn delete(&mut self, delete: &'t DeleteRange) {
         let (start, end) = (&delete.key[..], &delete.range_end[..]);
         let from = (Bound::Included(start), Bound::Unbounded);
-        while let Some(key) = self.put.range::<[u8], _>(from).next().map(|(key, _)| *key).filter(|key| in_range(key, start, end)) {
+        while let Some(key) = self
+            .put
+            .range::<[u8], _>(from)
+            .next()
+            .map(|(key, _)| *key)
+            .filter(|key| in_range(key, start, end))
+        {
             self.put.remove(key);
         }
         self.deleted.insert(start, end);
@@ -54,7 +60,11 @@ impl<'t> SizeEffect<'t> {
             if matches.peek().is_none() {
                 continue;
             }
-            let replaced = if self.deleted.contains(key) { 0 } else { store.bytes_of(key).unwrap_or_default() };
+            let replaced = if self.deleted.contains(key) {
+                0
+            } else {
+                store.bytes_of(key).unwrap_or_default()
+            };
             for position in matches {
                 let (added, removed) = grown.entry(position).or_default();
                 (*added, *removed) = (*added + bytes, *removed + replaced);
@@ -64,8 +74,14 @@ impl<'t> SizeEffect<'t> {
             let (prefix, max_bytes) = sizes.at(position);
             let end = prefix_end(prefix);
             let deleted = self.deleted.within(prefix, end.as_deref());
-            let removed = replaced + deleted.iter().map(|(from, to)| store.bytes_between(from, to.as_deref())).sum::<u64>();
-            if added > removed && store.bytes_between(prefix, end.as_deref()) + added - removed > *max_bytes {
+            let removed = replaced
+                + deleted
+                    .iter()
+                    .map(|(from, to)| store.bytes_between(from, to.as_deref()))
+                    .sum::<u64>();
+            if added > removed
+                && store.bytes_between(prefix, end.as_deref()) + added - removed > *max_bytes
+            {
                 return Err(Rejection::PrefixFull(prefix.clone()));
             }
         }
@@ -82,7 +98,8 @@ pub fn is_limited(parts: &StateParts) -> bool {
 /// in txns: its lease is missing, or the key whose value or lease it keeps.
 pub fn check_put(parts: &StateParts, put: &Put) -> Result<(), Rejection> {
     let has_lease = || put.lease == 0 || parts.lessor.read().contains(put.lease);
-    let has_key = || !(put.ignore_value || put.ignore_lease) || parts.store.bytes_of(&put.key).is_some();
+    let has_key =
+        || !(put.ignore_value || put.ignore_lease) || parts.store.bytes_of(&put.key).is_some();
     if !is_limited(parts) || !has_lease() || !has_key() {
         return Ok(());
     }

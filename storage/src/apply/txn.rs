@@ -1,7 +1,7 @@
 //! Transactions, with etcd's semantics: the compares of nested txns are evaluated up front against
 //! the prior state, and the chosen path is fully validated before anything is written.
 
-use super::kv::{delete_in, deleted_response, deferred, put_in, put_response};
+use super::kv::{deferred, delete_in, deleted_response, put_in, put_response};
 use super::size::{self, SizeEffect};
 use super::{StateParts, holds, unknown};
 use crate::command::compare::Target;
@@ -31,7 +31,11 @@ pub fn has_put(txn: &Txn) -> bool {
 }
 
 /// Applies a txn.
-pub fn txn(parts: &StateParts, position: LogPosition, txn: &Txn) -> Result<ApplyResult, StorageError> {
+pub fn txn(
+    parts: &StateParts,
+    position: LogPosition,
+    txn: &Txn,
+) -> Result<ApplyResult, StorageError> {
     let mut write = parts.store.write();
     let mut compared = OperationCounts::default();
     let path = choose(&write, position, txn, &mut compared);
@@ -51,12 +55,19 @@ pub fn txn(parts: &StateParts, position: LogPosition, txn: &Txn) -> Result<Apply
         Ok(responses) => responses,
         Err(ReadError::Storage(error)) => return Err(error),
         // The path was validated above, and a half-applied txn must not be published.
-        Err(ReadError::Rejected(rejection)) => return Err(StorageError::Assertion(format!("a checked txn was refused: {rejection}"))),
+        Err(ReadError::Rejected(rejection)) => {
+            return Err(StorageError::Assertion(format!("a checked txn was refused: {rejection}")));
+        }
     };
     Ok(Ok(Response::Txn { revision: write.publish(), succeeded: path.succeeded, responses }))
 }
 
-fn choose(write: &WriteTxn<'_>, position: LogPosition, txn: &Txn, compared: &mut OperationCounts) -> Result<BranchPath, StorageError> {
+fn choose(
+    write: &WriteTxn<'_>,
+    position: LogPosition,
+    txn: &Txn,
+    compared: &mut OperationCounts,
+) -> Result<BranchPath, StorageError> {
     let mut succeeded = true;
     for compare in &txn.compare {
         if !succeeded {
@@ -68,7 +79,9 @@ fn choose(write: &WriteTxn<'_>, position: LogPosition, txn: &Txn, compared: &mut
     let mut path = BranchPath { succeeded, nested: Vec::new() };
     for op in branch(txn, &path) {
         match &op.operation {
-            Some(operation::Operation::Txn(nested)) => path.nested.push(choose(write, position, &nested.0, compared)?),
+            Some(operation::Operation::Txn(nested)) => {
+                path.nested.push(choose(write, position, &nested.0, compared)?)
+            }
             Some(_) => {}
             None => return Err(unknown(position, "an operation of a txn")),
         }
@@ -98,9 +111,13 @@ fn check<'t>(
                 deleted.insert(&delete.key, &delete.range_end);
                 Ok(())
             }
-            Some(operation::Operation::Txn(inner)) => {
-                check(parts, write, &inner.0, nested.next().expect("one path per nested txn"), deleted)?
-            }
+            Some(operation::Operation::Txn(inner)) => check(
+                parts,
+                write,
+                &inner.0,
+                nested.next().expect("one path per nested txn"),
+                deleted,
+            )?,
             None => Ok(()),
         };
         if checked.is_err() {
@@ -122,7 +139,12 @@ fn check_range(parts: &StateParts, range: &Range) -> Result<(), Rejection> {
 
 /// Checks the lease first, as for a standalone put. A key whose value or lease is kept must exist,
 /// and not be deleted by an earlier operation.
-fn check_put(parts: &StateParts, write: &WriteTxn<'_>, put: &Put, deleted: &Spans<'_>) -> Result<Result<(), Rejection>, StorageError> {
+fn check_put(
+    parts: &StateParts,
+    write: &WriteTxn<'_>,
+    put: &Put,
+    deleted: &Spans<'_>,
+) -> Result<Result<(), Rejection>, StorageError> {
     if put.lease != 0 && !parts.lessor.read().contains(put.lease) {
         return Ok(Err(Rejection::LeaseNotFound));
     }
@@ -134,21 +156,36 @@ fn check_put(parts: &StateParts, write: &WriteTxn<'_>, put: &Put, deleted: &Span
 }
 
 /// Accumulates the chosen path's effect on prefix sizes.
-fn add_size_effect<'t>(parts: &StateParts, txn: &'t Txn, path: &BranchPath, effect: &mut SizeEffect<'t>) {
+fn add_size_effect<'t>(
+    parts: &StateParts,
+    txn: &'t Txn,
+    path: &BranchPath,
+    effect: &mut SizeEffect<'t>,
+) {
     let mut nested = path.nested.iter();
     for op in branch(txn, path) {
         match &op.operation {
             Some(operation::Operation::Put(put)) => effect.put(&parts.store, put),
             Some(operation::Operation::DeleteRange(delete)) => effect.delete(delete),
             Some(operation::Operation::Txn(inner)) => {
-                add_size_effect(parts, &inner.0, nested.next().expect("one path per nested txn"), effect);
+                add_size_effect(
+                    parts,
+                    &inner.0,
+                    nested.next().expect("one path per nested txn"),
+                    effect,
+                );
             }
             Some(operation::Operation::Range(_)) | None => {}
         }
     }
 }
 
-fn run(parts: &StateParts, write: &mut WriteTxn<'_>, txn: &Txn, path: &BranchPath) -> Result<Vec<Response>, ReadError> {
+fn run(
+    parts: &StateParts,
+    write: &mut WriteTxn<'_>,
+    txn: &Txn,
+    path: &BranchPath,
+) -> Result<Vec<Response>, ReadError> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::with_capacity(branch(txn, path).len());
     for op in branch(txn, path) {
@@ -163,7 +200,8 @@ fn run(parts: &StateParts, write: &mut WriteTxn<'_>, txn: &Txn, path: &BranchPat
             }
             Some(operation::Operation::DeleteRange(delete)) => {
                 let deleted = delete_in(parts, write, delete)?;
-                let revision = if write.changed() { write.revision() } else { write.revision() - 1 };
+                let revision =
+                    if write.changed() { write.revision() } else { write.revision() - 1 };
                 deleted_response(parts, revision, deleted)
             }
             Some(operation::Operation::Txn(inner)) => {

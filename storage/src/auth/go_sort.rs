@@ -51,7 +51,11 @@ impl Sorter<'_> {
                 pivot = end - 1 - (pivot - begin);
             }
             let seems_sorted = swaps == 0 || swaps == MAX_SWAPS;
-            if was_balanced && was_partitioned && seems_sorted && self.partial_insertion_sort(begin, end) {
+            if was_balanced
+                && was_partitioned
+                && seems_sorted
+                && self.partial_insertion_sort(begin, end)
+            {
                 return;
             }
             // No element here is less than the one before `begin`. If the pivot equals that one,

@@ -39,7 +39,9 @@ pub(super) fn replacing_any(granted: &[Permission], new: &Permission) -> Vec<Per
     let mut permissions = granted.to_vec();
     match permissions.iter_mut().find(|old| is_for_same_range(old, new)) {
         Some(old) => old.kind = new.kind,
-        None => permissions.insert(permissions.partition_point(|old| old.key <= new.key), new.clone()),
+        None => {
+            permissions.insert(permissions.partition_point(|old| old.key <= new.key), new.clone())
+        }
     }
     permissions
 }

@@ -149,12 +149,16 @@ impl IntervalTree {
     }
 
     fn finds_below(&self, at: usize, key: &[u8], range_end: &[u8]) -> bool {
-        let Some(Node { begin, end, max_end, children: [left, right], .. }) = self.nodes.get(at) else { return false };
+        let Some(Node { begin, end, max_end, children: [left, right], .. }) = self.nodes.get(at)
+        else {
+            return false;
+        };
         let below = |child: &usize| self.finds_below(*child, key, range_end);
         if key < &begin[..] {
             return below(left);
         }
         // etcd descends to the right only if this node starts before the end of the query.
-        end.is_above(key) || (&begin[..] < range_end && max_end.is_above(key) && (below(left) || below(right)))
+        end.is_above(key)
+            || (&begin[..] < range_end && max_end.is_above(key) && (below(left) || below(right)))
     }
 }

@@ -28,9 +28,9 @@
 //! Passwords are hashed and verified before anything is proposed; this module holds only hashes,
 //! which no `Debug` output shows. For tokens see [`crate::command::TokenChange`].
 
-mod interval_tree;
-mod grants;
 mod go_sort;
+mod grants;
+mod interval_tree;
 mod permissions;
 mod ranges;
 mod rules;
@@ -61,7 +61,8 @@ pub struct Auth {
 
 impl Auth {
     pub(crate) fn new(view: AuthView) -> Self {
-        let (enabled, revision) = (AtomicBool::new(view.is_enabled()), AtomicU64::new(view.revision()));
+        let (enabled, revision) =
+            (AtomicBool::new(view.is_enabled()), AtomicU64::new(view.revision()));
         Self { view: RwLock::new(Arc::new(view)), enabled, revision }
     }
 
@@ -83,7 +84,10 @@ impl Auth {
 
     /// Applies the change that `rule` computes from the current state; `None` for a no-op. Apply
     /// thread only.
-    pub(crate) fn change(&self, rule: impl FnOnce(&AuthView) -> RuleResult) -> Result<Option<AuthChange>, AuthRejection> {
+    pub(crate) fn change(
+        &self,
+        rule: impl FnOnce(&AuthView) -> RuleResult,
+    ) -> Result<Option<AuthChange>, AuthRejection> {
         let mut current = self.view.write();
         let Some(change) = rule(&current)? else { return Ok(None) };
         // As in etcd, enabling auth doesn't increment the revision, but disabling it does.

@@ -35,7 +35,8 @@ impl Permissions {
     /// Merges the permissions of these roles, which must be in order.
     pub(super) fn merged(granted: Box<[Arc<[Permission]>]>) -> Self {
         let allowed = |kind| {
-            let of_kind = of_kind(&granted, kind).map(|permission| (&permission.key[..], &permission.range_end[..]));
+            let of_kind = of_kind(&granted, kind)
+                .map(|permission| (&permission.key[..], &permission.range_end[..]));
             AllowedRanges { ranges: RangeSet::merged(of_kind), tree: OnceLock::new() }
         };
         Self { everything: false, read: allowed(Kind::Read), write: allowed(Kind::Write), granted }
@@ -56,10 +57,19 @@ impl Permissions {
         self.everything || self.allows_request(&self.write, Kind::Write, key, range_end)
     }
 
-    fn allows_request(&self, allowed: &AllowedRanges, kind: Kind, key: &[u8], range_end: &[u8]) -> bool {
+    fn allows_request(
+        &self,
+        allowed: &AllowedRanges,
+        kind: Kind,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> bool {
         match is_inverted(key, range_end) {
             false => allowed.ranges.cover(key, range_end),
-            true => allowed.tree.get_or_init(|| IntervalTree::of(of_kind(&self.granted, kind))).finds(key, range_end),
+            true => allowed
+                .tree
+                .get_or_init(|| IntervalTree::of(of_kind(&self.granted, kind)))
+                .finds(key, range_end),
         }
     }
 
@@ -88,6 +98,8 @@ impl Permissions {
 
 /// Returns the permissions that allow reading, or writing. An unknown type allows nothing.
 fn of_kind(granted: &[Arc<[Permission]>], kind: Kind) -> impl Iterator<Item = &Permission> {
-    let allows = move |permission: &&Permission| permission.kind == kind as i32 || permission.kind == Kind::Readwrite as i32;
+    let allows = move |permission: &&Permission| {
+        permission.kind == kind as i32 || permission.kind == Kind::Readwrite as i32
+    };
     granted.iter().flat_map(|permissions| permissions.iter()).filter(allows)
 }

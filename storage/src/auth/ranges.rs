@@ -50,7 +50,8 @@ impl RangeSet {
     /// Builds the set from (`key`, `range_end`) pairs. Adjacent ranges are merged, so two of them
     /// can cover a range that neither does.
     pub fn merged<'r>(ranges: impl Iterator<Item = (&'r [u8], &'r [u8])>) -> Self {
-        let mut spans: Vec<Span> = ranges.map(|(key, range_end)| Span::of(key, range_end)).collect();
+        let mut spans: Vec<Span> =
+            ranges.map(|(key, range_end)| Span::of(key, range_end)).collect();
         spans.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         let mut merged: Vec<Span> = Vec::with_capacity(spans.len());
         for span in spans {
@@ -84,7 +85,9 @@ impl RangeSet {
         let mut next = keys.first();
         while let Some(key) = next {
             let Some(span) = self.find(key) else { return false };
-            next = span.end.as_ref().and_then(|end| keys.range::<[u8], _>((Bound::Included(&end[..]), Bound::Unbounded)).next());
+            next = span.end.as_ref().and_then(|end| {
+                keys.range::<[u8], _>((Bound::Included(&end[..]), Bound::Unbounded)).next()
+            });
         }
         true
     }
@@ -100,9 +103,12 @@ mod tests {
     fn all_keys() -> Vec<Vec<u8>> {
         let alphabet = [0, b'a', b'b'];
         let one = || alphabet.into_iter().map(|byte| vec![byte]);
-        let longer = |keys: Vec<Vec<u8>>| keys.into_iter().flat_map(|key| alphabet.map(|byte| [&key[..], &[byte]].concat()));
+        let longer = |keys: Vec<Vec<u8>>| {
+            keys.into_iter().flat_map(|key| alphabet.map(|byte| [&key[..], &[byte]].concat()))
+        };
         let two: Vec<_> = longer(one().collect()).collect();
-        let mut keys: Vec<_> = one().chain(two.clone()).chain(longer(two)).chain([vec![b'z']]).collect();
+        let mut keys: Vec<_> =
+            one().chain(two.clone()).chain(longer(two)).chain([vec![b'z']]).collect();
         keys.sort();
         keys
     }
@@ -146,8 +152,16 @@ mod tests {
     #[test]
     fn no_range_holds_the_empty_key() {
         let all = RangeSet::merged([(&[0][..], &[0][..])].into_iter());
-        assert!(all.cover(&[0], &[0]) && all.cover(b"a", &[0]) && all.cover(b"a", b"b") && all.cover(b"b", b"a"));
+        assert!(
+            all.cover(&[0], &[0])
+                && all.cover(b"a", &[0])
+                && all.cover(b"a", b"b")
+                && all.cover(b"b", b"a")
+        );
         assert!(!all.cover(&[], &[]) && !all.cover(&[], b"z") && !all.cover(&[], &[0]));
-        assert!(!RangeSet::default().cover(b"a", &[]) && RangeSet::default().cover_all(&BTreeSet::new()));
+        assert!(
+            !RangeSet::default().cover(b"a", &[])
+                && RangeSet::default().cover_all(&BTreeSet::new())
+        );
     }
 }

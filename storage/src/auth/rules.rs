@@ -5,7 +5,9 @@
 
 use super::{AuthView, ROOT, grants};
 use crate::command::state::{Role, User, auth_change::Change};
-use crate::command::{Permission, RoleGrantPermission, RoleRevokePermission, UserAdd, UserChangePassword};
+use crate::command::{
+    Permission, RoleGrantPermission, RoleRevokePermission, UserAdd, UserChangePassword,
+};
 use crate::error::AuthRejection;
 
 /// The outcome of a rule: a change, a no-op or a rejection.
@@ -18,7 +20,11 @@ impl AuthView {
             return Ok(None);
         }
         let root = self.user(ROOT).ok_or(AuthRejection::RootUserNotExist)?;
-        if root.has_role(ROOT) { Ok(Some(Change::Enabled(true))) } else { Err(AuthRejection::RootRoleNotExist) }
+        if root.has_role(ROOT) {
+            Ok(Some(Change::Enabled(true)))
+        } else {
+            Err(AuthRejection::RootRoleNotExist)
+        }
     }
 
     /// Disables auth.
@@ -38,7 +44,11 @@ impl AuthView {
 
     /// While auth is enabled, the user `root` and its role can't be removed.
     fn protect(&self, is_root: bool) -> Result<(), AuthRejection> {
-        if self.is_enabled() && is_root { Err(AuthRejection::InvalidAuthManagement) } else { Ok(()) }
+        if self.is_enabled() && is_root {
+            Err(AuthRejection::InvalidAuthManagement)
+        } else {
+            Ok(())
+        }
     }
 
     fn existing_user(&self, user: &str) -> Result<&User, AuthRejection> {
@@ -57,8 +67,14 @@ impl AuthView {
         if self.user(&add.name).is_some() {
             return Err(AuthRejection::UserAlreadyExist);
         }
-        let password_hash = if add.no_password { bytes::Bytes::new() } else { add.password_hash.clone() };
-        Ok(Some(Change::User(User { name: add.name.clone(), password_hash, no_password: add.no_password, roles: Vec::new() })))
+        let password_hash =
+            if add.no_password { bytes::Bytes::new() } else { add.password_hash.clone() };
+        Ok(Some(Change::User(User {
+            name: add.name.clone(),
+            password_hash,
+            no_password: add.no_password,
+            roles: Vec::new(),
+        })))
     }
 
     pub(crate) fn delete_user(&self, name: &str) -> RuleResult {
@@ -90,7 +106,10 @@ impl AuthView {
     pub(crate) fn revoke_role(&self, user: &str, role: &str) -> RuleResult {
         self.protect(user == ROOT && role == ROOT)?;
         let mut user = self.existing_user(user)?.clone();
-        let at = user.roles.binary_search_by(|own| own[..].cmp(role)).map_err(|_| AuthRejection::RoleNotGranted)?;
+        let at = user
+            .roles
+            .binary_search_by(|own| own[..].cmp(role))
+            .map_err(|_| AuthRejection::RoleNotGranted)?;
         user.roles.remove(at);
         Ok(Some(Change::User(user)))
     }
@@ -123,19 +142,31 @@ impl AuthView {
 
     /// Whether the two rules give different results for a grant.
     pub fn depends_on_rule(&self, grant: &RoleGrantPermission) -> bool {
-        let (Some(permission), Some(granted)) = (&grant.permission, self.permissions_of(&grant.name)) else { return false };
+        let (Some(permission), Some(granted)) =
+            (&grant.permission, self.permissions_of(&grant.name))
+        else {
+            return false;
+        };
         grants::replacing_first(granted, permission) != grants::replacing_any(granted, permission)
     }
 
-    fn grant_with(&self, grant: &RoleGrantPermission, rule: fn(&[Permission], &Permission) -> Vec<Permission>) -> RuleResult {
+    fn grant_with(
+        &self,
+        grant: &RoleGrantPermission,
+        rule: fn(&[Permission], &Permission) -> Vec<Permission>,
+    ) -> RuleResult {
         let permission = grant.permission.as_ref().ok_or(AuthRejection::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
-        let is_valid = !key.is_empty() && (range_end.is_empty() || key < range_end || range_end[..] == [0]);
+        let is_valid =
+            !key.is_empty() && (range_end.is_empty() || key < range_end || range_end[..] == [0]);
         if !is_valid {
             return Err(AuthRejection::InvalidAuthManagement);
         }
         let granted = self.granted(&grant.name)?;
-        Ok(Some(Change::Role(Role { name: grant.name.clone(), permissions: rule(granted, permission) })))
+        Ok(Some(Change::Role(Role {
+            name: grant.name.clone(),
+            permissions: rule(granted, permission),
+        })))
     }
 
     pub(crate) fn revoke_permission(&self, revoke: &RoleRevokePermission) -> RuleResult {

@@ -9,7 +9,8 @@ fn changed(auth: &Auth, rule: impl FnOnce(&AuthView) -> RuleResult) {
 }
 
 fn grant(role: &str, kind: Kind, key: &str) -> RoleGrantPermission {
-    let permission = Permission { kind: kind as i32, key: key.to_string().into(), ..Permission::default() };
+    let permission =
+        Permission { kind: kind as i32, key: key.to_string().into(), ..Permission::default() };
     RoleGrantPermission { name: role.into(), permission: Some(permission) }
 }
 
@@ -43,7 +44,10 @@ fn permissions_are_merged_once() {
     let merged = auth.view().permissions("alice").expect("a user");
     changed(&auth, |view| view.add_role("s"));
     changed(&auth, |view| view.grant_permission(&grant("s", Kind::Write, "l")));
-    assert!(Arc::ptr_eq(&merged, &auth.view().permissions("alice").expect("a user")), "her roles are unchanged");
+    assert!(
+        Arc::ptr_eq(&merged, &auth.view().permissions("alice").expect("a user")),
+        "her roles are unchanged"
+    );
     changed(&auth, |view| view.grant_role("alice", "s"));
     assert!(auth.view().permissions("alice").expect("a user").may_write(b"l", b""));
     changed(&auth, |view| view.delete_role("r"));
@@ -63,6 +67,10 @@ fn everything_is_allowed_with_auth_disabled() {
     assert!(auth.is_enabled() && view.is_root(ROOT) && !view.is_root("alice"));
     assert_eq!(view.authorize("", 0).err(), Some(AuthRejection::UserEmpty));
     assert_eq!(view.authorize("alice", now - 1).err(), Some(AuthRejection::AuthOldRevision));
-    assert_eq!(view.authorize("", now).err(), Some(AuthRejection::PermissionDenied), "a certificate without a name");
+    assert_eq!(
+        view.authorize("", now).err(),
+        Some(AuthRejection::PermissionDenied),
+        "a certificate without a name"
+    );
     assert!(view.authorize("alice", now).is_ok_and(|permissions| !permissions.is_root()));
 }

@@ -88,8 +88,11 @@ impl AuthView {
     /// keys. Users may hold the role `root` in any case, but it is found here only once it was
     /// added.
     pub fn role(&self, name: &str) -> Option<&[Permission]> {
-        static EVERYTHING: [Permission; 1] =
-            [Permission { kind: Kind::Readwrite as i32, key: Bytes::new(), range_end: Bytes::from_static(&[0]) }];
+        static EVERYTHING: [Permission; 1] = [Permission {
+            kind: Kind::Readwrite as i32,
+            key: Bytes::new(),
+            range_end: Bytes::from_static(&[0]),
+        }];
         let permissions = self.roles.get(name)?;
         Some(if name == ROOT { &EVERYTHING[..] } else { &permissions[..] })
     }
@@ -114,7 +117,9 @@ impl AuthView {
         if user.has_role(ROOT) {
             return Permissions::everything();
         }
-        Permissions::merged(user.roles().iter().filter_map(|role| self.roles.get(&role[..])).cloned().collect())
+        Permissions::merged(
+            user.roles().iter().filter_map(|role| self.roles.get(&role[..])).cloned().collect(),
+        )
     }
 
     /// Whether the user has the role `root`.
@@ -127,7 +132,11 @@ impl AuthView {
     ///
     /// # Errors
     /// In etcd's order: no user (the revision is 0), a stale auth revision, or an unknown user.
-    pub fn authorize(&self, user: &str, auth_revision: u64) -> Result<Arc<Permissions>, AuthRejection> {
+    pub fn authorize(
+        &self,
+        user: &str,
+        auth_revision: u64,
+    ) -> Result<Arc<Permissions>, AuthRejection> {
         if !self.enabled {
             return Ok(Arc::new(Permissions::everything()));
         }
@@ -196,7 +205,8 @@ impl AuthView {
     /// Copies the bytes: a decoded `Bytes` keeps its whole entry or frame alive.
     fn put_user(&mut self, mut user: state::User) {
         user.password_hash = Bytes::copy_from_slice(&user.password_hash);
-        self.users.insert(user.name[..].into(), Arc::new(User { stored: user, merged: OnceLock::new() }));
+        self.users
+            .insert(user.name[..].into(), Arc::new(User { stored: user, merged: OnceLock::new() }));
     }
 
     fn put_role(&mut self, role: state::Role) {

@@ -89,7 +89,10 @@ impl Cluster {
     }
 
     fn urls_must_be_free(&self, record: &MemberRecord) -> Result<(), Rejection> {
-        let taken = |other: &MemberRecord| other.id != record.id && other.peer_urls.iter().any(|url| record.peer_urls.contains(url));
+        let taken = |other: &MemberRecord| {
+            other.id != record.id
+                && other.peer_urls.iter().any(|url| record.peer_urls.contains(url))
+        };
         if self.members.values().any(taken) { Err(Rejection::PeerUrlExists) } else { Ok(()) }
     }
 
@@ -111,11 +114,21 @@ impl Cluster {
 
     /// Adds a record for a member that is in openraft's membership but has no record yet. These are
     /// the bootstrap members, from entry (0,0); they publish their names later.
-    pub fn add_bootstrap_member(&mut self, id: u64, peer_urls: &[String], is_learner: bool) -> Option<MemberRecord> {
+    pub fn add_bootstrap_member(
+        &mut self,
+        id: u64,
+        peer_urls: &[String],
+        is_learner: bool,
+    ) -> Option<MemberRecord> {
         if self.members.contains_key(&id) || self.removed.contains(&id) {
             return None;
         }
-        let record = MemberRecord { id, peer_urls: sorted(peer_urls), is_learner, ..MemberRecord::default() };
+        let record = MemberRecord {
+            id,
+            peer_urls: sorted(peer_urls),
+            is_learner,
+            ..MemberRecord::default()
+        };
         self.upsert(record.clone());
         Some(record)
     }
@@ -202,14 +215,24 @@ mod tests {
     use super::*;
 
     fn member(id: u64, url: &str) -> MemberRecord {
-        MemberRecord { id, peer_urls: vec![url.into()], is_learner: true, ..MemberRecord::default() }
+        MemberRecord {
+            id,
+            peer_urls: vec![url.into()],
+            is_learner: true,
+            ..MemberRecord::default()
+        }
     }
 
     #[test]
     fn a_wiped_member_cannot_publish() {
         let mut cluster = Cluster::default();
         cluster.upsert(member(1, "http://a"));
-        let publish = |data_dir_id| PublishMember { id: 1, name: "one".into(), data_dir_id, ..PublishMember::default() };
+        let publish = |data_dir_id| PublishMember {
+            id: 1,
+            name: "one".into(),
+            data_dir_id,
+            ..PublishMember::default()
+        };
         assert_eq!(cluster.publish(&publish(7)).map(|record| record.data_dir_id), Ok(7));
         assert_eq!(cluster.publish(&publish(7)).map(|record| record.data_dir_id), Ok(7));
         assert_eq!(cluster.publish(&publish(8)), Err(Rejection::OtherDataDir));
@@ -218,16 +241,31 @@ mod tests {
     #[test]
     fn the_first_published_data_dir_id_is_the_permanent_incarnation() {
         let mut cluster = Cluster::default();
-        [member(1, "http://a"), member(2, "http://b")].into_iter().for_each(|record| cluster.upsert(record));
+        [member(1, "http://a"), member(2, "http://b")]
+            .into_iter()
+            .for_each(|record| cluster.upsert(record));
         let publish = |cluster: &mut Cluster, id, data_dir_id| {
-            cluster.publish(&PublishMember { id, data_dir_id, ..PublishMember::default() }).expect("a member");
+            cluster
+                .publish(&PublishMember { id, data_dir_id, ..PublishMember::default() })
+                .expect("a member");
             cluster.incarnation()
         };
-        assert_eq!([(1, 0), (2, 20), (1, 10)].map(|(id, data_dir_id)| publish(&mut cluster, id, data_dir_id)), [0, 20, 20]);
+        assert_eq!(
+            [(1, 0), (2, 20), (1, 10)].map(|(id, data_dir_id)| publish(
+                &mut cluster,
+                id,
+                data_dir_id
+            )),
+            [0, 20, 20]
+        );
         cluster.remove(2);
         assert_eq!(publish(&mut cluster, 1, 10), 20);
         cluster.set_incarnation(0);
-        assert_eq!(publish(&mut cluster, 1, 10), 0, "once it is lost it must not become another one");
+        assert_eq!(
+            publish(&mut cluster, 1, 10),
+            0,
+            "once it is lost it must not become another one"
+        );
     }
 
     #[test]
@@ -237,7 +275,10 @@ mod tests {
         cluster.change(&add(member(1, "http://a"))).expect("new");
         assert_eq!(cluster.change(&add(member(2, "http://a"))), Err(Rejection::PeerUrlExists));
         cluster.change(&ChangeMember { change: Some(Change::Promote(1)) }).expect("a learner");
-        assert_eq!(cluster.change(&ChangeMember { change: Some(Change::Promote(1)) }), Err(Rejection::MemberNotLearner));
+        assert_eq!(
+            cluster.change(&ChangeMember { change: Some(Change::Promote(1)) }),
+            Err(Rejection::MemberNotLearner)
+        );
         cluster.change(&ChangeMember { change: Some(Change::Remove(1)) }).expect("a member");
         assert_eq!(cluster.change(&add(member(1, "http://b"))), Err(Rejection::MemberExists));
         assert!(cluster.is_removed(1) && cluster.members().is_empty());

@@ -24,7 +24,11 @@ impl Origin {
 
     /// The state was restored from a snapshot with this fingerprint.
     pub const fn of_snapshot(fingerprint: u64) -> Self {
-        Self(if fingerprint < Self::FIRST_SNAPSHOT { fingerprint + Self::FIRST_SNAPSHOT } else { fingerprint })
+        Self(if fingerprint < Self::FIRST_SNAPSHOT {
+            fingerprint + Self::FIRST_SNAPSHOT
+        } else {
+            fingerprint
+        })
     }
 
     /// The inverse of [`Self::number`].

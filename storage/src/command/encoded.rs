@@ -63,9 +63,13 @@ impl EncodedProposal {
     ///
     /// # Errors
     /// The proposal must not be appended.
-    pub fn received(bytes: Bytes, carries: EntryPayloadKind) -> Result<(Self, Proposal), InvalidProposal> {
+    pub fn received(
+        bytes: Bytes,
+        carries: EntryPayloadKind,
+    ) -> Result<(Self, Proposal), InvalidProposal> {
         check_size(bytes.len())?;
-        let proposal = Proposal::decode(bytes.clone()).map_err(|_| InvalidProposal::Unknown("undecodable proposal"))?;
+        let proposal = Proposal::decode(bytes.clone())
+            .map_err(|_| InvalidProposal::Unknown("undecodable proposal"))?;
         check(&proposal, carries)?;
         Ok((Self(bytes), proposal))
     }
@@ -96,7 +100,9 @@ fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidPr
         None => Err(InvalidProposal::Unknown("no command")),
         Some(Command::Txn(txn)) => check_txn(txn, 0),
         Some(Command::ChangeMember(change)) => check_change(change, proposal.term),
-        Some(Command::ChangeLimits(change)) if !change.is_known() => Err(InvalidProposal::Unknown("unknown kind of limit")),
+        Some(Command::ChangeLimits(change)) if !change.is_known() => {
+            Err(InvalidProposal::Unknown("unknown kind of limit"))
+        }
         Some(
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -142,9 +148,13 @@ fn check_txn(txn: &Txn, level: usize) -> Result<(), InvalidProposal> {
 fn check_change(change: &ChangeMember, term: u64) -> Result<(), InvalidProposal> {
     use change_member::Change;
     match &change.change {
-        _ if term != 0 => Err(InvalidProposal::Unknown("a membership change must not be bound to a term")),
+        _ if term != 0 => {
+            Err(InvalidProposal::Unknown("a membership change must not be bound to a term"))
+        }
         Some(Change::Add(_) | Change::Remove(_) | Change::Promote(_) | Change::Update(_)) => Ok(()),
-        Some(Change::KeepOnly(_)) => Err(InvalidProposal::Unknown("a forced single-member configuration cannot be proposed")),
+        Some(Change::KeepOnly(_)) => {
+            Err(InvalidProposal::Unknown("a forced single-member configuration cannot be proposed"))
+        }
         None => Err(InvalidProposal::Unknown("empty membership change")),
     }
 }
@@ -152,7 +162,9 @@ fn check_change(change: &ChangeMember, term: u64) -> Result<(), InvalidProposal>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{ChangeLimits, Compact, Limit, Nested, Operation, Put, RoleGrantPermission};
+    use crate::command::{
+        ChangeLimits, Compact, Limit, Nested, Operation, Put, RoleGrantPermission,
+    };
     use proposal::Command;
 
     fn proposal(command: Command) -> Proposal {
@@ -161,27 +173,47 @@ mod tests {
 
     /// Validates through both entry points, which must agree.
     fn validated(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidProposal> {
-        let own = EncodedProposal::of(proposal, carries).map(|encoded| assert_eq!(encoded.bytes()[..], proposal.encode_to_vec()));
-        let received = EncodedProposal::received(proposal.encode_to_vec().into(), carries).map(|(_, read)| assert_eq!(read, *proposal));
+        let own = EncodedProposal::of(proposal, carries)
+            .map(|encoded| assert_eq!(encoded.bytes()[..], proposal.encode_to_vec()));
+        let received = EncodedProposal::received(proposal.encode_to_vec().into(), carries)
+            .map(|(_, read)| assert_eq!(read, *proposal));
         assert_eq!(own, received);
         own
     }
 
     #[test]
     fn inapplicable_proposals_are_rejected() {
-        assert_eq!(validated(&proposal(Command::Compact(Compact { revision: i64::MIN })), EntryPayloadKind::Command), Ok(()));
+        assert_eq!(
+            validated(
+                &proposal(Command::Compact(Compact { revision: i64::MIN })),
+                EntryPayloadKind::Command
+            ),
+            Ok(())
+        );
         // Apply rejects it with an error that clients know.
-        assert_eq!(validated(&proposal(Command::RoleGrantPermission(RoleGrantPermission::default())), EntryPayloadKind::Command), Ok(()));
+        assert_eq!(
+            validated(
+                &proposal(Command::RoleGrantPermission(RoleGrantPermission::default())),
+                EntryPayloadKind::Command
+            ),
+            Ok(())
+        );
         let deep = |levels| {
             let innermost = Txn::default();
             (0..levels).fold(innermost, |txn, _| Txn {
-                success: vec![Operation { operation: Some(operation::Operation::Txn(Nested(txn))) }],
+                success: vec![Operation {
+                    operation: Some(operation::Operation::Txn(Nested(txn))),
+                }],
                 ..Txn::default()
             })
         };
-        assert_eq!(validated(&proposal(Command::Txn(deep(NESTED_MAX))), EntryPayloadKind::Command), Ok(()));
+        assert_eq!(
+            validated(&proposal(Command::Txn(deep(NESTED_MAX))), EntryPayloadKind::Command),
+            Ok(())
+        );
         let nothing = Txn { failure: vec![Operation { operation: None }], ..Txn::default() };
-        let newer = ChangeLimits { set: vec![Limit { kind: 99, ..Limit::default() }], removed: Vec::new() };
+        let newer =
+            ChangeLimits { set: vec![Limit { kind: 99, ..Limit::default() }], removed: Vec::new() };
         let nowhere = ChangeMember { change: None };
         let alone = ChangeMember { change: Some(change_member::Change::KeepOnly(1)) };
         for (invalid, carries) in [
@@ -192,9 +224,18 @@ mod tests {
             (proposal(Command::ChangeMember(nowhere)), EntryPayloadKind::Members),
             (proposal(Command::ChangeMember(alone)), EntryPayloadKind::Members),
         ] {
-            assert!(matches!(validated(&invalid, carries), Err(InvalidProposal::Unknown(_))), "{invalid:?}");
+            assert!(
+                matches!(validated(&invalid, carries), Err(InvalidProposal::Unknown(_))),
+                "{invalid:?}"
+            );
         }
-        assert!(EncodedProposal::received(Bytes::from_static(b"\x01garbage"), EntryPayloadKind::Command).is_err());
+        assert!(
+            EncodedProposal::received(
+                Bytes::from_static(b"\x01garbage"),
+                EntryPayloadKind::Command
+            )
+            .is_err()
+        );
     }
 
     #[test]
@@ -203,15 +244,33 @@ mod tests {
         let change = proposal(Command::ChangeMember(change));
         assert_eq!(validated(&change, EntryPayloadKind::Members), Ok(()));
         assert!(validated(&change, EntryPayloadKind::Command).is_err());
-        assert!(validated(&Proposal { term: 3, ..change }, EntryPayloadKind::Members).is_err(), "it would be skipped in term 4");
-        assert!(validated(&proposal(Command::Compact(Compact { revision: 1 })), EntryPayloadKind::Members).is_err());
+        assert!(
+            validated(&Proposal { term: 3, ..change }, EntryPayloadKind::Members).is_err(),
+            "it would be skipped in term 4"
+        );
+        assert!(
+            validated(
+                &proposal(Command::Compact(Compact { revision: 1 })),
+                EntryPayloadKind::Members
+            )
+            .is_err()
+        );
     }
 
     #[test]
     fn oversized_proposals_are_rejected() {
-        let put = |length| proposal(Command::Put(Put { key: "k".into(), value: vec![0; length].into(), ..Put::default() }));
+        let put = |length| {
+            proposal(Command::Put(Put {
+                key: "k".into(),
+                value: vec![0; length].into(),
+                ..Put::default()
+            }))
+        };
         let around = put(PROPOSAL_BYTES_MAX).encoded_len() - PROPOSAL_BYTES_MAX;
         assert_eq!(validated(&put(PROPOSAL_BYTES_MAX - around), EntryPayloadKind::Command), Ok(()));
-        assert_eq!(validated(&put(PROPOSAL_BYTES_MAX - around + 1), EntryPayloadKind::Command), Err(InvalidProposal::TooLarge(PROPOSAL_BYTES_MAX + 1)));
+        assert_eq!(
+            validated(&put(PROPOSAL_BYTES_MAX - around + 1), EntryPayloadKind::Command),
+            Err(InvalidProposal::TooLarge(PROPOSAL_BYTES_MAX + 1))
+        );
     }
 }

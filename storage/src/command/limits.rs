@@ -7,7 +7,10 @@ impl ChangeLimits {
     /// Whether all kinds are known. An unknown kind comes from a later release and cannot be
     /// enforced here.
     pub fn is_known(&self) -> bool {
-        self.set.iter().chain(&self.removed).all(|limit| !matches!(Kind::try_from(limit.kind), Ok(Kind::None) | Err(_)))
+        self.set
+            .iter()
+            .chain(&self.removed)
+            .all(|limit| !matches!(Kind::try_from(limit.kind), Ok(Kind::None) | Err(_)))
     }
 }
 
@@ -18,8 +21,11 @@ impl Image {
     /// and accept writes that other members reject; an unknown delta stops it instead.
     pub(crate) fn stored(mut self) -> impl Iterator<Item = Delta> {
         let limits = std::mem::take(&mut self.limits);
-        let limits = (!limits.is_empty()).then(|| delta::Delta::Limits(ChangeLimits { set: limits, removed: Vec::new() }));
-        std::iter::once(delta::Delta::Image(self)).chain(limits).map(|delta| Delta { delta: Some(delta) })
+        let limits = (!limits.is_empty())
+            .then(|| delta::Delta::Limits(ChangeLimits { set: limits, removed: Vec::new() }));
+        std::iter::once(delta::Delta::Image(self))
+            .chain(limits)
+            .map(|delta| Delta { delta: Some(delta) })
     }
 }
 
@@ -28,6 +34,9 @@ fn limits_are_stored_as_a_delta_that_older_releases_reject() {
     let image = Image { limits: vec![super::Limit::default()], ..Image::default() };
     let stored: Vec<_> = image.clone().stored().map(|delta| delta.delta).collect();
     let change = ChangeLimits { set: image.limits, removed: Vec::new() };
-    assert_eq!(stored, [Some(delta::Delta::Image(Image::default())), Some(delta::Delta::Limits(change))]);
+    assert_eq!(
+        stored,
+        [Some(delta::Delta::Image(Image::default())), Some(delta::Delta::Limits(change))]
+    );
     assert_eq!(Image::default().stored().count(), 1);
 }

@@ -1,12 +1,12 @@
 //! State machine commands: the proposals in the Raft log (prost, `proto/rusd/command.proto`) and
 //! the responses from applying them.
 
-mod encoded;
-mod redacted;
 mod deferred;
+mod encoded;
 mod limits;
 mod nested;
 mod range;
+mod redacted;
 mod since;
 mod tokens;
 
@@ -18,12 +18,14 @@ use crate::types::{KeyValue, RangeResult};
 mod generated {
     include!("generated/rusd.command.rs");
 }
-pub use encoded::{EntryPayloadKind, EncodedProposal, PROPOSAL_BYTES_MAX, InvalidProposal};
-pub use generated::*;
-pub use redacted::Hidden;
 pub use deferred::Later;
+pub use encoded::{EncodedProposal, EntryPayloadKind, InvalidProposal, PROPOSAL_BYTES_MAX};
+pub use generated::*;
 pub use nested::{NESTED_MAX, Nested};
-pub use since::{DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE, since};
+pub use redacted::Hidden;
+pub use since::{
+    DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE, since,
+};
 pub use tokens::TokenChange;
 
 /// Messages stored in the state ring besides key-value records.

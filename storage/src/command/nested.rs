@@ -30,7 +30,13 @@ impl<T: Message + Default> Message for Nested<T> {
         self.0.encode_raw(buf);
     }
 
-    fn merge_field(&mut self, tag: u32, wire_type: WireType, buf: &mut impl Buf, ctx: DecodeContext) -> Result<(), DecodeError> {
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
         let level = Level::enter();
         // Past the bound the count is no longer reset, so prost soon fails.
         let ctx = if level.0 <= MAX_DECODE_DEPTH { DecodeContext::default() } else { ctx };
@@ -71,12 +77,17 @@ mod tests {
     fn deep(levels: usize) -> Txn {
         let operation = |operation| vec![Operation { operation: Some(operation) }];
         let put = Put { key: "k".into(), value: "v".into(), ..Put::default() };
-        let innermost = Txn { success: operation(operation::Operation::Put(put)), ..Txn::default() };
-        (0..levels).fold(innermost, |txn, _| Txn { failure: operation(operation::Operation::Txn(Nested(txn))), ..Txn::default() })
+        let innermost =
+            Txn { success: operation(operation::Operation::Put(put)), ..Txn::default() };
+        (0..levels).fold(innermost, |txn, _| Txn {
+            failure: operation(operation::Operation::Txn(Nested(txn))),
+            ..Txn::default()
+        })
     }
 
     fn read(levels: usize) -> Result<bool, DecodeError> {
-        let proposal = Proposal { command: Some(proposal::Command::Txn(deep(levels))), ..Proposal::default() };
+        let proposal =
+            Proposal { command: Some(proposal::Command::Txn(deep(levels))), ..Proposal::default() };
         Proposal::decode(&proposal.encode_to_vec()[..]).map(|read| read == proposal)
     }
 
@@ -91,6 +102,10 @@ mod tests {
     fn excessive_depth_is_rejected_and_the_counter_resets() {
         let error = read(2 * MAX_DECODE_DEPTH).expect_err("there is a bound");
         assert!(error.to_string().contains("recursion limit reached"), "{error}");
-        assert_eq!((LEVELS.get(), read(MAX_DECODE_DEPTH)), (0, Ok(true)), "the depth counter is reset");
+        assert_eq!(
+            (LEVELS.get(), read(MAX_DECODE_DEPTH)),
+            (0, Ok(true)),
+            "the depth counter is reset"
+        );
     }
 }

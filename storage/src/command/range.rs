@@ -11,7 +11,12 @@ impl Range {
 
     /// Whether keys are filtered by revision.
     pub fn is_filtered(&self) -> bool {
-        (self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision) != (0, 0, 0, 0)
+        (
+            self.min_mod_revision,
+            self.max_mod_revision,
+            self.min_create_revision,
+            self.max_create_revision,
+        ) != (0, 0, 0, 0)
     }
 
     /// Whether the scan may stop at the limit. As in etcd, it may when there is no sort order, even

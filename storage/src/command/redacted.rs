@@ -20,7 +20,10 @@ impl fmt::Debug for Hidden {
 impl fmt::Debug for Authenticate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, token } = self;
-        f.debug_struct("Authenticate").field("name", name).field("token", &Hidden(token.len())).finish()
+        f.debug_struct("Authenticate")
+            .field("name", name)
+            .field("token", &Hidden(token.len()))
+            .finish()
     }
 }
 
@@ -28,14 +31,21 @@ impl fmt::Debug for UserAdd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, password_hash, no_password } = self;
         let mut shown = f.debug_struct("UserAdd");
-        shown.field("name", name).field("password_hash", &Hidden(password_hash.len())).field("no_password", no_password).finish()
+        shown
+            .field("name", name)
+            .field("password_hash", &Hidden(password_hash.len()))
+            .field("no_password", no_password)
+            .finish()
     }
 }
 
 impl fmt::Debug for UserChangePassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, password_hash } = self;
-        f.debug_struct("UserChangePassword").field("name", name).field("password_hash", &Hidden(password_hash.len())).finish()
+        f.debug_struct("UserChangePassword")
+            .field("name", name)
+            .field("password_hash", &Hidden(password_hash.len()))
+            .finish()
     }
 }
 
@@ -61,11 +71,19 @@ mod tests {
         let change = AuthChange { revision: 2, change: Some(auth_change::Change::User(user)) };
         let commands = [
             Command::Authenticate(Authenticate { name: name.clone(), token: "SECRET".into() }),
-            Command::UserAdd(UserAdd { name: name.clone(), password_hash: hash.clone(), no_password: false }),
+            Command::UserAdd(UserAdd {
+                name: name.clone(),
+                password_hash: hash.clone(),
+                no_password: false,
+            }),
             Command::UserChangePassword(UserChangePassword { name, password_hash: hash }),
         ];
-        let mut shown: Vec<String> =
-            commands.into_iter().map(|command| format!("{:?}", Proposal { command: Some(command), ..Proposal::default() })).collect();
+        let mut shown: Vec<String> = commands
+            .into_iter()
+            .map(|command| {
+                format!("{:?}", Proposal { command: Some(command), ..Proposal::default() })
+            })
+            .collect();
         shown.push(format!("{:?}", Delta { delta: Some(delta::Delta::Auth(change)) }));
         for text in shown {
             assert!(text.contains("alice") && text.contains("(6 bytes, hidden)"), "{text}");

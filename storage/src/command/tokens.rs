@@ -23,7 +23,9 @@ impl<'a> TokenChange<'a> {
     /// Returns the effect of an accepted command on the table.
     pub fn of(command: &'a Command) -> Option<Self> {
         match command {
-            Command::Authenticate(login) => Some(Self::Issued { user: &login.name, token: &login.token }),
+            Command::Authenticate(login) => {
+                Some(Self::Issued { user: &login.name, token: &login.token })
+            }
             Command::UserDelete(delete) => Some(Self::UserRevoked(&delete.name)),
             Command::UserChangePassword(change) => Some(Self::UserRevoked(&change.name)),
             Command::AuthDisable(_) => Some(Self::AllRevoked),

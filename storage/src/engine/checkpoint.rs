@@ -95,7 +95,9 @@ impl Checkpoints {
 
     /// Stops the threads after a final checkpoint.
     pub fn stop(&self) {
-        [&self.commits, &self.syncs].into_iter().for_each(|requests| requests.request(|due| &mut due.stop));
+        [&self.commits, &self.syncs]
+            .into_iter()
+            .for_each(|requests| requests.request(|due| &mut due.stop));
     }
 }
 
@@ -110,8 +112,11 @@ pub fn run(shared: &Shared) {
         });
     };
     std::thread::scope(|scope| {
-        if let Err(error) = std::thread::Builder::new().name("commits".into()).spawn_scoped(scope, record_commits) {
-            tracing::warn!(%error, "cannot spawn the commit checkpoint thread; the commit position is recorded only with the next write");
+        if let Err(error) =
+            std::thread::Builder::new().name("commits".into()).spawn_scoped(scope, record_commits)
+        {
+            tracing::warn!(%error, "cannot spawn the commit checkpoint thread; the commit position is recorded \
+                 only with the next write");
         }
         shared.checkpoints.syncs.serve(shared, |file| {
             let took = Stopwatch::start();

@@ -5,7 +5,7 @@ use super::Shared;
 use super::disk::{Disk, RingName};
 use super::log::LogFrame;
 use super::space::free_bytes;
-use super::state::{IncomingDb, FrameLocation};
+use super::state::{FrameLocation, IncomingDb};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use std::collections::{HashMap, HashSet};
@@ -50,7 +50,10 @@ impl Pass<'_> {
         self.batch += bytes;
         if self.batch >= BATCH_BYTES {
             if free_bytes(self.directory).is_some_and(|free| free < FREE_BYTES_MIN) {
-                return Err(no_space_error(self.directory, "the disk filled up during the copy".into()));
+                return Err(no_space_error(
+                    self.directory,
+                    "the disk filled up during the copy".into(),
+                ));
             }
             (self.throttle)(self.watch.elapsed());
             (self.batch, self.watch) = (0, Stopwatch::start());
@@ -66,7 +69,12 @@ pub fn no_space_error(directory: &Path, detail: String) -> StorageError {
 
 impl DbCopy {
     /// Runs passes until the copy has nearly caught up. Returns the bytes copied by the last.
-    pub fn catch_up_by_passes(&mut self, shared: &Shared, disk: &Disk, throttle: Throttle<'_>) -> Result<u64, StorageError> {
+    pub fn catch_up_by_passes(
+        &mut self,
+        shared: &Shared,
+        disk: &Disk,
+        throttle: Throttle<'_>,
+    ) -> Result<u64, StorageError> {
         let mut copied = 0;
         for pass in 0..PASSES_MAX {
             let throttle = if pass < THROTTLED_PASSES { throttle } else { &|_| () };
@@ -80,19 +88,42 @@ impl DbCopy {
 
     /// Copies what the copy lacks and frees what the store has freed. Returns the number
     /// of bytes copied.
-    pub fn catch_up(&mut self, shared: &Shared, disk: &Disk, throttle: Throttle<'_>) -> Result<u64, StorageError> {
-        let mut pass = Pass { directory: shared.directory.path(), throttle, watch: Stopwatch::start(), batch: 0, bytes: 0 };
+    pub fn catch_up(
+        &mut self,
+        shared: &Shared,
+        disk: &Disk,
+        throttle: Throttle<'_>,
+    ) -> Result<u64, StorageError> {
+        let mut pass = Pass {
+            directory: shared.directory.path(),
+            throttle,
+            watch: Stopwatch::start(),
+            batch: 0,
+            bytes: 0,
+        };
         self.catch_up_log(shared, disk, &mut pass)?;
         self.catch_up_state(shared, disk, &mut pass)?;
         Ok(pass.bytes)
     }
 
-    fn catch_up_log(&mut self, shared: &Shared, disk: &Disk, pass: &mut Pass<'_>) -> Result<(), StorageError> {
+    fn catch_up_log(
+        &mut self,
+        shared: &Shared,
+        disk: &Disk,
+        pass: &mut Pass<'_>,
+    ) -> Result<(), StorageError> {
         let frames: Vec<LogFrame> = shared.log.lock().frames.iter().cloned().collect();
-        let same = |copied: &LogFrame, frame: &LogFrame| copied.first == frame.first && copied.last == frame.last;
-        let current: HashMap<u64, &LogFrame> = frames.iter().map(|frame| (frame.id, frame)).collect();
-        let gone: Vec<u64> =
-            self.log.values().filter(|had| !current.get(&had.id).is_some_and(|now| same(had, now))).map(|had| had.id).collect();
+        let same = |copied: &LogFrame, frame: &LogFrame| {
+            copied.first == frame.first && copied.last == frame.last
+        };
+        let current: HashMap<u64, &LogFrame> =
+            frames.iter().map(|frame| (frame.id, frame)).collect();
+        let gone: Vec<u64> = self
+            .log
+            .values()
+            .filter(|had| !current.get(&had.id).is_some_and(|now| same(had, now)))
+            .map(|had| had.id)
+            .collect();
         for id in gone {
             if let Some(frame) = self.log.remove(&id) {
                 self.incoming.free(RingName::Log, &frame.slots)?;
@@ -100,7 +131,8 @@ impl DbCopy {
         }
         for frame in &frames {
             if !self.log.contains_key(&frame.id)
-                && let Some(slots) = self.copy(disk, RingName::Log, frame.id, &frame.slots, Some(frame))?
+                && let Some(slots) =
+                    self.copy(disk, RingName::Log, frame.id, &frame.slots, Some(frame))?
             {
                 self.log.insert(frame.id, LogFrame { slots, ..frame.clone() });
                 pass.copied(frame.bytes)?;
@@ -109,12 +141,18 @@ impl DbCopy {
         Ok(())
     }
 
-    fn catch_up_state(&mut self, shared: &Shared, disk: &Disk, pass: &mut Pass<'_>) -> Result<(), StorageError> {
+    fn catch_up_state(
+        &mut self,
+        shared: &Shared,
+        disk: &Disk,
+        pass: &mut Pass<'_>,
+    ) -> Result<(), StorageError> {
         // Collect only ids under the lock, because apply needs it too.
         let mut ids: Vec<u64> = shared.state.lock().keys().copied().collect();
         ids.sort_unstable();
         let current: HashSet<u64> = ids.iter().copied().collect();
-        let gone: Vec<u64> = self.incoming.states.keys().filter(|id| !current.contains(id)).copied().collect();
+        let gone: Vec<u64> =
+            self.incoming.states.keys().filter(|id| !current.contains(id)).copied().collect();
         for id in gone {
             if let Some(FrameLocation::Slots { slots, .. }) = self.incoming.states.remove(&id) {
                 self.incoming.free(RingName::State, &slots)?;
@@ -125,7 +163,10 @@ impl DbCopy {
                 continue;
             }
             // A queued frame is written by a later job, or found by the next pass.
-            let Some(FrameLocation::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned() else { continue };
+            let Some(FrameLocation::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned()
+            else {
+                continue;
+            };
             if let Some(slots) = self.copy(disk, RingName::State, id, &slots, None)? {
                 self.incoming.states.insert(id, FrameLocation::Slots { slots, bytes });
                 pass.copied(bytes)?;
@@ -147,8 +188,13 @@ impl DbCopy {
         let mut copied = Vec::with_capacity(slots.len());
         for (part, slot) in slots.iter().enumerate() {
             let found = disk.read(ring, *slot)?.filter(|(header, ..)| {
-                let same = log.is_none_or(|frame| header.span.first == frame.first && header.span.last == frame.last);
-                header.id == id && header.part as usize == part && header.parts as usize == slots.len() && same
+                let same = log.is_none_or(|frame| {
+                    header.span.first == frame.first && header.span.last == frame.last
+                });
+                header.id == id
+                    && header.part as usize == part
+                    && header.parts as usize == slots.len()
+                    && same
             });
             let Some((mut header, value, at)) = found else {
                 self.incoming.free(ring, &copied)?;

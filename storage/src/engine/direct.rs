@@ -92,7 +92,11 @@ mod tests {
                 direct.write(&record, expected.len() as u64).expect("a disk that works");
                 expected.extend_from_slice(&record);
                 let found = std::fs::read(&path).expect("the file");
-                assert!(found[..expected.len()] == expected, "round {round}, up to {}", expected.len());
+                assert!(
+                    found[..expected.len()] == expected,
+                    "round {round}, up to {}",
+                    expected.len()
+                );
                 assert_eq!(found.len(), 1 << 16);
             }
         }

@@ -10,9 +10,11 @@
 //!
 //! `FORMAT` also contains `journal` while a journal may hold the newest writes.
 
-use super::files::{LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably};
-use super::store_path::StorePath;
+use super::files::{
+    LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably,
+};
 use super::space::free_bytes;
+use super::store_path::StorePath;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use parking_lot::Mutex;
@@ -96,7 +98,12 @@ impl Directory {
             restrict(path);
             Some(lock(path)?)
         };
-        let directory = Self { path: StorePath::new(path), _lock: lock, live: Arc::default(), removals: Arc::default() };
+        let directory = Self {
+            path: StorePath::new(path),
+            _lock: lock,
+            live: Arc::default(),
+            removals: Arc::default(),
+        };
         let current = directory.find_current(read_only)?;
         Ok((directory, current))
     }
@@ -145,7 +152,11 @@ impl Directory {
             return Ok(Current::Create(1));
         }
         if text != format!("{FORMAT}\n") && text != format!("{FORMAT} {JOURNAL}\n") {
-            return Err(StorageError::UnknownFormat { path, found: format!("{:?}", text.trim_end()), known: FORMAT });
+            return Err(StorageError::UnknownFormat {
+                path,
+                found: format!("{:?}", text.trim_end()),
+                known: FORMAT,
+            });
         }
         self.read_pointer().map(Current::Open)
     }
@@ -158,7 +169,11 @@ impl Directory {
             let name = entry.file_name();
             if name == "CURRENT" || name.to_string_lossy().starts_with("db-") {
                 let detail = "the FORMAT file is missing".to_string();
-                return Err(StorageError::Damaged { path: entry.path(), what: "storage format".into(), detail });
+                return Err(StorageError::Damaged {
+                    path: entry.path(),
+                    what: "storage format".into(),
+                    detail,
+                });
             }
         }
         Ok(())
@@ -173,7 +188,11 @@ impl Directory {
     }
 
     fn damaged_pointer(&self, detail: String) -> StorageError {
-        StorageError::Damaged { path: self.path.join("CURRENT"), what: "pointer to the current Db".into(), detail }
+        StorageError::Damaged {
+            path: self.path.join("CURRENT"),
+            what: "pointer to the current Db".into(),
+            detail,
+        }
     }
 
     /// The number that CURRENT names.
@@ -181,11 +200,16 @@ impl Directory {
         let path = self.path.join("CURRENT");
         let damaged = |detail| self.damaged_pointer(detail);
         let text = fs::read_to_string(&path).map_err(|error| damaged(error.to_string()))?;
-        let (name, sum) = text.strip_suffix('\n').and_then(|text| text.split_once(' ')).ok_or_else(|| damaged(format!("{text:?}")))?;
+        let (name, sum) = text
+            .strip_suffix('\n')
+            .and_then(|text| text.split_once(' '))
+            .ok_or_else(|| damaged(format!("{text:?}")))?;
         if sum != format!("{:08x}", crc32c::crc32c(name.as_bytes())) {
             return Err(damaged(format!("{text:?}")));
         }
-        name.strip_prefix("db-").and_then(|number| number.parse().ok()).ok_or_else(|| damaged(format!("{text:?}")))
+        name.strip_prefix("db-")
+            .and_then(|number| number.parse().ok())
+            .ok_or_else(|| damaged(format!("{text:?}")))
     }
 
     /// Whether CURRENT names Db `number`.
@@ -217,7 +241,8 @@ impl Directory {
         let path = self.path.join("FORMAT");
         let noted = fs::read_to_string(&path).is_ok_and(|text| text.contains(JOURNAL));
         if noted && let Err(error) = write_durably(&path, &format!("{FORMAT}\n")) {
-            tracing::warn!(%error, "cannot clear the journal flag in FORMAT; earlier releases will refuse this directory");
+            tracing::warn!(%error, "cannot clear the journal flag in FORMAT; earlier releases will refuse this \
+                 directory");
         }
     }
 
@@ -234,8 +259,12 @@ impl Directory {
 
     /// The highest Db number in the directory, including leftovers.
     pub fn highest(&self) -> u64 {
-        let file_names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        file_names.filter_map(|name| name.to_str()?.strip_prefix("db-")?.parse().ok()).max().unwrap_or(0)
+        let file_names =
+            fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        file_names
+            .filter_map(|name| name.to_str()?.strip_prefix("db-")?.parse().ok())
+            .max()
+            .unwrap_or(0)
     }
 
     /// Bytes used by the other Dbs, which are being filled or removed.
@@ -260,9 +289,12 @@ impl Directory {
         let entries = fs::read_dir(&self.path).map_err(failed("list", &self.path))?;
         for entry in entries.flatten() {
             let name = entry.file_name();
-            let Some(number) = name.to_str().and_then(|name| name.strip_prefix("db-")) else { continue };
+            let Some(number) = name.to_str().and_then(|name| name.strip_prefix("db-")) else {
+                continue;
+            };
             let number: Option<u64> = number.parse().ok();
-            let kept = number.is_some_and(|number| keep.contains(&number) || live.contains(&number));
+            let kept =
+                number.is_some_and(|number| keep.contains(&number) || live.contains(&number));
             if !kept {
                 match self.removals.remove(&entry.path()) {
                     // A partial Db also removes itself when it is dropped, so it may

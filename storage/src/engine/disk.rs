@@ -21,8 +21,8 @@ use super::files::{allocate, failed};
 use super::frame::Header;
 use super::journal;
 use super::page_cache;
-use super::store_path::StorePath;
 use super::sled_reader::SEGMENT_BYTES;
+use super::store_path::StorePath;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -201,7 +201,13 @@ impl Disk {
     }
 
     /// Inserts a frame into a free slot. The caller counts bytes and syncs.
-    pub fn insert(&self, ring: RingName, slots: &mut Slots, header: &Header, body: &[u8]) -> Result<u32, StorageError> {
+    pub fn insert(
+        &self,
+        ring: RingName,
+        slots: &mut Slots,
+        header: &Header,
+        body: &[u8],
+    ) -> Result<u32, StorageError> {
         let slot = self.free_slot(ring, slots)?;
         self.overwrite(ring, slot, header, body)?;
         Ok(slot)
@@ -209,7 +215,13 @@ impl Disk {
 
     /// Like `insert`, for a body already preceded by [`frame::HEADER`] spare bytes, which saves a
     /// copy. The frame cannot replace others.
-    pub fn insert_in_place(&self, ring: RingName, slots: &mut Slots, header: &Header, value: &mut [u8]) -> Result<u32, StorageError> {
+    pub fn insert_in_place(
+        &self,
+        ring: RingName,
+        slots: &mut Slots,
+        header: &Header,
+        value: &mut [u8],
+    ) -> Result<u32, StorageError> {
         let slot = self.free_slot(ring, slots)?;
         frame::seal(value, header, self.next_sequence());
         self.put(ring, slot, value, "insert of a frame")?;
@@ -229,8 +241,19 @@ impl Disk {
     }
 
     /// Writes a frame into the slot it already has.
-    pub fn overwrite(&self, ring: RingName, slot: u32, header: &Header, body: &[u8]) -> Result<(), StorageError> {
-        self.put(ring, slot, &frame::encode(header, self.next_sequence(), body), "insert of a frame")
+    pub fn overwrite(
+        &self,
+        ring: RingName,
+        slot: u32,
+        header: &Header,
+        body: &[u8],
+    ) -> Result<(), StorageError> {
+        self.put(
+            ring,
+            slot,
+            &frame::encode(header, self.next_sequence(), body),
+            "insert of a frame",
+        )
     }
 
     /// Writes the marker of a free slot. The slot is handed out again only after the caller has
@@ -248,12 +271,20 @@ impl Disk {
     }
 
     /// The frame in a slot, verified. `None` for a free or absent slot.
-    pub fn read(&self, ring: RingName, slot: u32) -> Result<Option<(Header, sled::IVec, usize)>, StorageError> {
+    pub fn read(
+        &self,
+        ring: RingName,
+        slot: u32,
+    ) -> Result<Option<(Header, sled::IVec, usize)>, StorageError> {
         let value = match self.writable.get() {
             None => self.stored_value(ring, slot)?.map(sled::IVec::from),
             Some(_) => guarded(&self.path, "read of a frame", || {
                 let value = self.ring(ring).get(slot.to_be_bytes())?;
-                force_eviction(self.ring(ring), slot, value.as_ref().map_or(0, |value| value.len()))?;
+                force_eviction(
+                    self.ring(ring),
+                    slot,
+                    value.as_ref().map_or(0, |value| value.len()),
+                )?;
                 Ok(value)
             })?,
         };
@@ -261,14 +292,20 @@ impl Disk {
             None => Ok(None),
             Some(value) if frame::decode_marker(&value).is_some() => Ok(None),
             Some(value) => {
-                let (header, body) = frame::decode(&value).map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
+                let (header, body) = frame::decode(&value)
+                    .map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
                 Ok(Some((header, value, body)))
             }
         }
     }
 
     /// The whole body of a frame or run; `None` if the slots hold something else by now.
-    pub fn read_run(&self, ring: RingName, id: u64, slots: &[u32]) -> Result<Option<Bytes>, StorageError> {
+    pub fn read_run(
+        &self,
+        ring: RingName,
+        id: u64,
+        slots: &[u32],
+    ) -> Result<Option<Bytes>, StorageError> {
         if let [slot] = slots {
             let Some((header, value, at)) = self.read(ring, *slot)? else { return Ok(None) };
             return Ok((header.id == id).then(|| Bytes::from_owner(value).slice(at..)));
@@ -276,7 +313,10 @@ impl Disk {
         let mut body = Vec::new();
         for (part, slot) in slots.iter().enumerate() {
             let Some((header, value, at)) = self.read(ring, *slot)? else { return Ok(None) };
-            if header.id != id || header.part as usize != part || header.parts as usize != slots.len() {
+            if header.id != id
+                || header.part as usize != part
+                || header.parts as usize != slots.len()
+            {
                 return Ok(None);
             }
             body.extend_from_slice(&value[at..]);
@@ -286,12 +326,20 @@ impl Disk {
 
     /// An error that names the damaged file, ring and slot.
     pub fn damaged(&self, ring: RingName, slot: u32, detail: String) -> StorageError {
-        StorageError::Damaged { path: self.file_path(), what: format!("frame in slot {slot} of the {ring:?} ring"), detail }
+        StorageError::Damaged {
+            path: self.file_path(),
+            what: format!("frame in slot {slot} of the {ring:?} ring"),
+            detail,
+        }
     }
 
     /// Stores a small value, such as the vote or the floor, with a checksum of its own.
     pub fn put_meta(&self, key: &str, value: &[u8]) -> Result<(), StorageError> {
-        let sequence = if key == journal::KEY { self.sequence.fetch_add(1, Ordering::Relaxed) + 1 } else { self.next_sequence() };
+        let sequence = if key == journal::KEY {
+            self.sequence.fetch_add(1, Ordering::Relaxed) + 1
+        } else {
+            self.next_sequence()
+        };
         let mut bytes = vec![0; 4];
         bytes.extend_from_slice(&sequence.to_le_bytes());
         bytes.extend_from_slice(value);
@@ -378,11 +426,23 @@ fn force_eviction(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()
 }
 
 /// Runs a sled call and turns its errors and panics into a `StorageError`.
-fn guarded<T>(path: &Path, what: &str, call: impl FnOnce() -> sled::Result<T>) -> Result<T, StorageError> {
+fn guarded<T>(
+    path: &Path,
+    what: &str,
+    call: impl FnOnce() -> sled::Result<T>,
+) -> Result<T, StorageError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(error))) => Err(failed("use", &path.join("db"))(error)),
-        Ok(Err(error)) => Err(StorageError::Damaged { path: path.join("db"), what: what.into(), detail: error.to_string() }),
-        Err(_) => Err(StorageError::Damaged { path: path.join("db"), what: what.into(), detail: "sled panicked".into() }),
+        Ok(Err(error)) => Err(StorageError::Damaged {
+            path: path.join("db"),
+            what: what.into(),
+            detail: error.to_string(),
+        }),
+        Err(_) => Err(StorageError::Damaged {
+            path: path.join("db"),
+            what: what.into(),
+            detail: "sled panicked".into(),
+        }),
     }
 }

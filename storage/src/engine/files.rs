@@ -27,7 +27,14 @@ pub fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> St
 pub fn allocate(file: &File, end: u64, bytes: u64) -> io::Result<()> {
     // SAFETY: fallocate on a descriptor that `file` owns and keeps open.
     #[allow(unsafe_code)]
-    let result = unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, end.cast_signed(), bytes.cast_signed()) };
+    let result = unsafe {
+        libc::fallocate(
+            file.as_raw_fd(),
+            libc::FALLOC_FL_KEEP_SIZE,
+            end.cast_signed(),
+            bytes.cast_signed(),
+        )
+    };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -52,17 +59,30 @@ pub fn disable_copy_on_write(file: &File) {
 /// An I/O error, or the directory does not exist.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     match File::open(path)?.sync_all() {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOTSUP | libc::ENOSYS | libc::EBADF)) => Ok(()),
+        Err(error)
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::EINVAL | libc::ENOTSUP | libc::ENOSYS | libc::EBADF)
+            ) =>
+        {
+            Ok(())
+        }
         synced => synced,
     }
 }
 
 /// Creates the directory and its missing parents, and makes the new names durable.
 pub fn create_durably(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
+    let missing: Vec<&Path> = path
+        .ancestors()
+        .take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists())
+        .collect();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     for created in missing {
-        let parent = created.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = created
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         sync_directory(parent)?;
     }
     Ok(())
@@ -70,10 +90,11 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 
 /// Restricts a directory to its owner (0700).
 pub fn restrict(path: &Path) {
-    let restricted = fs::metadata(path).and_then(|metadata| match metadata.permissions().mode() & 0o777 {
-        0o700 => Ok(()),
-        _ => fs::set_permissions(path, fs::Permissions::from_mode(0o700)),
-    });
+    let restricted =
+        fs::metadata(path).and_then(|metadata| match metadata.permissions().mode() & 0o777 {
+            0o700 => Ok(()),
+            _ => fs::set_permissions(path, fs::Permissions::from_mode(0o700)),
+        });
     if let Err(error) = restricted {
         tracing::warn!(path = %path.display(), %error, "cannot set the directory's permissions; other users may be able to read the data");
     }
@@ -114,7 +135,13 @@ impl Drop for LockedFile {
 pub fn lock(directory: &Path) -> Result<LockedFile, StorageError> {
     let path = directory.join("LOCK");
     let is_new = fs::symlink_metadata(&path).is_err();
-    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path).map_err(failed("open", &path))?;
+    let file = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .open(&path)
+        .map_err(failed("open", &path))?;
     if is_new {
         keep_owner(&path);
     }
@@ -123,7 +150,8 @@ pub fn lock(directory: &Path) -> Result<LockedFile, StorageError> {
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked(directory.to_path_buf())),
         Err(TryLockError::Error(error)) => {
             let detail = format!(
-                "{error}. Without locks two servers could write into one data dir: mount it with locks, or choose another --data-dir"
+                "{error}. Without locks two servers could write into one data dir: mount it \
+                 with locks, or choose another --data-dir"
             );
             Err(StorageError::Io { action: "lock", path, detail })
         }
@@ -171,7 +199,8 @@ pub fn keep_owner(path: &Path) {
 
 /// Writes and syncs a file that has no readers yet. Its directory entry is not synced.
 pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
+    let mut file =
+        OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -182,8 +211,12 @@ pub fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// the rest.
 pub fn truncate_gradually(file: &File) {
     const STEP_BYTES: u64 = 2 << 20;
-    let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.nlink() == 1) else { return };
-    let _ = (0..metadata.len().div_ceil(STEP_BYTES)).rev().try_for_each(|steps| file.set_len(steps * STEP_BYTES));
+    let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.nlink() == 1) else {
+        return;
+    };
+    let _ = (0..metadata.len().div_ceil(STEP_BYTES))
+        .rev()
+        .try_for_each(|steps| file.set_len(steps * STEP_BYTES));
 }
 
 /// Whether the error is ENOSPC or EDQUOT.

@@ -82,7 +82,11 @@ pub fn encode(header: &Header, sequence: u64, body: &[u8]) -> Vec<u8> {
 
 /// Fills in the first [`HEADER`] bytes of a frame whose replaced ids and body follow them already.
 pub fn seal(out: &mut [u8], header: &Header, sequence: u64) {
-    assert!(header.replaced.len() <= REPLACED_MAX, "a frame replaces {} others, at most {REPLACED_MAX} are allowed", header.replaced.len());
+    assert!(
+        header.replaced.len() <= REPLACED_MAX,
+        "a frame replaces {} others, at most {REPLACED_MAX} are allowed",
+        header.replaced.len()
+    );
     out[4] = VERSION;
     out[5] = match header.kind {
         FrameKind::Log => 1,
@@ -98,7 +102,10 @@ pub fn seal(out: &mut [u8], header: &Header, sequence: u64) {
         FrameKind::State => (first_revision.cast_unsigned(), last_revision.cast_unsigned()),
     };
     out[8..16].copy_from_slice(&header.id.to_le_bytes());
-    for (field, at) in [first.term, first.index, last.term, last.index, a, b, sequence].into_iter().zip((24..).step_by(8)) {
+    for (field, at) in [first.term, first.index, last.term, last.index, a, b, sequence]
+        .into_iter()
+        .zip((24..).step_by(8))
+    {
         out[at..at + 8].copy_from_slice(&field.to_le_bytes());
     }
     let checksum = crc32c::crc32c(&out[4..]);
@@ -176,7 +183,11 @@ mod tests {
     use super::*;
 
     fn header(kind: FrameKind) -> Header {
-        let mut span = Span { first: LogPosition { term: 1, index: 7 }, last: LogPosition { term: 2, index: 9 }, ..Span::default() };
+        let mut span = Span {
+            first: LogPosition { term: 1, index: 7 },
+            last: LogPosition { term: 2, index: 9 },
+            ..Span::default()
+        };
         if kind == FrameKind::State {
             (span.first_revision, span.last_revision) = (3, 8);
         }

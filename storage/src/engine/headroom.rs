@@ -28,8 +28,13 @@ const RESERVE: &str = "RESERVE";
 /// Creates the reserve, unless it exists or the disk is low. It is best effort: without it,
 /// recovering from a full disk is harder.
 pub fn keep_reserve(directory: &Path) {
-    let (path, unfinished) = (directory.join(RESERVE), directory.join(RESERVE).with_extension("tmp"));
-    let Some(space) = disk_space(directory).filter(|space| space.free >= space.low() + space.reserve() && !path.exists()) else { return };
+    let (path, unfinished) =
+        (directory.join(RESERVE), directory.join(RESERVE).with_extension("tmp"));
+    let Some(space) = disk_space(directory)
+        .filter(|space| space.free >= space.low() + space.reserve() && !path.exists())
+    else {
+        return;
+    };
     let made = File::options()
         .create(true)
         .truncate(true)
@@ -76,7 +81,8 @@ impl Headroom {
 fn is_persistently_low(directory: &Directory, disk: &Disk) -> bool {
     let other_dbs = directory.other_db_bytes(disk.path());
     // Read second, because the other Db may be removed in between.
-    disk_space(directory.path()).is_some_and(|space| Space { free: space.free + other_dbs, ..space }.is_low())
+    disk_space(directory.path())
+        .is_some_and(|space| Space { free: space.free + other_dbs, ..space }.is_low())
 }
 
 /// Replenishes the headroom if much of it is used. Returns its state, and whether it is as large as
@@ -132,7 +138,8 @@ mod tests {
         use std::os::unix::fs::MetadataExt;
         let path = tempfile::tempdir().expect("it is made");
         let (directory, _) = Directory::open(path.path(), false).expect("it opens");
-        let disk = Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
+        let disk =
+            Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
         let total = disk_space(path.path()).expect("a disk").total;
         let wanted = Space { total, free: 0 }.headroom();
         assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);
@@ -144,7 +151,8 @@ mod tests {
         assert!(disk.preallocated_bytes() >= wanted);
 
         // sled truncates its file, which frees these blocks.
-        let file = std::fs::OpenOptions::new().write(true).open(disk.file_path()).expect("it opens");
+        let file =
+            std::fs::OpenOptions::new().write(true).open(disk.file_path()).expect("it opens");
         file.set_len(file.metadata().expect("it is there").len() / 2).expect("it is truncated");
         assert!(disk.preallocated_bytes() < wanted / 4, "{}", disk.preallocated_bytes());
         assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);

@@ -63,7 +63,8 @@ pub struct JournalRef {
 
 impl JournalRef {
     fn encode(&self) -> Vec<u8> {
-        [&self.id.to_le_bytes()[..], &self.epoch.to_le_bytes(), self.path.as_os_str().as_bytes()].concat()
+        [&self.id.to_le_bytes()[..], &self.epoch.to_le_bytes(), self.path.as_os_str().as_bytes()]
+            .concat()
     }
 
     /// Decodes the output of [`Journal::mark`] or [`CLOSED`]; `None` for other bytes.
@@ -108,16 +109,36 @@ impl Journal {
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
         disable_copy_on_write(&file);
         // The lock keeps a process that opens a copy of the Db from treating the file as orphaned.
-        let locked = || if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) { Err(ErrorKind::ResourceBusy.into()) } else { Ok(()) };
+        let locked = || {
+            if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+                Err(ErrorKind::ResourceBusy.into())
+            } else {
+                Ok(())
+            }
+        };
         // Page by page: Linux would cache one large write as a single large folio, and count all of
         // it as written on each record.
         let mut pages = (0..JOURNAL_BYTES as u64).step_by(PAGE_BYTES);
         let mut fill = || pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at));
         let filled = locked().and_then(|()| fill()).and_then(|()| file.sync_all());
-        let named = || [Some(&*directory), directory.parent()].into_iter().flatten().try_for_each(sync_directory);
+        let named = || {
+            [Some(&*directory), directory.parent()]
+                .into_iter()
+                .flatten()
+                .try_for_each(sync_directory)
+        };
         filled.and_then(|()| named()).inspect_err(|_| remove(&path))?;
         let direct = DirectWriter::open(&path);
-        Ok(Self { file: LockedFile::new(file), direct, path, id, epoch: 0, records: 0, end: 0, next: vec![0; HEADER] })
+        Ok(Self {
+            file: LockedFile::new(file),
+            direct,
+            path,
+            id,
+            epoch: 0,
+            records: 0,
+            end: 0,
+            next: vec![0; HEADER],
+        })
     }
 
     /// The file's path.
@@ -164,13 +185,19 @@ impl Journal {
     /// Adds entries to the next record.
     pub fn add_entries(&mut self, entries: &[LogEntry]) {
         for LogEntry { position, body } in entries {
-            self.item(ENTRY, &[position.term.to_le_bytes(), position.index.to_le_bytes()].concat(), body);
+            self.item(
+                ENTRY,
+                &[position.term.to_le_bytes(), position.index.to_le_bytes()].concat(),
+                body,
+            );
         }
     }
 
     fn item(&mut self, kind: u8, head: &[u8], body: &[u8]) {
         self.next.push(kind);
-        self.next.extend_from_slice(&u32::try_from(body.len()).expect("an entry is far below 4 GiB").to_le_bytes());
+        self.next.extend_from_slice(
+            &u32::try_from(body.len()).expect("an entry is far below 4 GiB").to_le_bytes(),
+        );
         self.next.extend_from_slice(head);
         self.next.extend_from_slice(body);
     }
@@ -181,7 +208,11 @@ impl Journal {
     }
 
     /// Makes the next record durable.
-    pub fn write(&mut self, committed: Option<LogPosition>, without_sync: bool) -> io::Result<RecordId> {
+    pub fn write(
+        &mut self,
+        committed: Option<LogPosition>,
+        without_sync: bool,
+    ) -> io::Result<RecordId> {
         let items = u32::try_from(self.next.len() - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
         let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
         self.next[4..8].copy_from_slice(&items.to_le_bytes());
@@ -214,7 +245,9 @@ impl Journal {
     /// same directory.
     pub fn lost(&self) -> Option<io::Result<Self>> {
         let is_lost = self.file.metadata().is_ok_and(|file| file.nlink() == 0);
-        is_lost.then(|| Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1)))
+        is_lost.then(|| {
+            Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1))
+        })
     }
 
     /// Removes the file. The Db must not reference it.
@@ -276,8 +309,10 @@ fn record_at(file: &Bytes, at: usize) -> Option<RawRecord> {
     let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
     let end = (at + HEADER).checked_add(length).filter(|end| *end <= file.len())?;
     let checksum = crc32c::crc32c(&file[at + 4..end]);
-    let number = |from: usize| u64::from_le_bytes(header[from..from + 8].try_into().expect("eight bytes"));
-    (header[..4] == checksum.to_le_bytes()).then(|| ([8, 16, 24, 32, 40].map(number), file.slice(at + HEADER..end)))
+    let number =
+        |from: usize| u64::from_le_bytes(header[from..from + 8].try_into().expect("eight bytes"));
+    (header[..4] == checksum.to_le_bytes())
+        .then(|| ([8, 16, 24, 32, 40].map(number), file.slice(at + HEADER..end)))
 }
 
 /// Reads the records of an epoch, and returns them with their end offset. The first incomplete
@@ -301,8 +336,10 @@ fn read(file: &Bytes, id: u64, epoch: u64) -> (JournalContents, usize) {
 fn has_later_records(file: &Bytes, end: usize, [id, epoch, records]: RecordId) -> bool {
     let (bytes, name) = (&file[..], id.to_le_bytes());
     // The journal id is at offset 8 of each record.
-    let ids = (end + 8..bytes.len()).filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
-    ids.filter_map(|at| record_at(file, at - 8)).any(|([_, record_epoch, number, ..], _)| (record_epoch, number) >= (epoch, records))
+    let ids = (end + 8..bytes.len())
+        .filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
+    ids.filter_map(|at| record_at(file, at - 8))
+        .any(|([_, record_epoch, number, ..], _)| (record_epoch, number) >= (epoch, records))
 }
 
 impl JournalContents {
@@ -319,10 +356,15 @@ impl JournalContents {
             }
             // Copied, so that a small vote does not keep the whole buffer alive.
             let body = Bytes::copy_from_slice(&items[begin..begin + length]);
-            let number = |from: usize| u64::from_le_bytes(items[from..from + 8].try_into().expect("eight bytes"));
+            let number = |from: usize| {
+                u64::from_le_bytes(items[from..from + 8].try_into().expect("eight bytes"))
+            };
             match kind {
                 VOTE => self.vote = Some(body),
-                ENTRY => self.entries.push(LogEntry { position: LogPosition { term: number(at + 5), index: number(at + 13) }, body }),
+                ENTRY => self.entries.push(LogEntry {
+                    position: LogPosition { term: number(at + 5), index: number(at + 13) },
+                    body,
+                }),
                 _ => return false,
             }
             at = begin + length;
@@ -332,7 +374,10 @@ impl JournalContents {
 }
 
 /// Decodes the Db's key, which references the previous run's journal, if any.
-pub fn decode_key(key: Option<Vec<u8>>, damaged: impl FnOnce() -> StorageError) -> Result<Option<JournalRef>, StorageError> {
+pub fn decode_key(
+    key: Option<Vec<u8>>,
+    damaged: impl FnOnce() -> StorageError,
+) -> Result<Option<JournalRef>, StorageError> {
     key.map_or(Ok(None), |bytes| JournalRef::decode(&bytes).ok_or_else(damaged))
 }
 
@@ -346,14 +391,24 @@ fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
 }
 
 /// Reads the previous run's journal at `path` and checks that it is complete.
-pub fn read_file(path: &Path, mark: &JournalRef, last_durable: Option<RecordId>, without_sync: bool) -> Result<JournalContents, StorageError> {
+pub fn read_file(
+    path: &Path,
+    mark: &JournalRef,
+    last_durable: Option<RecordId>,
+    without_sync: bool,
+) -> Result<JournalContents, StorageError> {
     let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
         _ => Ok(file),
     });
     let file = match opened {
         Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(JournalContents { lost: Some(error.to_string()), ..JournalContents::default() }),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return Ok(JournalContents {
+                lost: Some(error.to_string()),
+                ..JournalContents::default()
+            });
+        }
         // In use by another process, or not accessible.
         Err(error) => return Err(failed("read the journal", path)(error)),
     };
@@ -362,15 +417,21 @@ pub fn read_file(path: &Path, mark: &JournalRef, last_durable: Option<RecordId>,
     let failure = file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes).err();
     let bytes = Bytes::from(bytes);
     let (mut found, end) = read(&bytes, mark.id, mark.epoch);
-    let had_more = last_durable.is_some_and(|[id, epoch, number]| (id, epoch) == (mark.id, mark.epoch) && number >= found.records);
+    let had_more = last_durable.is_some_and(|[id, epoch, number]| {
+        (id, epoch) == (mark.id, mark.epoch) && number >= found.records
+    });
     // Without syncs, writes may reach the disk out of order.
-    if had_more || !without_sync && has_later_records(&bytes, end, [mark.id, mark.epoch, found.records]) {
+    if had_more
+        || !without_sync && has_later_records(&bytes, end, [mark.id, mark.epoch, found.records])
+    {
         found.lost = Some(format!("{} records can be read, and there were more", found.records));
     } else if let Some(error) = failure {
         found.lost = Some(error.to_string());
     } else if bytes.len() < JOURNAL_BYTES {
         found.lost = Some(format!("it has {} of its {JOURNAL_BYTES} bytes", bytes.len()));
-    } else if last_durable.is_some_and(|last_durable| last_durable[0] == mark.id && predates(&bytes, last_durable)) {
+    } else if last_durable
+        .is_some_and(|last_durable| last_durable[0] == mark.id && predates(&bytes, last_durable))
+    {
         found.lost = Some("it is an older copy".into());
     }
     Ok(found)

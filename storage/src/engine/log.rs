@@ -102,14 +102,24 @@ pub struct LogView {
 
 impl LogView {
     /// The view of a log that was just opened; its tail is empty.
-    pub fn recovered(floor: Option<LogPosition>, last: Option<LogPosition>, frames: VecDeque<LogFrame>) -> Self {
+    pub fn recovered(
+        floor: Option<LogPosition>,
+        last: Option<LogPosition>,
+        frames: VecDeque<LogFrame>,
+    ) -> Self {
         Self { floor, last, frames: frames.into(), ..Self::default() }
     }
 
     /// First index that is not purged. Without a floor this is where the log begins: at 0, except
     /// in openraft's own test suite.
     pub fn first_index(&self) -> u64 {
-        let begin = || self.frames.front().map(|frame| frame.first.index).or_else(|| self.tail_start()).unwrap_or(0);
+        let begin = || {
+            self.frames
+                .front()
+                .map(|frame| frame.first.index)
+                .or_else(|| self.tail_start())
+                .unwrap_or(0)
+        };
         self.floor.map_or_else(begin, |floor| floor.index + 1)
     }
 
@@ -129,7 +139,11 @@ impl LogView {
     pub fn extend(&mut self, entries: &[LogEntry], job: u64, tail_bytes_max: usize) {
         for entry in entries {
             let expected = self.end_index();
-            assert!(self.last.is_none() || entry.position.index == expected, "log gap: expected {expected}, got {}", entry.position.index);
+            assert!(
+                self.last.is_none() || entry.position.index == expected,
+                "log gap: expected {expected}, got {}",
+                entry.position.index
+            );
             self.tail_bytes += entry.body.len() + ENTRY_OVERHEAD;
             self.last = Some(entry.position);
             self.tail.push_back((entry.clone(), job));
@@ -139,7 +153,9 @@ impl LogView {
 
     /// Removes entries from the tail that are beyond the memory budget and already in a frame.
     pub fn evict(&mut self, tail_bytes_max: usize) {
-        while self.tail_bytes > tail_bytes_max && self.tail.front().is_some_and(|(_, job)| *job <= self.inserted) {
+        while self.tail_bytes > tail_bytes_max
+            && self.tail.front().is_some_and(|(_, job)| *job <= self.inserted)
+        {
             self.pop_front();
         }
     }
@@ -220,7 +236,9 @@ pub fn fits(entry: &LogEntry, used: usize) -> bool {
 /// Appends the encoding of an entry to `out`.
 pub fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) {
     out.extend_from_slice(&entry.position.term.to_le_bytes());
-    out.extend_from_slice(&u32::try_from(entry.body.len()).expect("an entry is far below 4 GiB").to_le_bytes());
+    out.extend_from_slice(
+        &u32::try_from(entry.body.len()).expect("an entry is far below 4 GiB").to_le_bytes(),
+    );
     out.extend_from_slice(&entry.body);
 }
 
@@ -237,7 +255,10 @@ pub fn decode_entries(first: u64, body: &Bytes) -> Option<Vec<LogEntry>> {
         if body.len() < at + len {
             return None;
         }
-        entries.push(LogEntry { position: LogPosition { term, index }, body: body.slice(at..at + len) });
+        entries.push(LogEntry {
+            position: LogPosition { term, index },
+            body: body.slice(at..at + len),
+        });
         at += len;
         index += 1;
     }

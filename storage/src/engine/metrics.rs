@@ -44,7 +44,8 @@ impl RecentSyncs {
         if self.running.is_some_and(|began| now - began >= stall) {
             return true;
         }
-        let all_slow = self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
+        let all_slow =
+            self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
         // Ignore slow syncs from long ago.
         let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < stall);
         all_slow && fresh
@@ -112,12 +113,18 @@ mod tests {
         let at = |secs: u64| begin + Duration::from_secs(secs);
         let took = |last: &[(u64, u64)], running: Option<u64>| RecentSyncs {
             running: running.map(at),
-            last: last.iter().map(|(began, took)| (at(*began), Duration::from_secs(*took))).collect(),
+            last: last
+                .iter()
+                .map(|(began, took)| (at(*began), Duration::from_secs(*took)))
+                .collect(),
         };
         assert!(!took(&[], None).is_slow(at(9), slow, stall));
         assert!(!took(&[(0, 2), (2, 2)], None).is_slow(at(4), slow, stall), "two are not a streak");
         assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(6), slow, stall));
-        assert!(!took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, stall), "one was quick");
+        assert!(
+            !took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, stall),
+            "one was quick"
+        );
         assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, stall), "long ago");
         assert!(!took(&[], Some(0)).is_slow(at(4), slow, stall));
         assert!(took(&[], Some(0)).is_slow(at(5), slow, stall));

@@ -33,7 +33,6 @@ mod metrics;
 mod open;
 mod options;
 mod page_cache;
-mod store_path;
 mod queue;
 mod readable;
 mod relocate;
@@ -43,13 +42,14 @@ mod sled_reader;
 mod space;
 mod start;
 mod state;
+mod store_path;
 mod writer;
 
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub use files::{lock, sync_directory, write_synced};
 pub use metrics::EngineMetrics;
 pub use options::{Faults, Options};
-pub use space::{Space, disk_space, free_bytes, format_mib};
+pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
 pub use state::IncomingDb;
 
@@ -65,7 +65,7 @@ use headroom::DiskWatch;
 use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
 use queue::{Job, Queue, SwitchPositions};
-use state::{FrameLocations, FrameLocation};
+use state::{FrameLocation, FrameLocations};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -123,13 +123,22 @@ struct Shared {
 impl Shared {
     /// Replaces the Db, the state frames and the log frames at once, so that a reader sees either
     /// all of the old or all of the new.
-    fn swap_db(&self, number: u64, disk: Arc<Disk>, mut state: FrameLocations, frames: VecDeque<LogFrame>, purged: Option<LogPosition>) {
+    fn swap_db(
+        &self,
+        number: u64,
+        disk: Arc<Disk>,
+        mut state: FrameLocations,
+        frames: VecDeque<LogFrame>,
+        purged: Option<LogPosition>,
+    ) {
         let mut current = self.disk.write();
         self.current_db.store(number, Ordering::Release);
         let mut states = self.state.lock();
         let mut log = self.log.lock();
         // Frames that were queued for the new state after the switch stay listed.
-        state.extend(states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))));
+        state.extend(
+            states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))),
+        );
         *states = state;
         log.frames = frames.into();
         purged.into_iter().for_each(|upto| log.purge(upto));
@@ -147,7 +156,12 @@ impl Drop for Inner {
         self.shared.queue.close();
         // The last clone may be dropped by a completion, on the writer thread, which
         // can't join itself.
-        if let Some(thread) = self.thread.lock().take().filter(|thread| thread.thread().id() != std::thread::current().id()) {
+        if let Some(thread) = self
+            .thread
+            .lock()
+            .take()
+            .filter(|thread| thread.thread().id() != std::thread::current().id())
+        {
             let _ = thread.join();
         }
     }
@@ -183,7 +197,12 @@ impl Engine {
     /// Reads entries of [first, end): at least one if the log has `first`, then up to `bytes_max`.
     /// They are contiguous from `first`, so the result is empty if `first` is purged. Queued
     /// entries are included.
-    pub fn read_log(&self, first: u64, end: u64, bytes_max: usize) -> Result<Vec<LogEntry>, StorageError> {
+    pub fn read_log(
+        &self,
+        first: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<LogEntry>, StorageError> {
         let mut out: Vec<LogEntry> = Vec::new();
         let mut bytes_left = bytes_max;
         loop {
@@ -205,18 +224,30 @@ impl Engine {
                 }
                 match log.frame_of(next) {
                     Some(frame) => (Arc::clone(&disk), frame.clone(), next, end.min(start)),
-                    None => return Err(StorageError::Assertion(format!("log entry {next} is neither in memory nor in a frame"))),
+                    None => {
+                        return Err(StorageError::Assertion(format!(
+                            "log entry {next} is neither in memory nor in a frame"
+                        )));
+                    }
                 }
             };
             let entries = match self.shared().read_frame(&disk, &frame) {
                 Ok(entries) => entries,
                 // Retry if the frame was freed meanwhile. If it is still listed, it is corrupt.
                 Err(error) => {
-                    let listed = self.shared().log.lock().frame_of(next).is_some_and(|now| now.id == frame.id && now.last == frame.last);
+                    let listed = self
+                        .shared()
+                        .log
+                        .lock()
+                        .frame_of(next)
+                        .is_some_and(|now| now.id == frame.id && now.last == frame.last);
                     if listed { return Err(error) } else { continue }
                 }
             };
-            for entry in entries.iter().filter(|entry| entry.position.index >= next && entry.position.index < end) {
+            for entry in entries
+                .iter()
+                .filter(|entry| entry.position.index >= next && entry.position.index < end)
+            {
                 if !log::take(entry, &mut bytes_left, &mut out) {
                     return Ok(out);
                 }
@@ -237,10 +268,13 @@ impl Engine {
             // There is nothing to remove, but `done` must still wait for what was queued before.
             return self.sync(done);
         }
-        let before = match from.checked_sub(1).map(|before| self.read_log(before, from, 0)).transpose() {
-            Ok(entries) => entries.and_then(|entries| entries.first().map(|entry| entry.position)),
-            Err(error) => return done(Err(error)),
-        };
+        let before =
+            match from.checked_sub(1).map(|before| self.read_log(before, from, 0)).transpose() {
+                Ok(entries) => {
+                    entries.and_then(|entries| entries.first().map(|entry| entry.position))
+                }
+                Err(error) => return done(Err(error)),
+            };
         self.shared().log.lock().truncate(from, before);
         self.push(Job::Truncate(from, done));
     }
@@ -309,7 +343,11 @@ impl Engine {
     /// one of them is valid. Without `new` the old frames are only freed. `old` may name at most
     /// 4096 frames.
     pub fn replace_state(&self, new: Option<StateFrame>, old: Vec<FrameId>) -> Option<FrameId> {
-        assert!(old.len() <= REPLACED_MAX, "{} frames are to be replaced at once, at most {REPLACED_MAX} can be", old.len());
+        assert!(
+            old.len() <= REPLACED_MAX,
+            "{} frames are to be replaced at once, at most {REPLACED_MAX} can be",
+            old.len()
+        );
         let new = new.map(|frame| (self.register(&frame), frame));
         let id = new.as_ref().map(|new| new.0);
         self.push(Job::Replace(new, old));
@@ -327,7 +365,9 @@ impl Engine {
         match stored {
             None => Ok(None),
             Some(FrameLocation::Queued(body)) => Ok(Some(body)),
-            Some(FrameLocation::Slots { slots, .. }) => disk.read_run(disk::RingName::State, id.0, &slots),
+            Some(FrameLocation::Slots { slots, .. }) => {
+                disk.read_run(disk::RingName::State, id.0, &slots)
+            }
         }
     }
 
@@ -340,7 +380,10 @@ impl Engine {
 
     /// Current sizes.
     pub fn usage(&self) -> Usage {
-        Usage { frame_bytes: self.shared().frame_bytes.load(Ordering::Relaxed), file_bytes: self.shared().disk.read().file_bytes() }
+        Usage {
+            frame_bytes: self.shared().frame_bytes.load(Ordering::Relaxed),
+            file_bytes: self.shared().disk.read().file_bytes(),
+        }
     }
 
     /// The writer's metrics.
@@ -370,7 +413,9 @@ impl Engine {
     pub fn close(&self) -> Result<(), StorageError> {
         self.shared().queue.close();
         if let Some(thread) = self.inner.thread.lock().take() {
-            thread.join().map_err(|_| StorageError::Assertion("the writer thread panicked".into()))?;
+            thread
+                .join()
+                .map_err(|_| StorageError::Assertion("the writer thread panicked".into()))?;
         }
         self.shared().failure.borrow().clone().map_or(Ok(()), Err)
     }
@@ -404,7 +449,13 @@ impl Engine {
 
     /// Like [`Self::switch`] for a state up to `applied`, but the log begins after `floor`,
     /// which may be older.
-    pub fn switch_behind(&self, incoming: IncomingDb, applied: LogPosition, floor: LogPosition, done: Completion) {
+    pub fn switch_behind(
+        &self,
+        incoming: IncomingDb,
+        applied: LogPosition,
+        floor: LogPosition,
+        done: Completion,
+    ) {
         self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));
     }
 

@@ -22,7 +22,7 @@ use super::replay::replay;
 use super::start::VerifiedStore;
 use super::state::FrameLocation;
 use super::writer::{Writer, decode_position};
-use super::{Engine, FrameId, Inner, Options, Recovered, Shared, RecoveryEvent, StateFrame};
+use super::{Engine, FrameId, Inner, Options, Recovered, RecoveryEvent, Shared, StateFrame};
 use crate::error::StorageError;
 use crate::progress::ProgressTracker;
 use crate::types::LogPosition;
@@ -62,20 +62,32 @@ struct Ring {
 
 impl Engine {
     /// Verifies the store with [`Self::verify`], and starts it.
-    pub fn open(directory: &Path, options: Options, visit: Visit<'_>) -> Result<(Self, Recovered), StorageError> {
+    pub fn open(
+        directory: &Path,
+        options: Options,
+        visit: Visit<'_>,
+    ) -> Result<(Self, Recovered), StorageError> {
         Self::verify(directory, options, visit)?.start()
     }
 
     /// Locks the member directory, verifies every frame of the current Db, and passes each complete
     /// state frame to `visit` in no particular order. If a frame turns out to be replaced by
     /// another, the visit restarts without it. An existing store is not modified.
-    pub fn verify(directory: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
+    pub fn verify(
+        directory: &Path,
+        options: Options,
+        visit: Visit<'_>,
+    ) -> Result<VerifiedStore, StorageError> {
         verify(directory, options, visit)
     }
 }
 
 /// Opens the current Db for reading, or creates the first one.
-fn open_disk(directory: &Directory, current: &Current, options: &Options) -> Result<(u64, Disk), StorageError> {
+fn open_disk(
+    directory: &Directory,
+    current: &Current,
+    options: &Options,
+) -> Result<(u64, Disk), StorageError> {
     match *current {
         Current::Open(number) => Ok((number, Disk::open(&directory.db(number), options)?)),
         Current::Create(_) if options.read_only => Err(StorageError::Io {
@@ -100,10 +112,19 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     let (number, disk) = open_disk(&directory, &current, &options)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
-    let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || damaged(&disk, "journal key", "it can't be decoded"))?;
+    let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || {
+        damaged(&disk, "journal key", "it can't be decoded")
+    })?;
     let mut log = load(&disk, RingName::Log, floor, &progress, &mut |_, _| Ok(()))?;
-    let mut runs = RunAssembler { visit: &mut *visit, parts: HashMap::new(), bytes: 0, bytes_max: options.run_bytes_max, deferred: HashSet::new() };
-    let mut state = load(&disk, RingName::State, None, &progress, &mut |header, body| runs.part(header, body))?;
+    let mut runs = RunAssembler {
+        visit: &mut *visit,
+        parts: HashMap::new(),
+        bytes: 0,
+        bytes_max: options.run_bytes_max,
+        deferred: HashSet::new(),
+    };
+    let mut state =
+        load(&disk, RingName::State, None, &progress, &mut |header, body| runs.part(header, body))?;
     let deferred = runs.deferred;
     disk.check_watermark()?;
     let synced = disk.synced();
@@ -119,9 +140,18 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     } else {
         replay_frames(&disk, &state, &mut |id| deferred.contains(&id), visit)?;
     }
-    let states = state.runs.iter().map(|(id, run)| (*id, FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() })).collect();
+    let states = state
+        .runs
+        .iter()
+        .map(|(id, run)| (*id, FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() }))
+        .collect();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
-    let mut recovered = Recovered { vote: vote.clone(), purged: floor, last: view.last, committed: recovered_log.committed };
+    let mut recovered = Recovered {
+        vote: vote.clone(),
+        purged: floor,
+        last: view.last,
+        committed: recovered_log.committed,
+    };
     let disk = Arc::new(disk);
     // A new Db must not be filled where an old one couldn't be removed.
     let last_db = AtomicU64::new(directory.highest().max(number));
@@ -146,11 +176,15 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         is_open: AtomicBool::new(false),
         relocating: Mutex::default(),
     });
-    let writer = Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
+    let writer =
+        Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
     let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
-    let journal = journal.map(|mark| replay(&engine, &mark, synced.journal_record, &mut recovered)).transpose()?;
+    let journal = journal
+        .map(|mark| replay(&engine, &mark, synced.journal_record, &mut recovered))
+        .transpose()?;
     if engine.shared().options.read_only || engine.shared().options.newest_commit {
-        recovered.committed = recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
+        recovered.committed =
+            recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
         // Otherwise the next checkpoint would record the journal's older position.
         *engine.shared().committed.lock() = recovered.committed;
     }
@@ -159,7 +193,11 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
 
 /// The committed prefix of the log, given that `known` is committed. A leader never overwrites its
 /// own entries, so an earlier entry of the same term is committed too.
-fn committed_part(engine: &Engine, known: Option<LogPosition>, last: Option<LogPosition>) -> Result<Option<LogPosition>, StorageError> {
+fn committed_part(
+    engine: &Engine,
+    known: Option<LogPosition>,
+    last: Option<LogPosition>,
+) -> Result<Option<LogPosition>, StorageError> {
     let Some((known, last)) = known.zip(last) else { return Ok(None) };
     let index = known.index.min(last.index);
     let entries = engine.read_log(index, index.saturating_add(1), 0)?;
@@ -193,7 +231,10 @@ impl RunAssembler<'_> {
     fn part(&mut self, header: &Header, part: Bytes) -> Result<(), StorageError> {
         let body = if header.parts == 1 { Some(part) } else { self.gather(header, part) };
         let Some(body) = body else { return Ok(()) };
-        (self.visit)(RecoveryEvent::Frame(FrameId(header.id), StateFrame { span: header.span, body }))
+        (self.visit)(RecoveryEvent::Frame(
+            FrameId(header.id),
+            StateFrame { span: header.span, body },
+        ))
     }
 
     /// Adds a part, and returns the body of the run if this was the last missing part.
@@ -222,21 +263,41 @@ impl RunAssembler<'_> {
 type FrameVisitor<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
 
 /// Verifies the frames of a ring and passes the unpurged ones to `on_frame`.
-fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, progress: &ProgressTracker, on_frame: FrameVisitor<'_>) -> Result<Ring, StorageError> {
-    let stage = if name == RingName::Log { "reading the log" } else { "reading the data and building the index of keys" };
+fn load(
+    disk: &Disk,
+    name: RingName,
+    floor: Option<LogPosition>,
+    progress: &ProgressTracker,
+    on_frame: FrameVisitor<'_>,
+) -> Result<Ring, StorageError> {
+    let stage = if name == RingName::Log {
+        "reading the log"
+    } else {
+        "reading the data and building the index of keys"
+    };
     progress.begin(stage, 0, disk.last_slot(name)?.into());
     let mut ring = Ring { runs: BTreeMap::new(), slots: Slots::default(), max_id: 0 };
     disk.scan(name, |slot, frame| {
         progress.reached(slot.into(), frame.as_ref().map_or(0, |(_, body)| body.len() as u64));
-        let purged = |header: &Header| name == RingName::Log && floor.is_some_and(|floor| header.span.last.index <= floor.index);
+        let purged = |header: &Header| {
+            name == RingName::Log
+                && floor.is_some_and(|floor| header.span.last.index <= floor.index)
+        };
         ring.max_id = ring.max_id.max(frame.as_ref().map_or(0, |(header, _)| header.id));
         match frame {
             Some((header, body)) if !purged(&header) => {
                 ring.slots.found(slot, false);
                 let part = (header.part, slot, body.len() as u64);
-                let run = ring.runs.entry(header.id).or_insert_with(|| Run { header: header.clone(), parts: Vec::new() });
+                let run = ring
+                    .runs
+                    .entry(header.id)
+                    .or_insert_with(|| Run { header: header.clone(), parts: Vec::new() });
                 if run.header.parts != header.parts || run.header.span != header.span {
-                    return Err(disk.damaged(name, slot, format!("run {} has inconsistent headers", header.id)));
+                    return Err(disk.damaged(
+                        name,
+                        slot,
+                        format!("run {} has inconsistent headers", header.id),
+                    ));
                 }
                 run.parts.push(part);
                 on_frame(&header, body)?;
@@ -250,11 +311,16 @@ fn load(disk: &Disk, name: RingName, floor: Option<LogPosition>, progress: &Prog
 
 /// Removes a crash's partial writes from the rings. Returns the slots to mark as free, in order,
 /// and whether they include a complete state frame that another one replaces.
-fn plan_repair(disk: &Disk, log: &mut Ring, state: &mut Ring) -> Result<(Vec<(RingName, u32)>, bool), StorageError> {
+fn plan_repair(
+    disk: &Disk,
+    log: &mut Ring,
+    state: &mut Ring,
+) -> Result<(Vec<(RingName, u32)>, bool), StorageError> {
     let mut repair = Repair { disk, wiped: Vec::new() };
     repair.wipe_incomplete(RingName::Log, log)?;
     repair.wipe_incomplete(RingName::State, state)?;
-    let replaced: HashSet<u64> = state.runs.values().flat_map(|run| run.header.replaced.iter().copied()).collect();
+    let replaced: HashSet<u64> =
+        state.runs.values().flat_map(|run| run.header.replaced.iter().copied()).collect();
     let any_replaced = replaced.iter().any(|id| state.runs.contains_key(id));
     replaced.into_iter().for_each(|id| repair.wipe(RingName::State, state, id));
     Ok((repair.wiped, any_replaced))
@@ -270,8 +336,14 @@ impl Repair<'_> {
         let mut incomplete = Vec::new();
         for (id, run) in &mut ring.runs {
             run.parts.sort_unstable();
-            if let Some((at, part)) = run.parts.iter().enumerate().find(|(at, part)| part.0 as usize != *at) {
-                return Err(self.disk.damaged(name, part.1, format!("run {id} lacks part {at} of {}", run.header.parts)));
+            if let Some((at, part)) =
+                run.parts.iter().enumerate().find(|(at, part)| part.0 as usize != *at)
+            {
+                return Err(self.disk.damaged(
+                    name,
+                    part.1,
+                    format!("run {id} lacks part {at} of {}", run.header.parts),
+                ));
             }
             if run.parts.len() < run.header.parts as usize {
                 incomplete.push(*id);
@@ -298,7 +370,11 @@ struct RecoveredLog {
     committed: Option<LogPosition>,
 }
 
-fn recover_log(disk: &Disk, log: &mut Ring, floor: Option<LogPosition>) -> Result<RecoveredLog, StorageError> {
+fn recover_log(
+    disk: &Disk,
+    log: &mut Ring,
+    floor: Option<LogPosition>,
+) -> Result<RecoveredLog, StorageError> {
     let mut runs: Vec<(&u64, &Run)> = log.runs.iter().collect();
     runs.sort_by_key(|(_, run)| run.header.span.first.index);
     let mut frames = VecDeque::new();
@@ -307,29 +383,51 @@ fn recover_log(disk: &Disk, log: &mut Ring, floor: Option<LogPosition>) -> Resul
     for (id, run) in runs {
         let span = run.header.span;
         let expected = last.map_or(0, |last| last.index + 1);
-        let follows = if frames.is_empty() { span.first.index <= expected } else { span.first.index == expected };
+        let follows = if frames.is_empty() {
+            span.first.index <= expected
+        } else {
+            span.first.index == expected
+        };
         if !follows {
-            let detail = format!("it begins at entry {}, entry {expected} should follow", span.first.index);
+            let detail =
+                format!("it begins at entry {}, entry {expected} should follow", span.first.index);
             return Err(disk.damaged(RingName::Log, run.parts[0].1, detail));
         }
         committed = committed.max(run.header.committed);
         last = Some(span.last);
-        frames.push_back(LogFrame { id: *id, first: span.first, last: span.last, slots: run.slots(), bytes: run.bytes() });
+        frames.push_back(LogFrame {
+            id: *id,
+            first: span.first,
+            last: span.last,
+            slots: run.slots(),
+            bytes: run.bytes(),
+        });
     }
-    let committed = committed.map(|at| if last.is_some_and(|last| at.index > last.index) { last.unwrap_or(at) } else { at });
+    let committed = committed.map(|at| {
+        if last.is_some_and(|last| at.index > last.index) { last.unwrap_or(at) } else { at }
+    });
     Ok(RecoveredLog { frames, last, committed: committed.max(floor) })
 }
 
 /// Rereads the `wanted` runs and passes them to the visitor.
-fn replay_frames(disk: &Disk, state: &Ring, wanted: &mut dyn FnMut(u64) -> bool, visit: Visit<'_>) -> Result<(), StorageError> {
-    let mut in_slot_order: Vec<(u32, u64)> =
-        state.runs.iter().filter(|(id, _)| wanted(**id)).map(|(id, run)| (run.parts[0].1, *id)).collect();
+fn replay_frames(
+    disk: &Disk,
+    state: &Ring,
+    wanted: &mut dyn FnMut(u64) -> bool,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
+    let mut in_slot_order: Vec<(u32, u64)> = state
+        .runs
+        .iter()
+        .filter(|(id, _)| wanted(**id))
+        .map(|(id, run)| (run.parts[0].1, *id))
+        .collect();
     in_slot_order.sort_unstable();
     for (slot, id) in in_slot_order {
         let run = &state.runs[&id];
-        let body = disk
-            .read_run(RingName::State, id, &run.slots())?
-            .ok_or_else(|| disk.damaged(RingName::State, slot, "it changed while being read".into()))?;
+        let body = disk.read_run(RingName::State, id, &run.slots())?.ok_or_else(|| {
+            disk.damaged(RingName::State, slot, "it changed while being read".into())
+        })?;
         visit(RecoveryEvent::Frame(FrameId(id), StateFrame { span: run.header.span, body }))?;
     }
     Ok(())

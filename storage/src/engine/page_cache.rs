@@ -45,7 +45,9 @@ pub fn record_clean_shutdown(file: &File, directory: &Path) {
     let path = directory.join(CLOSED);
     match fingerprint(file).and_then(|text| fs::write(&path, text)) {
         Ok(()) => keep_owner(&path),
-        Err(error) => tracing::debug!(%error, "cannot record a clean shutdown; the next start drops the page cache"),
+        Err(error) => {
+            tracing::debug!(%error, "cannot record a clean shutdown; the next start drops the page cache")
+        }
     }
 }
 
@@ -103,7 +105,10 @@ mod tests {
             assert_eq!(fs::read(&path).expect("it is there"), b"more");
         }
         record_clean_shutdown(&file, directory.path());
-        let (copy, modified) = (directory.path().join("copy"), file.metadata().expect("open").modified().expect("a time"));
+        let (copy, modified) = (
+            directory.path().join("copy"),
+            file.metadata().expect("open").modified().expect("a time"),
+        );
         fs::copy(&path, &copy).expect("copied");
         let copy = File::options().write(true).open(&copy).expect("a file");
         copy.set_modified(modified).expect("as `cp -a` does");

@@ -101,7 +101,9 @@ impl Queue {
     /// Adds a job. A closed queue returns the job as the error.
     pub fn push(&self, job: Job) -> Result<(), Job> {
         let (entries, entry_bytes, bytes) = match &job {
-            Job::Append(entries, ..) => (entries.len(), entries.iter().map(|entry| entry.body.len()).sum(), 0),
+            Job::Append(entries, ..) => {
+                (entries.len(), entries.iter().map(|entry| entry.body.len()).sum(), 0)
+            }
             Job::State(_, frame) | Job::Replace(Some((_, frame)), _) => (0, 0, frame.body.len()),
             _ => (0, 0, 0),
         };
@@ -146,7 +148,10 @@ impl Queue {
             && inner.jobs.iter().all(Job::can_wait)
         {
             inner.wanted = Some(enough);
-            while inner.wanted.is_some() && !inner.closed && !self.work.wait_until(&mut inner, until).timed_out() {}
+            while inner.wanted.is_some()
+                && !inner.closed
+                && !self.work.wait_until(&mut inner, until).timed_out()
+            {}
             inner.wanted = None;
         }
         let batch = Batch { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
@@ -252,7 +257,9 @@ impl Job {
     /// Takes the completion of a job that the journal has made durable.
     pub fn take_completion(&mut self) -> Option<Completion> {
         match self {
-            Self::Append(_, _, done) | Self::Vote(_, done) => Some(std::mem::replace(done, Box::new(|_| ()))),
+            Self::Append(_, _, done) | Self::Vote(_, done) => {
+                Some(std::mem::replace(done, Box::new(|_| ())))
+            }
             _ => None,
         }
     }

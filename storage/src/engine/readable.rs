@@ -27,7 +27,10 @@ const EXTENT_UNKNOWN: u32 = 0x2;
 pub fn check(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
     let Err(error) = read_all(file) else { return Ok(()) };
-    let unmapped: Vec<Range<u64>> = extents(file, length).filter(|(_, flags)| flags & EXTENT_UNKNOWN != 0).map(|(bytes, _)| bytes).collect();
+    let unmapped: Vec<Range<u64>> = extents(file, length)
+        .filter(|(_, flags)| flags & EXTENT_UNKNOWN != 0)
+        .map(|(bytes, _)| bytes)
+        .collect();
     if unmapped.is_empty() {
         return Err(error);
     }
@@ -76,14 +79,21 @@ struct Fiemap {
 fn extents(file: &File, length: u64) -> impl Iterator<Item = (Range<u64>, u32)> {
     let mut start = 0;
     std::iter::from_fn(move || {
-        let mut request = Fiemap { start, length: length.checked_sub(start)?, extent_count: 1, ..Fiemap::default() };
+        let mut request = Fiemap {
+            start,
+            length: length.checked_sub(start)?,
+            extent_count: 1,
+            ..Fiemap::default()
+        };
         // SAFETY: `file` keeps the descriptor open, and the struct has the kernel's layout, with
         // the one extent that it declares.
         #[allow(unsafe_code)]
         let code = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP as _, &raw mut request) };
-        let bytes = request.extent_start.max(start)..request.extent_start.saturating_add(request.extent_length).min(length);
+        let bytes = request.extent_start.max(start)
+            ..request.extent_start.saturating_add(request.extent_length).min(length);
         start = bytes.end;
-        (code == 0 && request.mapped_extents == 1 && !bytes.is_empty()).then_some((bytes, request.extent_flags))
+        (code == 0 && request.mapped_extents == 1 && !bytes.is_empty())
+            .then_some((bytes, request.extent_flags))
     })
 }
 

@@ -62,7 +62,8 @@ impl Engine {
     /// Additional bytes of free space needed for a copy of the store.
     pub fn missing_space_for_copy(&self) -> u64 {
         let used = self.usage().frame_bytes;
-        self.space().map_or(0, |space| (used + used / 4 + space.copy_overhead()).saturating_sub(space.free))
+        self.space()
+            .map_or(0, |space| (used + used / 4 + space.copy_overhead()).saturating_sub(space.free))
     }
 
     /// Whether a copy would be much smaller.
@@ -79,7 +80,10 @@ impl Engine {
         }
         match self.missing_space_for_copy() {
             0 => Ok(()),
-            bytes => Err(no_space_error(directory, format!("not enough disk space: the copy needs {} MiB more", (bytes >> 20) + 1))),
+            bytes => Err(no_space_error(
+                directory,
+                format!("not enough disk space: the copy needs {} MiB more", (bytes >> 20) + 1),
+            )),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! and the Db lacks. Also hands the writer thread the journal for this run.
 
 use super::files::{failed, is_out_of_space};
-use super::journal::{JournalContents, Journal, JournalRef, RecordId, read_file, remove};
+use super::journal::{Journal, JournalContents, JournalRef, RecordId, read_file, remove};
 use super::queue::Job;
 use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
@@ -27,10 +27,18 @@ impl ReplayedJournal {
 /// Reads the previous run's journal and adds what the Db lacks to `recovered` and to the engine's
 /// queue. The file may have been moved, so `--wal-dir` and the member directory are searched first.
 /// `last_durable` is the newest record noted in `SYNCED`.
-pub fn replay(engine: &Engine, mark: &JournalRef, last_durable: Option<RecordId>, recovered: &mut Recovered) -> Result<ReplayedJournal, StorageError> {
+pub fn replay(
+    engine: &Engine,
+    mark: &JournalRef,
+    last_durable: Option<RecordId>,
+    recovered: &mut Recovered,
+) -> Result<ReplayedJournal, StorageError> {
     let (options, member_dir) = (&engine.shared().options, engine.shared().directory.path());
     let directories = [options.journal_dir.as_deref(), Some(member_dir)];
-    let mut moved = directories.into_iter().flatten().filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
+    let mut moved = directories
+        .into_iter()
+        .flatten()
+        .filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
     let moved = moved.find(|path| path.exists());
     let path = moved.as_ref().unwrap_or(&mark.path);
     let found = read_file(path, mark, last_durable, options.without_sync)?;
@@ -49,12 +57,28 @@ pub fn replay(engine: &Engine, mark: &JournalRef, last_durable: Option<RecordId>
 }
 
 /// Queues what the Db lacks.
-fn queue_missing(engine: &Engine, found: JournalContents, recovered: &mut Recovered) -> Result<(), StorageError> {
-    let next = recovered.last.map(|last| last.index + 1).or(found.entries.first().map(|first| first.position.index)).unwrap_or(0);
-    let missing: Vec<LogEntry> = found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
-    if let Some((expected, entry)) = (next..).zip(&missing).find(|(expected, entry)| entry.position.index != *expected) {
-        let detail = format!("found entry {} where entry {expected} was expected", entry.position.index);
-        return Err(StorageError::Damaged { path: engine.directory(), what: "journal".into(), detail });
+fn queue_missing(
+    engine: &Engine,
+    found: JournalContents,
+    recovered: &mut Recovered,
+) -> Result<(), StorageError> {
+    let next = recovered
+        .last
+        .map(|last| last.index + 1)
+        .or(found.entries.first().map(|first| first.position.index))
+        .unwrap_or(0);
+    let missing: Vec<LogEntry> =
+        found.entries.into_iter().filter(|entry| entry.position.index >= next).collect();
+    if let Some((expected, entry)) =
+        (next..).zip(&missing).find(|(expected, entry)| entry.position.index != *expected)
+    {
+        let detail =
+            format!("found entry {} where entry {expected} was expected", entry.position.index);
+        return Err(StorageError::Damaged {
+            path: engine.directory(),
+            what: "journal".into(),
+            detail,
+        });
     }
     if !engine.shared().options.read_only {
         tracing::info!(entries = missing.len(), "replaying the journal");
@@ -75,7 +99,8 @@ fn queue_missing(engine: &Engine, found: JournalContents, recovered: &mut Recove
 /// Hands the writer thread a new journal, or none, and waits until it is in effect.
 fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageError> {
     let (done, used) = mpsc::sync_channel(1);
-    engine.push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
+    engine
+        .push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
     used.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
 }
 

@@ -51,7 +51,11 @@ impl Space {
 /// Formats a size in MiB, with one decimal below 10.
 pub fn format_mib(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10).saturating_add(1 << 19) >> 20;
-    if tenths < 100 { format!("{}.{} MiB", tenths / 10, tenths % 10) } else { format!("{} MiB", bytes.saturating_add(1 << 19) >> 20) }
+    if tenths < 100 {
+        format!("{}.{} MiB", tenths / 10, tenths % 10)
+    } else {
+        format!("{} MiB", bytes.saturating_add(1 << 19) >> 20)
+    }
 }
 
 /// The space on the file system containing `path`; `None` if unknown.
@@ -61,11 +65,14 @@ pub fn disk_space(path: &Path) -> Option<Space> {
     // SAFETY: the path is a valid C string, and `stats` is large enough for the result, which is
     // read only if the call succeeded.
     #[allow(unsafe_code)]
-    let stats = unsafe { (libc::statfs(path.as_ptr(), stats.as_mut_ptr()) == 0).then(|| stats.assume_init())? };
+    let stats = unsafe {
+        (libc::statfs(path.as_ptr(), stats.as_mut_ptr()) == 0).then(|| stats.assume_init())?
+    };
     let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize as u64);
     // On other file systems root cannot use the difference between the two counts.
     let keeps_for_root = stats.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
-    let free = if keeps_for_root && may_use_reserved_blocks() { stats.f_bfree } else { stats.f_bavail };
+    let free =
+        if keeps_for_root && may_use_reserved_blocks() { stats.f_bfree } else { stats.f_bavail };
     Some(Space { total: bytes(stats.f_blocks), free: bytes(free) })
 }
 

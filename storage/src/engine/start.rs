@@ -74,9 +74,13 @@ impl VerifiedStore {
 
 /// Starts the writer thread, and the checkpoint thread, which exits with it.
 fn spawn(writer: Writer) -> Result<JoinHandle<()>, StorageError> {
-    let no_thread = |task| move |error: std::io::Error| StorageError::NoThread { task, detail: error.to_string() };
+    let no_thread = |task| {
+        move |error: std::io::Error| StorageError::NoThread { task, detail: error.to_string() }
+    };
     let [shared, for_checkpoints, for_writer] = [(); 3].map(|()| Arc::clone(&writer.shared));
-    let checkpoints = Builder::new().name("rusd-checkpoint".into()).spawn(move || checkpoint::run(&for_checkpoints));
+    let checkpoints = Builder::new()
+        .name("rusd-checkpoint".into())
+        .spawn(move || checkpoint::run(&for_checkpoints));
     let checkpoints = checkpoints.map_err(no_thread("checkpoints"))?;
     let thread = Builder::new().name("rusd-writer".into()).spawn(move || {
         writer.run();

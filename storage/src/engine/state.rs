@@ -1,6 +1,6 @@
 //! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
 
-use super::directory::{Directory, RecentRemovals, InUseGuard};
+use super::directory::{Directory, InUseGuard, RecentRemovals};
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::frame::{FrameKind, HEADER, Header};
 use super::headroom::{DiskWatch, Headroom};
@@ -95,17 +95,37 @@ impl Drop for PartialDirGuard {
 }
 
 impl IncomingDb {
-    pub(super) fn create(directory: &Directory, number: u64, options: &Options, next_id: Arc<AtomicU64>) -> Result<Self, StorageError> {
+    pub(super) fn create(
+        directory: &Directory,
+        number: u64,
+        options: &Options,
+        next_id: Arc<AtomicU64>,
+    ) -> Result<Self, StorageError> {
         let live = directory.live(number);
         let path = directory.db(number);
         if path.exists() {
             // Leftover frames would be recovered as valid.
-            return Err(StorageError::Occupied(format!("{} already exists and cannot be removed", path.display())));
+            return Err(StorageError::Occupied(format!(
+                "{} already exists and cannot be removed",
+                path.display()
+            )));
         }
         let partial = PartialDirGuard { path, removals: directory.removals(), keep: false };
         let disk = Arc::new(Disk::create(&partial.path, options)?);
-        let (slots, log_slots, states) = (Slots::default(), Slots::default(), FrameLocations::new());
-        Ok(Self { disk, number, slots, log_slots, states, next_id, unsynced: 0, failed: false, partial, live })
+        let (slots, log_slots, states) =
+            (Slots::default(), Slots::default(), FrameLocations::new());
+        Ok(Self {
+            disk,
+            number,
+            slots,
+            log_slots,
+            states,
+            next_id,
+            unsynced: 0,
+            failed: false,
+            partial,
+            live,
+        })
     }
 
     /// Writes a frame, and syncs whenever the limit of unsynced bytes is reached. It blocks.
@@ -115,10 +135,19 @@ impl IncomingDb {
         let parts = frame.body.len().div_ceil(FRAME_BYTES_MAX).max(1);
         let count = |number| u32::try_from(number).expect("a run has few parts");
         let (kind, span, parts_header) = (FrameKind::State, frame.span, count(parts));
-        let mut header = Header { kind, id, part: 0, parts: parts_header, span, committed: None, replaced: Vec::new() };
+        let mut header = Header {
+            kind,
+            id,
+            part: 0,
+            parts: parts_header,
+            span,
+            committed: None,
+            replaced: Vec::new(),
+        };
         let mut slots = Vec::with_capacity(parts);
         for part in 0..parts {
-            let body = &frame.body[part * FRAME_BYTES_MAX..frame.body.len().min((part + 1) * FRAME_BYTES_MAX)];
+            let body = &frame.body
+                [part * FRAME_BYTES_MAX..frame.body.len().min((part + 1) * FRAME_BYTES_MAX)];
             header.part = count(part);
             slots.push(self.insert(RingName::State, &header, body)?);
         }
@@ -134,7 +163,12 @@ impl IncomingDb {
     }
 
     /// Writes one frame as it is, and returns its slot.
-    pub(super) fn insert(&mut self, ring: RingName, header: &Header, body: &[u8]) -> Result<u32, StorageError> {
+    pub(super) fn insert(
+        &mut self,
+        ring: RingName,
+        header: &Header,
+        body: &[u8],
+    ) -> Result<u32, StorageError> {
         self.count(body.len() + HEADER)?;
         let disk = Arc::clone(&self.disk);
         disk.insert(ring, self.slots(ring), header, body)
@@ -170,7 +204,11 @@ impl IncomingDb {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        if self.failed { Err(StorageError::Abandoned("a sync of the partial snapshot has failed")) } else { Ok(()) }
+        if self.failed {
+            Err(StorageError::Abandoned("a sync of the partial snapshot has failed"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Makes all frames durable.
@@ -200,7 +238,9 @@ mod tests {
         let path = tempfile::tempdir().expect("a directory");
         let (directory, _) = Directory::open(path.path(), false).expect("it opens");
         std::fs::create_dir_all(directory.db(7)).expect("made");
-        let create = |number| IncomingDb::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)));
+        let create = |number| {
+            IncomingDb::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)))
+        };
         assert_eq!(directory.highest(), 7);
         assert!(create(7).is_err());
         assert!(directory.db(7).exists(), "it isn't ours to remove");

@@ -110,8 +110,11 @@ impl Writer {
     pub fn run(mut self) {
         let mut last_batch = (Instant::now(), 0);
         loop {
-            let group_commit = (last_batch.1 >= GROUP_COMMIT_MIN_LAST_BATCH).then(|| (last_batch.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
-            let Some(batch) = self.shared.queue.take_batch(group_commit) else { return self.shut_down() };
+            let group_commit = (last_batch.1 >= GROUP_COMMIT_MIN_LAST_BATCH)
+                .then(|| (last_batch.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
+            let Some(batch) = self.shared.queue.take_batch(group_commit) else {
+                return self.shut_down();
+            };
             last_batch = (Instant::now(), batch.entries);
             let failed = self.shared.failure.borrow().clone();
             if let Some(error) = failed {
@@ -172,13 +175,21 @@ impl Writer {
         self.publish();
         if let Some(number) = last {
             let mut log = self.shared.log.lock();
-            log.inserted = if self.packed_span.is_some() { self.packed_from.saturating_sub(1) } else { number };
+            log.inserted = if self.packed_span.is_some() {
+                self.packed_from.saturating_sub(1)
+            } else {
+                number
+            };
             log.evict(self.shared.options.tail_bytes_max);
         }
         self.shared.metrics.inserts.took(begun.elapsed());
         if self.acknowledged {
             // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
-            if self.unsynced + self.packed.len() < UNSYNCED_BYTES_MAX / 2 { Ok(()) } else { self.sync_all() }
+            if self.unsynced + self.packed.len() < UNSYNCED_BYTES_MAX / 2 {
+                Ok(())
+            } else {
+                self.sync_all()
+            }
         } else if self.waiting.is_empty() {
             Ok(())
         } else {
@@ -211,7 +222,8 @@ impl Writer {
         }
         let begun = Instant::now();
         self.shared.metrics.syncing();
-        let written = journal.write(*self.shared.committed.lock(), self.shared.options.without_sync);
+        let written =
+            journal.write(*self.shared.committed.lock(), self.shared.options.without_sync);
         self.shared.metrics.fdatasynced(begun.elapsed());
         match written {
             Ok(record) => {
@@ -234,7 +246,10 @@ impl Writer {
     fn replace_journal(&mut self, new: Option<Journal>) -> Result<(), StorageError> {
         let old = self.journal.take();
         self.flush_packed()?;
-        self.disk.put_meta(journal::KEY, &new.as_ref().map_or_else(|| journal::CLOSED.to_vec(), Journal::first_mark))?;
+        self.disk.put_meta(
+            journal::KEY,
+            &new.as_ref().map_or_else(|| journal::CLOSED.to_vec(), Journal::first_mark),
+        )?;
         self.sync()?;
         self.journal = new;
         old.into_iter().for_each(Journal::remove);
@@ -291,18 +306,20 @@ impl Writer {
                 self.wait(done);
                 self.switch(*incoming, to)
             }
-            Job::Journal(new, done) => match new.as_ref().map_or(Ok(()), |_| self.shared.directory.set_journal_flag()) {
-                Ok(()) => {
-                    self.wait(done);
-                    self.replace_journal(new.map(|new| *new))
+            Job::Journal(new, done) => {
+                match new.as_ref().map_or(Ok(()), |_| self.shared.directory.set_journal_flag()) {
+                    Ok(()) => {
+                        self.wait(done);
+                        self.replace_journal(new.map(|new| *new))
+                    }
+                    Err(error) => {
+                        // The disk may be full. The Db can do without a journal.
+                        new.into_iter().for_each(|new| new.remove());
+                        done(Err(error));
+                        Ok(())
+                    }
                 }
-                Err(error) => {
-                    // The disk may be full. The Db can do without a journal.
-                    new.into_iter().for_each(|new| new.remove());
-                    done(Err(error));
-                    Ok(())
-                }
-            },
+            }
             Job::Move(copy, done) => {
                 // Everything is durable, so complete at once: the caller removes the old file,
                 // whose space may be needed next.
@@ -346,7 +363,10 @@ impl Writer {
         match self.journal.as_ref().and_then(Journal::lost) {
             None => Ok(()),
             Some(new) => {
-                tracing::warn!("the journal was deleted while in use, and is needed for crash recovery; continuing with a new one");
+                tracing::warn!(
+                    "the journal was deleted while in use, and is needed for crash recovery; \
+                     continuing with a new one"
+                );
                 self.replace_journal(new.ok())
             }
         }
@@ -388,17 +408,30 @@ pub fn encode_position(position: LogPosition) -> [u8; 16] {
 pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
     let bytes: &[u8; 16] = bytes.try_into().ok()?;
     let (term, index) = bytes.split_at(8);
-    Some(LogPosition { term: u64::from_le_bytes(term.try_into().ok()?), index: u64::from_le_bytes(index.try_into().ok()?) })
+    Some(LogPosition {
+        term: u64::from_le_bytes(term.try_into().ok()?),
+        index: u64::from_le_bytes(index.try_into().ok()?),
+    })
 }
 
 impl Shared {
     /// Reads a frame's entries from disk and checks them against the frame index.
-    pub(super) fn read_frame(&self, disk: &Disk, frame: &LogFrame) -> Result<Vec<LogEntry>, StorageError> {
+    pub(super) fn read_frame(
+        &self,
+        disk: &Disk,
+        frame: &LogFrame,
+    ) -> Result<Vec<LogEntry>, StorageError> {
         let body = disk.read_run(RingName::Log, frame.id, &frame.slots)?;
         let entries = body.as_ref().and_then(|body| decode_entries(frame.first.index, body));
         match entries {
-            Some(entries) if entries.last().map(|entry| entry.position) == Some(frame.last) => Ok(entries),
-            _ => Err(disk.damaged(RingName::Log, frame.slots[0], format!("it should hold entries {:?} to {:?}", frame.first, frame.last))),
+            Some(entries) if entries.last().map(|entry| entry.position) == Some(frame.last) => {
+                Ok(entries)
+            }
+            _ => Err(disk.damaged(
+                RingName::Log,
+                frame.slots[0],
+                format!("it should hold entries {:?} to {:?}", frame.first, frame.last),
+            )),
         }
     }
 }

@@ -60,7 +60,8 @@ impl Lessor {
     pub fn checkpoint(&mut self, id: i64, granted: u64, remaining_ttl_secs: i64) -> Option<Lease> {
         let entry = self.leases.get_mut(&id)?;
         let is_stale = granted != 0 && entry.lease.granted > granted;
-        entry.lease.remaining_ttl_secs = if is_stale { entry.lease.ttl_secs } else { remaining_ttl_secs };
+        entry.lease.remaining_ttl_secs =
+            if is_stale { entry.lease.ttl_secs } else { remaining_ttl_secs };
         Some(entry.lease)
     }
 
@@ -128,7 +129,10 @@ mod tests {
             lessor.attach(7, Bytes::from(key));
         }
         lessor.detach(7, b"c");
-        assert_eq!(lessor.revoke(7).map(|keys| keys.into_iter().collect::<Vec<_>>()), Some(vec![Bytes::from("a"), Bytes::from("b")]));
+        assert_eq!(
+            lessor.revoke(7).map(|keys| keys.into_iter().collect::<Vec<_>>()),
+            Some(vec![Bytes::from("a"), Bytes::from("b")])
+        );
         assert_eq!(lessor.revoke(7), None);
     }
 }

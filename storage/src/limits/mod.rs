@@ -37,7 +37,10 @@ pub struct LimitsView {
 impl LimitsView {
     /// All limits of one kind, by name.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = (&Bytes, u64)> {
-        self.all.iter().filter(move |((limit_kind, _), _)| *limit_kind == kind as i32).map(|((_, name), most)| (name, *most))
+        self.all
+            .iter()
+            .filter(move |((limit_kind, _), _)| *limit_kind == kind as i32)
+            .map(|((_, name), most)| (name, *most))
     }
 
     /// The size limits in bytes, by prefix.
@@ -47,7 +50,10 @@ impl LimitsView {
 
     /// All limits, for an image.
     pub(crate) fn all(&self) -> Vec<Limit> {
-        self.all.iter().map(|((kind, name), most)| Limit { kind: *kind, name: name.clone(), most: *most }).collect()
+        self.all
+            .iter()
+            .map(|((kind, name), most)| Limit { kind: *kind, name: name.clone(), most: *most })
+            .collect()
     }
 
     /// Validates a change.
@@ -61,7 +67,11 @@ impl LimitsView {
         }
         let mut after = self.clone();
         after.apply(change);
-        if after.all.len() > LIMITS_MAX.max(self.all.len()) { Err(LimitRejection::TooMany) } else { Ok(()) }
+        if after.all.len() > LIMITS_MAX.max(self.all.len()) {
+            Err(LimitRejection::TooMany)
+        } else {
+            Ok(())
+        }
     }
 
     /// Applies a validated change. Names are copied: a decoded `Bytes` keeps its whole entry or
@@ -70,7 +80,12 @@ impl LimitsView {
         for limit in &change.removed {
             self.all.remove(&(limit.kind, limit.name.clone()));
         }
-        self.all.extend(change.set.iter().map(|limit| ((limit.kind, Bytes::copy_from_slice(&limit.name)), limit.most)));
+        self.all.extend(
+            change
+                .set
+                .iter()
+                .map(|limit| ((limit.kind, Bytes::copy_from_slice(&limit.name)), limit.most)),
+        );
         self.sizes = self.of(Kind::Size).map(|(prefix, most)| (prefix.clone(), most)).collect();
     }
 }
@@ -86,7 +101,11 @@ pub struct Limits {
 
 impl Limits {
     pub(crate) fn new(view: LimitsView) -> Self {
-        let limits = Self { view: RwLock::default(), changes: AtomicU64::new(0), generation: AtomicU64::new(0) };
+        let limits = Self {
+            view: RwLock::default(),
+            changes: AtomicU64::new(0),
+            generation: AtomicU64::new(0),
+        };
         limits.replace(&Arc::new(view));
         limits
     }
@@ -135,19 +154,36 @@ mod tests {
     fn there_are_never_too_many() {
         let limits = Limits::new(LimitsView::default());
         assert_eq!(limits.generation(), 0);
-        let many = (0..LIMITS_MAX).map(|number| limit(Kind::Size, &format!("/{number}/"), 1)).collect();
+        let many =
+            (0..LIMITS_MAX).map(|number| limit(Kind::Size, &format!("/{number}/"), 1)).collect();
         assert_eq!(limits.change(&set(many)), Ok(()));
         let generation = limits.generation();
-        assert_eq!(limits.change(&set(vec![limit(Kind::Writes, "/1/", 1)])), Err(LimitRejection::TooMany));
-        assert_eq!(limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])), Ok(()), "it replaces an existing limit");
+        assert_eq!(
+            limits.change(&set(vec![limit(Kind::Writes, "/1/", 1)])),
+            Err(LimitRejection::TooMany)
+        );
+        assert_eq!(
+            limits.change(&set(vec![limit(Kind::Size, "/1/", 2)])),
+            Ok(()),
+            "it replaces an existing limit"
+        );
         assert_ne!(limits.generation(), generation);
         let long = "x".repeat(NAME_BYTES_MAX + 1);
-        assert_eq!(limits.change(&set(vec![limit(Kind::User, &long, 2)])), Err(LimitRejection::NameTooLong));
-        let remove = |name| ChangeLimits { set: Vec::new(), removed: vec![limit(Kind::Size, name, 0), limit(Kind::Writes, name, 0)] };
+        assert_eq!(
+            limits.change(&set(vec![limit(Kind::User, &long, 2)])),
+            Err(LimitRejection::NameTooLong)
+        );
+        let remove = |name| ChangeLimits {
+            set: Vec::new(),
+            removed: vec![limit(Kind::Size, name, 0), limit(Kind::Writes, name, 0)],
+        };
         assert_eq!(limits.change(&remove("/1/")), Ok(()), "one of the two is there");
         assert_eq!(limits.change(&remove("/1/")), Err(LimitRejection::NotFound));
         let rest = limits.view().all();
-        assert_eq!((rest.len(), limits.change(&ChangeLimits { set: Vec::new(), removed: rest })), (LIMITS_MAX - 1, Ok(())));
+        assert_eq!(
+            (rest.len(), limits.change(&ChangeLimits { set: Vec::new(), removed: rest })),
+            (LIMITS_MAX - 1, Ok(()))
+        );
         assert_eq!(limits.generation(), 0);
     }
 }

@@ -119,7 +119,11 @@ impl Histogram {
             })
             .collect();
         let beyond = counts.last().copied().unwrap_or(0);
-        HistogramSnapshot { buckets, count: count + beyond, sum: self.sum.load(Relaxed) as f64 / self.scale }
+        HistogramSnapshot {
+            buckets,
+            count: count + beyond,
+            sum: self.sum.load(Relaxed) as f64 / self.scale,
+        }
     }
 }
 
@@ -193,7 +197,10 @@ pub struct Outcomes {
 impl Outcomes {
     /// See [`Histogram::seconds`].
     pub fn seconds(first: f64, buckets: i32) -> Self {
-        Self { success: Histogram::seconds(first, buckets), failure: Histogram::seconds(first, buckets) }
+        Self {
+            success: Histogram::seconds(first, buckets),
+            failure: Histogram::seconds(first, buckets),
+        }
     }
     /// Adds the duration of an operation.
     pub fn took(&self, success: bool, duration: Duration) {
@@ -219,7 +226,8 @@ mod tests {
     #[test]
     fn the_oldest_unread_revision_is_timed() {
         let (unread, watch) = (PublishTimer::default(), Stopwatch::start());
-        let publish = |revision, millis| unread.published(revision, watch, Duration::from_millis(millis));
+        let publish =
+            |revision, millis| unread.published(revision, watch, Duration::from_millis(millis));
         assert_eq!(unread.since(1), None);
         publish(7, 10);
         publish(8, 20);

@@ -58,7 +58,9 @@ impl CommandKind {
             Command::UserRevokeRole(_) => Self::AuthUserRevokeRole,
             Command::RoleAdd(_) => Self::AuthRoleAdd,
             Command::RoleDelete(_) => Self::AuthRoleDelete,
-            Command::RoleGrantPermission(_) | Command::RoleAddPermission(_) => Self::AuthRoleGrantPermission,
+            Command::RoleGrantPermission(_) | Command::RoleAddPermission(_) => {
+                Self::AuthRoleGrantPermission
+            }
             Command::RoleRevokePermission(_) => Self::AuthRoleRevokePermission,
             Command::ChangeMember(_) | Command::ChangeLimits(_) => return None,
         })

@@ -1,12 +1,12 @@
 //! Index bulk load: builds the store at startup from records in any order.
 
 use super::Store;
-use super::entry::{IndexEntry, ChangeRef, PruneOutcome};
+use super::entry::{ChangeRef, IndexEntry, PruneOutcome};
 use super::index::KeyIndex;
 use super::item::PackedKv;
 use super::key_sort::{self, HeadedKv};
-use super::value_cache::{CacheBudget, CacheUsage};
 use super::tree::KeyTree;
+use super::value_cache::{CacheBudget, CacheUsage};
 use crate::statelog::StateLog;
 use crate::types::Record;
 use std::sync::Arc;
@@ -120,10 +120,17 @@ impl StoreBuilder {
                 if pruned == Some(PruneOutcome::Gone) {
                     self.tree.remove(key);
                 }
-                log.mark_all_dead(dead.iter().map(|older| (&key[..], older.revision(), older.tombstone())));
+                log.mark_all_dead(
+                    dead.iter().map(|older| (&key[..], older.revision(), older.tombstone())),
+                );
             }
         }
         let revision = self.last.max(compact_revision).max(1);
-        Store::new(log, KeyIndex::new(self.tree, self.resident, self.budget, revision), revision, compact_revision)
+        Store::new(
+            log,
+            KeyIndex::new(self.tree, self.resident, self.budget, revision),
+            revision,
+            compact_revision,
+        )
     }
 }

@@ -76,9 +76,13 @@ impl Store {
         }
         let known = || self.index.read().changes;
         // The counts can't be compared while an entry is being applied; the next step tries again.
-        let Some((alive, known)) = self.log.count_alive(known).map_err(contradiction)? else { return Ok(false) };
+        let Some((alive, known)) = self.log.count_alive(known).map_err(contradiction)? else {
+            return Ok(false);
+        };
         if alive != known {
-            return Err(contradiction(format!("{alive} live records on disk, but {known} changes in the index")));
+            return Err(contradiction(format!(
+                "{alive} live records on disk, but {known} changes in the index"
+            )));
         }
         *check = CheckProgress::default();
         self.log.measures().checks.passed();
@@ -103,12 +107,19 @@ impl Store {
         for records in records.chunks(RECORDS_PER_LOCK) {
             let index = self.index.read();
             for record in records {
-                match index.tree.get(&record.kv.key).filter(|entry| entry.has_revision(record.revision)) {
+                match index
+                    .tree
+                    .get(&record.kv.key)
+                    .filter(|entry| entry.has_revision(record.revision))
+                {
                     None => unknown += 1,
                     Some(entry) if matches_record(entry, record) => {}
                     Some(_) => {
                         let revision = record.revision;
-                        return Err(contradiction(format!("the index entry for revision {}.{} differs from the record on disk", revision.main, revision.sub)));
+                        return Err(contradiction(format!(
+                            "the index entry for revision {}.{} differs from the record on disk",
+                            revision.main, revision.sub
+                        )));
                     }
                 }
             }
@@ -119,7 +130,8 @@ impl Store {
         }
         let (first, last) = (info.span.first_revision, info.span.last_revision);
         let what = format!(
-            "of {} records from revision {first} to {last}, {unknown} are not indexed, but {} are counted as dead",
+            "of {} records from revision {first} to {last}, {unknown} are not indexed, but {} \
+             are counted as dead",
             records.len(),
             info.dead
         );
@@ -136,7 +148,9 @@ fn matches_record(entry: &IndexEntry, record: &Record) -> bool {
         return true;
     }
     // A cached value is the item's suffix.
-    let value = item.value_len() == kv.value.len() && (item.resident().is_none() || item.as_ref().ends_with(&kv.value));
-    let same = (meta.create_revision, meta.version, meta.lease) == (kv.create_revision, kv.version, kv.lease);
+    let value = item.value_len() == kv.value.len()
+        && (item.resident().is_none() || item.as_ref().ends_with(&kv.value));
+    let same = (meta.create_revision, meta.version, meta.lease)
+        == (kv.create_revision, kv.version, kv.lease);
     value && same && item.tombstone() == record.tombstone
 }

@@ -4,7 +4,7 @@
 
 use super::Store;
 use super::entry::{ChangeRef, PruneOutcome};
-use super::hash::{MAX_CACHED_HASHES, HashState};
+use super::hash::{HashState, MAX_CACHED_HASHES};
 use crate::error::{Rejection, StorageError};
 use crate::measure::Stopwatch;
 use crate::types::Record;
@@ -62,8 +62,14 @@ impl CompactionWork {
     /// The state after startup. The index is already pruned up to `compact_revision`, and the first
     /// round collects the dead frames.
     pub(super) fn new(compact_revision: i64) -> Self {
-        let phase = if compact_revision < 0 { CompactionPhase::Idle } else { CompactionPhase::Settle };
-        let round = CompactionRound { phase, target: compact_revision, hashes: VecDeque::new(), watch: None };
+        let phase =
+            if compact_revision < 0 { CompactionPhase::Idle } else { CompactionPhase::Settle };
+        let round = CompactionRound {
+            phase,
+            target: compact_revision,
+            hashes: VecDeque::new(),
+            watch: None,
+        };
         Self { queue: VecDeque::new(), round: Arc::new(Mutex::new(round)) }
     }
 
@@ -134,10 +140,14 @@ impl Store {
             }
             CompactionPhase::NextHash => match round.hashes.pop_front() {
                 None => CompactionPhase::Prune(Vec::new()),
-                Some(pending) => CompactionPhase::Hash(self.begin_hash(pending.revision, pending.before, true)),
+                Some(pending) => {
+                    CompactionPhase::Hash(self.begin_hash(pending.revision, pending.before, true))
+                }
             },
             CompactionPhase::Hash(hashing) => self.hash_step(hashing)?,
-            CompactionPhase::Prune(from) => self.prune(&from, round.target, keys).map_or(CompactionPhase::Settle, CompactionPhase::Prune),
+            CompactionPhase::Prune(from) => self
+                .prune(&from, round.target, keys)
+                .map_or(CompactionPhase::Settle, CompactionPhase::Prune),
             CompactionPhase::Settle if !self.log.try_flush() => CompactionPhase::Settle,
             CompactionPhase::Settle => CompactionPhase::Sweep,
             CompactionPhase::Sweep => self.sweep()?,
@@ -149,14 +159,20 @@ impl Store {
             let watch = round.watch.take();
             if round.target >= 0 {
                 let took = watch.map(|watch| tracing::field::debug(watch.elapsed()));
-                tracing::info!(compact_revision = round.target, took, "finished scheduled compaction");
+                tracing::info!(
+                    compact_revision = round.target,
+                    took,
+                    "finished scheduled compaction"
+                );
             }
             if let Some(watch) = watch {
                 compactions.done(watch);
             }
         }
         // A GC pass requested during another runs after it.
-        Ok(!matches!(round.phase, CompactionPhase::Idle) || !self.work.lock().queue.is_empty() || self.log.wants_thorough_gc())
+        Ok(!matches!(round.phase, CompactionPhase::Idle)
+            || !self.work.lock().queue.is_empty()
+            || self.log.wants_thorough_gc())
     }
 
     fn sweep(&self) -> Result<CompactionPhase, StorageError> {
@@ -171,7 +187,8 @@ impl Store {
     fn next_targets(&self) -> VecDeque<PendingCompaction> {
         let mut work = self.work.lock();
         let pins = self.pins.lock();
-        let pinned = pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
+        let pinned =
+            pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
         // A compaction also removes changes of its own revision that the same entry overwrote. So
         // it must stay below the dispatcher's next revision.
         let limit = pinned.min(self.retained.wanted() - 1);
@@ -216,7 +233,9 @@ impl Store {
             let mut index = self.index.write();
             for (at, key) in keys.iter().enumerate() {
                 let max_changes = changes.saturating_sub(dead.len());
-                match index.tree.update(key, |entry| entry.prune(target, max_changes, |older| dead.push((at, older)))) {
+                match index.tree.update(key, |entry| {
+                    entry.prune(target, max_changes, |older| dead.push((at, older)))
+                }) {
                     Some(PruneOutcome::Gone) => drop(index.tree.remove(key)),
                     Some(PruneOutcome::More) => {
                         last = Some(key.clone());
@@ -229,13 +248,19 @@ impl Store {
             index.changes = index.changes.wrapping_sub(dead.len());
         }
         self.log.measures().compactions.keys.add(dead.len() as u64);
-        self.log.mark_all_dead(dead.iter().map(|(at, older)| (&keys[*at][..], older.revision(), older.tombstone())));
+        self.log.mark_all_dead(
+            dead.iter().map(|(at, older)| (&keys[*at][..], older.revision(), older.tombstone())),
+        );
         last
     }
 
     /// Whether a record must stay on disk. Called by the frame GC.
     pub fn alive(&self, record: &Record) -> bool {
-        self.index.read().tree.get(&record.kv.key).is_some_and(|entry| entry.has_revision(record.revision))
+        self.index
+            .read()
+            .tree
+            .get(&record.kv.key)
+            .is_some_and(|entry| entry.has_revision(record.revision))
     }
 
     /// Pins history at the current revision and compact revision: nothing that is visible now is

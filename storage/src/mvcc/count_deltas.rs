@@ -53,10 +53,16 @@ impl Block {
     }
 
     fn push(&mut self, main: i64, key: &[u8], created: bool) {
-        let place = |length: usize| u32::try_from(length).expect("a block of keys is far below 4 GiB");
+        let place =
+            |length: usize| u32::try_from(length).expect("a block of keys is far below 4 GiB");
         let begin = place(self.keys.len());
         self.keys.extend_from_slice(key);
-        self.deltas.push(CountDelta { main, begin, end: place(self.keys.len()), sum: if created { 1 } else { -1 } });
+        self.deltas.push(CountDelta {
+            main,
+            begin,
+            end: place(self.keys.len()),
+            sum: if created { 1 } else { -1 },
+        });
         if self.deltas.len() == 1 {
             self.first = main;
         }
@@ -70,7 +76,11 @@ impl Block {
     /// Sums the deltas in [`start`, `end`) above `at` by a linear scan, so their order doesn't
     /// matter. `added` returns one delta's value.
     fn scan(&self, start: &[u8], end: &[u8], at: i64, mut added: impl FnMut(usize) -> i64) -> i64 {
-        let deltas = self.deltas.iter().enumerate().filter(|(_, delta)| delta.main > at && in_range(self.key(delta), start, end));
+        let deltas = self
+            .deltas
+            .iter()
+            .enumerate()
+            .filter(|(_, delta)| delta.main > at && in_range(self.key(delta), start, end));
         deltas.map(|(place, _)| added(place)).sum()
     }
 
@@ -105,7 +115,11 @@ impl Block {
         if self.first <= at {
             return self.scan(start, end, at, |place| self.added(place));
         }
-        let upto = if end == [0] { self.deltas.last().map_or(0, |last| i64::from(last.sum)) } else { self.sum_below(end) };
+        let upto = if end == [0] {
+            self.deltas.last().map_or(0, |last| i64::from(last.sum))
+        } else {
+            self.sum_below(end)
+        };
         upto - self.sum_below(start)
     }
 }
@@ -142,7 +156,11 @@ impl CountDeltas {
         }
         let open = self.open.scan(start, end, at, |place| i64::from(self.open.deltas[place].sum));
         let from = self.sorted.partition_point(|block| block.last <= at);
-        Some(self.sorted.range(from..).fold(open, |grown, block| grown + block.since(start, end, at)))
+        Some(
+            self.sorted
+                .range(from..)
+                .fold(open, |grown, block| grown + block.since(start, end, at)),
+        )
     }
 }
 
@@ -154,7 +172,9 @@ mod tests {
     fn counts_like_a_list_of_deltas() {
         let (mut deltas, mut all, mut seed) = (CountDeltas::new(5), Vec::new(), 1u64);
         let mut next = |below: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            seed = seed
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         for round in 0..5000 {
@@ -163,14 +183,21 @@ mod tests {
             all.push((main, key, created));
         }
         for _ in 0..300 {
-            let (start, end, at) = (format!("k{:03}", next(700)), format!("k{:03}", next(720)), 5 + next(1700) as i64);
+            let (start, end, at) =
+                (format!("k{:03}", next(700)), format!("k{:03}", next(720)), 5 + next(1700) as i64);
             let end: &[u8] = if next(8) == 0 { &[0] } else { end.as_bytes() };
             if end != [0] && end <= start.as_bytes() {
                 continue;
             }
-            let later = all.iter().filter(|(main, key, _)| *main > at && in_range(key.as_bytes(), start.as_bytes(), end));
+            let later = all.iter().filter(|(main, key, _)| {
+                *main > at && in_range(key.as_bytes(), start.as_bytes(), end)
+            });
             let expected: i64 = later.map(|(_, _, created)| if *created { 1 } else { -1 }).sum();
-            assert_eq!(deltas.since(start.as_bytes(), end, at), Some(expected), "[{start}, {end:?}) since {at}");
+            assert_eq!(
+                deltas.since(start.as_bytes(), end, at),
+                Some(expected),
+                "[{start}, {end:?}) since {at}"
+            );
         }
         assert_eq!(deltas.since(b"a", b"z", 4), None);
     }
@@ -186,7 +213,10 @@ mod tests {
         assert_eq!(deltas.since(b"a", b"z", 0), None);
         assert_eq!(deltas.since(b"a", b"z", deltas.floor - 1), None);
         let even = deltas.floor + deltas.floor % 2;
-        assert_eq!((deltas.since(b"a", b"z", even), deltas.since(b"a", b"z", even + 1)), (Some(0), Some(-1)));
+        assert_eq!(
+            (deltas.since(b"a", b"z", even), deltas.since(b"a", b"z", even + 1)),
+            (Some(0), Some(-1))
+        );
     }
     /// A key may be as long as a request, so a thousand of them would take a gigabyte.
     #[test]
@@ -195,7 +225,8 @@ mod tests {
         let long = vec![b'k'; 1_400_000];
         for main in 1..=300 {
             deltas.record(main, &long, main % 2 == 1);
-            let held: usize = deltas.sorted.iter().chain([&deltas.open]).map(|block| block.keys.capacity()).sum();
+            let held: usize =
+                deltas.sorted.iter().chain([&deltas.open]).map(|block| block.keys.capacity()).sum();
             assert!(held <= MAX_TOTAL_BYTES + 2 * long.len(), "{held} bytes after {main} deltas");
         }
         assert_eq!(deltas.since(b"a", b"z", 299), Some(-1));

@@ -19,7 +19,10 @@ pub struct ChangeRef {
 /// hold the sub revision.
 const LENGTH_BITS: u32 = 27;
 const LENGTH_MAX: usize = (1 << LENGTH_BITS) - 1;
-const _: () = assert!(SUB_MAX.leading_zeros() == LENGTH_BITS + 1, "sub revision, length and kind fill 64 bits");
+const _: () = assert!(
+    SUB_MAX.leading_zeros() == LENGTH_BITS + 1,
+    "sub revision, length and kind fill 64 bits"
+);
 
 impl ChangeRef {
     /// A change at this revision.
@@ -123,7 +126,8 @@ impl IndexEntry {
     /// The key's count and size statistics.
     pub fn sum(&self) -> KeyTotals {
         let (key, value) = (self.item.key().len() as u64, self.item.value_len() as u64);
-        let (older, older_bytes) = self.older.as_ref().map_or((0, 0), |past| (past.len() as u64, past.value_bytes));
+        let (older, older_bytes) =
+            self.older.as_ref().map_or((0, 0), |past| (past.len() as u64, past.value_bytes));
         KeyTotals {
             keys: usize::from(self.live()),
             bytes: if self.live() { key + value } else { 0 },
@@ -147,9 +151,12 @@ impl IndexEntry {
 
     /// Whether compaction at `compact` would remove anything.
     pub fn prunable(&self, compact: i64) -> bool {
-        let Some(older) = &self.older else { return self.item.tombstone() && self.item.main() < compact };
+        let Some(older) = &self.older else {
+            return self.item.tombstone() && self.item.main() < compact;
+        };
         let second = older.get(1).map_or(self.item.main(), |older| older.main);
-        second <= compact || older.front().is_some_and(|first| first.tombstone() && first.main < compact)
+        second <= compact
+            || older.front().is_some_and(|first| first.tombstone() && first.main < compact)
     }
 
     /// The newest change at or below the main revision `main`.
@@ -187,7 +194,11 @@ impl IndexEntry {
 
     /// Whether the entry has the change with this revision.
     pub fn has_revision(&self, revision: Revision) -> bool {
-        let older = || self.older.as_ref().is_some_and(|older| older.binary_search_by_key(&revision, ChangeRef::revision).is_ok());
+        let older = || {
+            self.older.as_ref().is_some_and(|older| {
+                older.binary_search_by_key(&revision, ChangeRef::revision).is_ok()
+            })
+        };
         self.item.revision() == revision || older()
     }
 
@@ -207,7 +218,9 @@ impl IndexEntry {
     /// Caches a value again. Returns false if `item` is no longer the newest change, or if the
     /// value is already cached.
     pub fn admit(&mut self, item: &PackedKv) -> bool {
-        let admitted = self.live() && self.item.resident().is_none() && self.item.revision() == item.revision();
+        let admitted = self.live()
+            && self.item.resident().is_none()
+            && self.item.revision() == item.revision();
         if admitted {
             self.item = item.clone();
         }
@@ -232,7 +245,8 @@ impl IndexEntry {
     /// Sorts and deduplicates the changes added by [`Self::join`].
     pub fn sort_history(&mut self) {
         let Some(older) = self.older.as_deref_mut() else { return };
-        let ascending = |(left, right): (&ChangeRef, &ChangeRef)| left.revision() < right.revision();
+        let ascending =
+            |(left, right): (&ChangeRef, &ChangeRef)| left.revision() < right.revision();
         if !older.iter().zip(older.iter().skip(1)).all(ascending) {
             let mut changes = Vec::from(std::mem::take(&mut older.changes));
             // Frames yield ascending sequences, which this sort exploits.
@@ -246,14 +260,21 @@ impl IndexEntry {
     /// Whether the existing change `revision` survives a compaction at `compact`. The result is the
     /// same before and after pruning.
     pub fn survives_compaction(&self, revision: Revision, compact: i64) -> bool {
-        let is_base = |base: ChangeRef| base.revision() == revision && !(base.tombstone() && base.main < compact);
+        let is_base = |base: ChangeRef| {
+            base.revision() == revision && !(base.tombstone() && base.main < compact)
+        };
         revision.main > compact || self.change_at(compact).is_some_and(is_base)
     }
 
     /// Removes what compaction at `compact` hides: all changes below the newest one at or below
     /// `compact`, and that one too if it is a tombstone below `compact`. Removes at most
     /// `max_changes` per call, since the index is locked.
-    pub fn prune(&mut self, compact: i64, max_changes: usize, mut on_removed: impl FnMut(ChangeRef)) -> PruneOutcome {
+    pub fn prune(
+        &mut self,
+        compact: i64,
+        max_changes: usize,
+        mut on_removed: impl FnMut(ChangeRef),
+    ) -> PruneOutcome {
         let Some(base) = self.change_at(compact) else { return PruneOutcome::Done };
         let base_dies = base.tombstone() && base.main < compact;
         if let Some(older) = &mut self.older {

@@ -40,12 +40,16 @@ pub fn value_len(record: &Record) -> usize {
     if kv.key.is_empty() {
         return 0;
     }
-    let bytes = |tag, bytes: &Bytes| if bytes.is_empty() { 0 } else { pb_bytes::encoded_len(tag, bytes) };
+    let bytes =
+        |tag, bytes: &Bytes| if bytes.is_empty() { 0 } else { pb_bytes::encoded_len(tag, bytes) };
     let number = |tag, number: i64| if number == 0 { 0 } else { int64::encoded_len(tag, &number) };
     if record.tombstone {
         return bytes(1, &kv.key);
     }
-    let numbers = number(2, kv.create_revision) + number(3, kv.mod_revision) + number(4, kv.version) + number(6, kv.lease);
+    let numbers = number(2, kv.create_revision)
+        + number(3, kv.mod_revision)
+        + number(4, kv.version)
+        + number(6, kv.lease);
     bytes(1, &kv.key) + bytes(5, &kv.value) + numbers
 }
 
@@ -68,10 +72,19 @@ mod tests {
 
     #[test]
     fn the_length_is_known_beforehand() {
-        for (value, lease, tombstone) in [("", 0, false), ("v", -1, false), ("x", i64::MAX, false), ("", 0, true)] {
+        for (value, lease, tombstone) in
+            [("", 0, false), ("v", -1, false), ("x", i64::MAX, false), ("", 0, true)]
+        {
             for repeat in [1, 127, 128, 20_000] {
                 let (key, value) = ("k".repeat(repeat).into(), value.repeat(repeat).into());
-                let kv = KeyValue { key, value, create_revision: 3, mod_revision: 300, version: 2, lease };
+                let kv = KeyValue {
+                    key,
+                    value,
+                    create_revision: 3,
+                    mod_revision: 300,
+                    version: 2,
+                    lease,
+                };
                 let record = Record { revision: Revision::new(300, 1), tombstone, kv };
                 let mut out = Vec::new();
                 put_value(&record, &mut out);
@@ -83,7 +96,8 @@ mod tests {
     #[test]
     fn a_placeholder_record_has_no_value() {
         let kv = KeyValue { mod_revision: 1003, ..KeyValue::default() };
-        let (record, mut out) = (Record { revision: Revision::new(1003, 0), tombstone: false, kv }, Vec::new());
+        let (record, mut out) =
+            (Record { revision: Revision::new(1003, 0), tombstone: false, kv }, Vec::new());
         put_value(&record, &mut out);
         assert_eq!((value_len(&record), out), (0, Vec::new()));
     }

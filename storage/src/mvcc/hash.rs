@@ -48,7 +48,11 @@ impl Store {
         Ok(hash)
     }
 
-    fn timed_hash(&self, histogram: &Histogram, revision: i64) -> Result<(u32, i64, i64), ReadError> {
+    fn timed_hash(
+        &self,
+        histogram: &Histogram,
+        revision: i64,
+    ) -> Result<(u32, i64, i64), ReadError> {
         let watch = Stopwatch::start();
         let result = self.hash_kv_in_steps(revision, &mut || {})?;
         histogram.took(watch.elapsed());
@@ -62,7 +66,11 @@ impl Store {
 
     /// The cached hash of the compaction at `revision`, and the compact revision before it.
     pub fn compaction_hash(&self, revision: i64) -> Option<(u32, i64)> {
-        self.hashes.lock().iter().find(|done| done.revision == revision).map(|done| (done.hash, done.compact_revision))
+        self.hashes
+            .lock()
+            .iter()
+            .find(|done| done.revision == revision)
+            .map(|done| (done.hash, done.compact_revision))
     }
 
     /// Computes the hash, bypassing the cached compaction hashes, which treat tombstones
@@ -71,7 +79,11 @@ impl Store {
     ///
     /// # Errors
     /// See [`Self::hash_kv`].
-    pub fn hash_kv_in_steps(&self, revision: i64, between: &mut dyn FnMut()) -> Result<(u32, i64, i64), ReadError> {
+    pub fn hash_kv_in_steps(
+        &self,
+        revision: i64,
+        between: &mut dyn FnMut(),
+    ) -> Result<(u32, i64, i64), ReadError> {
         let pin = self.pin();
         if revision < 0 {
             // No change is that old, so etcd hashes nothing.
@@ -107,8 +119,14 @@ impl Store {
     /// `revision` are hashed. If no key is live then, etcd skips nothing; after a compaction that
     /// leaves the newest record of each key live at the compact revision. A compaction also keeps
     /// tombstones of its own revision, so one of those suffices for it to skip the rest.
-    pub(super) fn begin_hash(&self, revision: i64, compact_revision: i64, compacting: bool) -> HashState {
-        let kept_at = if self.keeps_any(revision, compacting) { revision } else { compact_revision };
+    pub(super) fn begin_hash(
+        &self,
+        revision: i64,
+        compact_revision: i64,
+        compacting: bool,
+    ) -> HashState {
+        let kept_at =
+            if self.keeps_any(revision, compacting) { revision } else { compact_revision };
         HashState { revision, compact_revision, kept_at, next: 1, hash: crc32c::crc32c(b"key") }
     }
 
@@ -124,10 +142,16 @@ impl Store {
             let counts = |record: &&Record| {
                 let main = record.revision.main;
                 let kept = || {
-                    let change = index.tree.get(&record.kv.key).and_then(|entry| entry.change_at(hashing.kept_at));
-                    change.is_some_and(|change| change.revision() == record.revision && !change.tombstone())
+                    let change = index
+                        .tree
+                        .get(&record.kv.key)
+                        .and_then(|entry| entry.change_at(hashing.kept_at));
+                    change.is_some_and(|change| {
+                        change.revision() == record.revision && !change.tombstone()
+                    })
                 };
-                main > hashing.compact_revision || (kept() && !(main == hashing.compact_revision && record.tombstone))
+                main > hashing.compact_revision
+                    || (kept() && !(main == hashing.compact_revision && record.tombstone))
             };
             let counting: Vec<&Record> = records.iter().filter(counts).collect();
             drop(index);
@@ -149,7 +173,9 @@ impl Store {
             let index = self.index.read();
             for (passed, entry) in index.tree.iter_from(&from).enumerate() {
                 let change = entry.change_at(revision);
-                if change.is_some_and(|change| !change.tombstone() || (tombstones && change.revision().main == revision)) {
+                if change.is_some_and(|change| {
+                    !change.tombstone() || (tombstones && change.revision().main == revision)
+                }) {
                     return true;
                 }
                 if passed == CHUNK_KEYS {

@@ -1,11 +1,11 @@
 //! The in-memory key index, behind the index lock: the B+tree, the count deltas, and the value
 //! cache with its clock eviction.
 
+use super::count_deltas::CountDeltas;
 use super::entry::IndexEntry;
 use super::item::PackedKv;
-use super::value_cache::{CacheBudget, CacheUsage};
 use super::tree::KeyTree;
-use super::count_deltas::CountDeltas;
+use super::value_cache::{CacheBudget, CacheUsage};
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
@@ -27,7 +27,14 @@ pub struct KeyIndex {
 impl KeyIndex {
     /// An index of a finished tree, as of `revision`.
     pub fn new(tree: KeyTree, resident: CacheUsage, budget: CacheBudget, revision: i64) -> Self {
-        Self { tree, changes: 0, resident, budget, clock: None, count_deltas: CountDeltas::new(revision) }
+        Self {
+            tree,
+            changes: 0,
+            resident,
+            budget,
+            clock: None,
+            count_deltas: CountDeltas::new(revision),
+        }
     }
 
     /// Applies a change of a key. Only the writer calls this.
@@ -58,8 +65,15 @@ impl KeyIndex {
 
     /// Applies a put. Returns the new record, and the previous item if the key existed. Only the
     /// writer calls this.
-    pub fn put(&mut self, revision: Revision, key: &Bytes, value: &Bytes, lease: i64) -> (Record, Option<PackedKv>) {
-        let before = self.tree.get(key).map(|entry| &entry.item).filter(|item| !item.tombstone()).cloned();
+    pub fn put(
+        &mut self,
+        revision: Revision,
+        key: &Bytes,
+        value: &Bytes,
+        lease: i64,
+    ) -> (Record, Option<PackedKv>) {
+        let before =
+            self.tree.get(key).map(|entry| &entry.item).filter(|item| !item.tombstone()).cloned();
         let meta = before.as_ref().map(PackedKv::meta);
         let kv = KeyValue {
             key: key.clone(),
@@ -100,7 +114,11 @@ impl KeyIndex {
     fn evict_some(&mut self) {
         let after = self.clock.take();
         let after = after.as_ref().map_or(&[][..], PackedKv::key);
-        let next = self.tree.iter_from(after).find(|entry| entry.key() != after).map(|entry| entry.item.clone());
+        let next = self
+            .tree
+            .iter_from(after)
+            .find(|entry| entry.key() != after)
+            .map(|entry| entry.item.clone());
         let Some(next) = next else { return };
         let (resident, budget, clock) = (&mut self.resident, self.budget, &mut self.clock);
         self.tree.for_each_in_leaf(next.key(), |entry| {
@@ -116,7 +134,9 @@ impl KeyIndex {
     /// far.
     pub fn count(&self, start: &[u8], end: &[u8], at: i64) -> Option<i64> {
         if end.is_empty() {
-            return Some(i64::from(self.tree.get(start).is_some_and(|entry| entry.seen_at(at).is_some())));
+            return Some(i64::from(
+                self.tree.get(start).is_some_and(|entry| entry.seen_at(at).is_some()),
+            ));
         }
         if end != [0] && end <= start {
             return Some(0);

@@ -74,8 +74,14 @@ impl PackedKv {
     /// has none.
     pub fn new(record: &Record, resident: bool) -> Self {
         let kv = &record.kv;
-        let value = if record.tombstone { ValueSlot::None } else { ValueSlot::of(&kv.value, resident) };
-        let meta = KvMeta { revision: record.revision, create_revision: kv.create_revision, version: kv.version, lease: kv.lease };
+        let value =
+            if record.tombstone { ValueSlot::None } else { ValueSlot::of(&kv.value, resident) };
+        let meta = KvMeta {
+            revision: record.revision,
+            create_revision: kv.create_revision,
+            version: kv.version,
+            lease: kv.lease,
+        };
         Self::encode(&kv.key, record.tombstone, &meta, value)
     }
 
@@ -85,14 +91,27 @@ impl PackedKv {
     }
 
     fn encode(key: &[u8], tombstone: bool, meta: &KvMeta, value: ValueSlot<'_>) -> Self {
-        let numbers = [meta.revision.sub, meta.revision.main.wrapping_sub(meta.create_revision), meta.version, meta.lease];
+        let numbers = [
+            meta.revision.sub,
+            meta.revision.main.wrapping_sub(meta.create_revision),
+            meta.version,
+            meta.lease,
+        ];
         let numbers = numbers.map(i64::cast_unsigned);
-        let length = KEY_OFFSET + key.len() + numbers.iter().map(|number| encoded_len_varint(*number)).sum::<usize>() + value.encoded_len();
+        let length = KEY_OFFSET
+            + key.len()
+            + numbers.iter().map(|number| encoded_len_varint(*number)).sum::<usize>()
+            + value.encoded_len();
         SCRATCH.with_borrow_mut(|bytes| {
             bytes.reserve(length);
-            bytes.extend_from_slice(&u32::try_from(key.len()).expect("a key is far below 4 GiB").to_le_bytes());
+            bytes.extend_from_slice(
+                &u32::try_from(key.len()).expect("a key is far below 4 GiB").to_le_bytes(),
+            );
             bytes.extend_from_slice(&meta.revision.main.to_le_bytes());
-            bytes.push(if tombstone { TOMBSTONE } else { 0 } | if matches!(value, ValueSlot::Cached(_)) { VALUE } else { 0 });
+            bytes.push(
+                if tombstone { TOMBSTONE } else { 0 }
+                    | if matches!(value, ValueSlot::Cached(_)) { VALUE } else { 0 },
+            );
             bytes.extend_from_slice(key);
             numbers.into_iter().for_each(|number| encode_varint(number, bytes));
             match value {
@@ -145,7 +164,12 @@ impl PackedKv {
         let mut number = || decode_varint(&mut rest).expect("written by encode").cast_signed();
         let (sub, age, version, lease) = (number(), number(), number(), number());
         let main = self.main();
-        let meta = KvMeta { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version, lease };
+        let meta = KvMeta {
+            revision: Revision::new(main, sub),
+            create_revision: main.wrapping_sub(age),
+            version,
+            lease,
+        };
         (meta, self.0.len() - rest.remaining())
     }
 
@@ -174,14 +198,19 @@ impl PackedKv {
         let at = self.numbers().1;
         match self.0[12] & (VALUE | TOMBSTONE) {
             VALUE => self.0.len() - at,
-            0 => usize::try_from(decode_varint(&mut &self.0[at..]).expect("written by encode")).expect("it was in memory"),
+            0 => usize::try_from(decode_varint(&mut &self.0[at..]).expect("written by encode"))
+                .expect("it was in memory"),
             _ => 0,
         }
     }
 
     /// A copy of the item without the value.
     pub fn without_value(&self) -> Self {
-        let value = if self.tombstone() { ValueSlot::None } else { ValueSlot::OnDisk(self.value_len() as u64) };
+        let value = if self.tombstone() {
+            ValueSlot::None
+        } else {
+            ValueSlot::OnDisk(self.value_len() as u64)
+        };
         Self::encode(self.key(), self.tombstone(), &self.meta(), value)
     }
 
@@ -227,14 +256,27 @@ mod tests {
     use super::*;
 
     fn record(tombstone: bool, lease: i64, value: &'static str) -> Record {
-        let kv = KeyValue { key: "key".into(), value: value.into(), create_revision: 3, mod_revision: 9, version: 4, lease };
-        let kv = if tombstone { KeyValue { create_revision: 0, version: 0, lease: 0, value: Bytes::new(), ..kv } } else { kv };
+        let kv = KeyValue {
+            key: "key".into(),
+            value: value.into(),
+            create_revision: 3,
+            mod_revision: 9,
+            version: 4,
+            lease,
+        };
+        let kv = if tombstone {
+            KeyValue { create_revision: 0, version: 0, lease: 0, value: Bytes::new(), ..kv }
+        } else {
+            kv
+        };
         Record { revision: Revision::new(9, 300), tombstone, kv }
     }
 
     #[test]
     fn items_round_trip() {
-        for (tombstone, lease, value) in [(false, 0, "value"), (false, -7, ""), (false, i64::MAX, "v"), (true, 0, "")] {
+        for (tombstone, lease, value) in
+            [(false, 0, "value"), (false, -7, ""), (false, i64::MAX, "v"), (true, 0, "")]
+        {
             let record = record(tombstone, lease, value);
             let item = PackedKv::new(&record, true);
             assert_eq!((item.key(), item.main(), item.tombstone()), (&b"key"[..], 9, tombstone));

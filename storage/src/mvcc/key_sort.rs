@@ -25,7 +25,12 @@ fn sort_level(changes: &mut [HeadedKv], shared: usize, levels: usize) {
     let differs = match changes.split_first() {
         Some(((_, first), rest)) if rest.len() >= MIN_HEAD_SORT && levels > 0 => {
             let first = first.key().get(shared..).unwrap_or_default();
-            let least = rest.iter().map(|(_, item)| common_prefix_len(first, item.key().get(shared..).unwrap_or_default())).min();
+            let least = rest
+                .iter()
+                .map(|(_, item)| {
+                    common_prefix_len(first, item.key().get(shared..).unwrap_or_default())
+                })
+                .min();
             shared + least.unwrap_or(0)
         }
         _ => return by_key(changes),
@@ -37,13 +42,17 @@ fn sort_level(changes: &mut [HeadedKv], shared: usize, levels: usize) {
     }
     changes.iter_mut().for_each(|(first, item)| *first = head(item.key(), differs));
     changes.sort_unstable_by_key(|(first, _)| *first);
-    for equal_heads in changes.chunk_by_mut(|(a, _), (b, _)| a == b).filter(|equal_heads| equal_heads.len() > 1) {
+    for equal_heads in
+        changes.chunk_by_mut(|(a, _), (b, _)| a == b).filter(|equal_heads| equal_heads.len() > 1)
+    {
         sort_level(equal_heads, differs, levels - 1);
     }
 }
 
 fn by_key(changes: &mut [HeadedKv]) {
-    changes.sort_unstable_by(|(_, left), (_, right)| left.key().cmp(right.key()).then_with(|| left.revision().cmp(&right.revision())));
+    changes.sort_unstable_by(|(_, left), (_, right)| {
+        left.key().cmp(right.key()).then_with(|| left.revision().cmp(&right.revision()))
+    });
 }
 
 #[cfg(test)]
@@ -60,9 +69,16 @@ mod tests {
     /// Keys that share prefixes longer than several heads, that are prefixes of each other, or that
     /// have zeros that look like the end of a key.
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        let part = prop::sample::select(vec![&b""[..], b"/registry/pods/", b"/registry/p", b"\0\0\0\0\0\0\0\0\0", b"ab"]);
+        let part = prop::sample::select(vec![
+            &b""[..],
+            b"/registry/pods/",
+            b"/registry/p",
+            b"\0\0\0\0\0\0\0\0\0",
+            b"ab",
+        ]);
         let tail = prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', 255]), 0..12);
-        (prop::collection::vec(part, 0..4), tail).prop_map(|(parts, tail)| [parts.concat(), tail].concat())
+        (prop::collection::vec(part, 0..4), tail)
+            .prop_map(|(parts, tail)| [parts.concat(), tail].concat())
     }
 
     proptest! {
@@ -81,7 +97,8 @@ mod tests {
     /// Each key is one head longer than the next, so each needs a level of its own.
     #[test]
     fn keys_that_need_a_level_each_are_sorted_too() {
-        let mut changes: Vec<HeadedKv> = (0..200).rev().map(|number| change(vec![b'a'; number * HEAD_BYTES], 1)).collect();
+        let mut changes: Vec<HeadedKv> =
+            (0..200).rev().map(|number| change(vec![b'a'; number * HEAD_BYTES], 1)).collect();
         sort(&mut changes);
         assert!(changes.is_sorted_by(|(_, left), (_, right)| left.key() < right.key()));
     }

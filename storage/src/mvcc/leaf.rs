@@ -25,7 +25,10 @@ pub fn head(key: &[u8], at: usize) -> u64 {
     let rest = key.get(at..).unwrap_or_default();
     match rest.first_chunk() {
         Some(whole) => u64::from_be_bytes(*whole),
-        None => rest.iter().zip((0..8).rev()).fold(0, |head, (byte, place)| head | u64::from(*byte) << (8 * place)),
+        None => rest
+            .iter()
+            .zip((0..8).rev())
+            .fold(0, |head, (byte, place)| head | u64::from(*byte) << (8 * place)),
     }
 }
 
@@ -77,7 +80,10 @@ impl Leaf {
         let first = self.heads.partition_point(|head| *head < wanted);
         let equal_heads = self.heads[first..].iter().take_while(|head| **head == wanted).count();
         let by_key = |entry: &IndexEntry| entry.key().cmp(key);
-        let place = self.entries[first..first + equal_heads].binary_search_by(by_key).map(|at| first + at).map_err(|at| first + at);
+        let place = self.entries[first..first + equal_heads]
+            .binary_search_by(by_key)
+            .map(|at| first + at)
+            .map_err(|at| first + at);
         let Err(at) = place else { return place };
         // A key without the shared prefix may still have the same head as another one, so the
         // neighbours are compared, too.
@@ -97,8 +103,11 @@ impl Leaf {
         if at == LEAF_ENTRIES {
             return Some(Self::of(vec![entry]));
         }
-        let mut right =
-            Self { entries: self.entries.split_off(LEAF_ENTRIES / 2), heads: self.heads.split_off(LEAF_ENTRIES / 2), shared: self.shared };
+        let mut right = Self {
+            entries: self.entries.split_off(LEAF_ENTRIES / 2),
+            heads: self.heads.split_off(LEAF_ENTRIES / 2),
+            shared: self.shared,
+        };
         right.narrow();
         self.narrow();
         match at.checked_sub(self.entries.len()) {
@@ -111,7 +120,8 @@ impl Leaf {
     fn put(&mut self, at: usize, entry: IndexEntry) {
         // The search has just compared this neighbour, so it is in the CPU's cache.
         let neighbour = self.entries.get(at.saturating_sub(1));
-        let fits = neighbour.is_some_and(|other| common_prefix_len(other.key(), entry.key()) >= self.shared);
+        let fits = neighbour
+            .is_some_and(|other| common_prefix_len(other.key(), entry.key()) >= self.shared);
         let head = head(entry.key(), self.shared);
         self.entries.insert(at, entry);
         if fits {
@@ -143,7 +153,10 @@ mod tests {
 
     fn entry(key: &[u8]) -> IndexEntry {
         let kv = KeyValue { key: key.to_vec().into(), ..KeyValue::default() };
-        IndexEntry::new(PackedKv::new(&Record { revision: Revision::new(2, 0), tombstone: false, kv }, true))
+        IndexEntry::new(PackedKv::new(
+            &Record { revision: Revision::new(2, 0), tombstone: false, kv },
+            true,
+        ))
     }
 
     #[test]
@@ -155,8 +168,16 @@ mod tests {
 
     /// Keys over a small alphabet with shared prefixes, and with zeros that look like padding.
     fn keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
-        let beginning = prop::sample::select(vec![&b""[..], b"/registry/pods/", b"/registry/p", b"\0\0\0\0\0\0\0\0\0"]);
-        let key = (beginning, prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', 255]), 0..12));
+        let beginning = prop::sample::select(vec![
+            &b""[..],
+            b"/registry/pods/",
+            b"/registry/p",
+            b"\0\0\0\0\0\0\0\0\0",
+        ]);
+        let key = (
+            beginning,
+            prop::collection::vec(prop::sample::select(vec![0u8, 1, b'a', 255]), 0..12),
+        );
         prop::collection::vec(key.prop_map(|(beginning, rest)| [beginning, &rest].concat()), 0..200)
     }
 

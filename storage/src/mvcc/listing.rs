@@ -70,19 +70,38 @@ impl Store {
     ///
     /// # Errors
     /// The same as for a range.
-    pub fn listing(self: &Arc<Self>, range: &Range, on_shape: &mut dyn FnMut(KvShape)) -> Result<RangeListing, ReadError> {
+    pub fn listing(
+        self: &Arc<Self>,
+        range: &Range,
+        on_shape: &mut dyn FnMut(KvShape),
+    ) -> Result<RangeListing, ReadError> {
         let pinned = self.pin_range(range, None)?;
-        let left = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let left =
+            usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let walk = pinned.walk();
         let evicted = self.measure(walk.clone(), left, on_shape)?;
         let count = self.count_of(&pinned);
         let prefetch = evicted > 0 && evicted <= self.admissible_bytes();
-        Ok(RangeListing { store: Arc::clone(self), pinned, count, walk, left, buffered: Vec::new().into_iter(), reserved: 0, prefetch })
+        Ok(RangeListing {
+            store: Arc::clone(self),
+            pinned,
+            count,
+            walk,
+            left,
+            buffered: Vec::new().into_iter(),
+            reserved: 0,
+            prefetch,
+        })
     }
 
     /// Measures the range. Only keys changed since the revision are read from disk, because the
     /// index lacks their old metadata. Returns the bytes of the newest values that aren't cached.
-    fn measure(&self, mut walk: ScanCursor, mut left: usize, on_shape: &mut dyn FnMut(KvShape)) -> Result<usize, ReadError> {
+    fn measure(
+        &self,
+        mut walk: ScanCursor,
+        mut left: usize,
+        on_shape: &mut dyn FnMut(KvShape),
+    ) -> Result<usize, ReadError> {
         let mut evicted = 0;
         while walk.next.is_some() && left > 0 {
             let mut older: Vec<Revision> = Vec::new();
@@ -97,9 +116,18 @@ impl Store {
                         KeyVersion::Current(item) => {
                             evicted += if item.resident().is_none() { item.value_len() } else { 0 };
                             let meta = item.meta();
-                            let (key, value, mod_revision) = (item.key().len(), item.value_len(), meta.revision.main);
-                            let (create_revision, version, lease) = (meta.create_revision, meta.version, meta.lease);
-                            on_shape(KvShape { key, value, create_revision, mod_revision, version, lease });
+                            let (key, value, mod_revision) =
+                                (item.key().len(), item.value_len(), meta.revision.main);
+                            let (create_revision, version, lease) =
+                                (meta.create_revision, meta.version, meta.lease);
+                            on_shape(KvShape {
+                                key,
+                                value,
+                                create_revision,
+                                mod_revision,
+                                version,
+                                lease,
+                            });
                         }
                     }
                     true
@@ -108,8 +136,10 @@ impl Store {
             let mut seen = vec![false; older.len()];
             self.log.visit(&older, &mut |place, record| {
                 seen[place] = true;
-                let (key, value, mod_revision) = (record.key.len(), record.value.len(), record.revision.main);
-                let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
+                let (key, value, mod_revision) =
+                    (record.key.len(), record.value.len(), record.revision.main);
+                let (create_revision, version, lease) =
+                    (record.create_revision, record.version, record.lease);
                 on_shape(KvShape { key, value, create_revision, mod_revision, version, lease });
             })?;
             if let Some(lost) = seen.iter().position(|seen| !seen) {
@@ -158,7 +188,11 @@ impl RangeListing {
             self.store.prefetch(self.walk.clone(), self.left, usize::MAX)?;
         }
         self.reserved = self.store.reserve();
-        let limits = BatchLimits { keys: self.left, disk_bytes: self.reserved.max(bytes_max), cached_bytes: bytes_max };
+        let limits = BatchLimits {
+            keys: self.left,
+            disk_bytes: self.reserved.max(bytes_max),
+            cached_bytes: bytes_max,
+        };
         let mut found = self.store.gather(&mut self.walk, limits, true);
         self.left -= found.len();
         if !found.iter().any(RangeKey::is_partial) {

@@ -15,45 +15,45 @@
 //! | 4 | put | 4 | 1 | kept: it is the key's state at 4 |
 //! | 5 | put | 4 | 2 | kept: it is newer |
 
-#[cfg(test)]
-mod scale_tests;
 mod builder;
 mod check;
 mod compact;
+mod count_deltas;
 mod entry;
 pub mod etcd_encoding;
 mod hash;
-mod read_budget;
 mod index;
 mod item;
-mod leaf;
-mod listing;
 mod key_sort;
-mod readahead;
+mod leaf;
+mod leased_keys;
+mod listing;
 mod partitions;
 mod prev_kv;
 mod read;
-mod value_cache;
+mod read_budget;
+mod read_cost;
+mod readahead;
 mod retention;
+#[cfg(test)]
+mod scale_tests;
+mod scan;
 mod search;
 mod spans;
 mod sum;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod count_deltas;
 mod txn;
-mod scan;
-mod read_cost;
-mod leased_keys;
+mod value_cache;
 
 pub use builder::StoreBuilder;
 pub use check::CheckProgress;
 pub use compact::Pin;
-pub use read_budget::MIN_READ_BATCH_BYTES;
-pub use listing::{RangeListing, KvShape};
+pub use listing::{KvShape, RangeListing};
 pub use partitions::{KeyPartition, prefix_end};
 pub use read::{MaybeDeferred, PinnedRange, RangeCursor};
+pub use read_budget::MIN_READ_BATCH_BYTES;
 pub use search::{RangeSearch, SearchHit};
 pub use spans::Spans;
 pub use sum::KeyTotals;
@@ -63,11 +63,11 @@ use crate::error::{Rejection, StorageError};
 use crate::measure::Measures;
 use crate::statelog::StateLog;
 use crate::types::Record;
-use compact::{Pins, CompactionWork};
+use compact::{CompactionWork, Pins};
 use hash::HashState;
 use index::KeyIndex;
-use readahead::Readahead;
 use parking_lot::{Mutex, RwLock};
+use readahead::Readahead;
 use retention::WatchRetention;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -135,7 +135,12 @@ impl Store {
     /// The records of [from, to] in revision order, for tests; unsynced watchers use
     /// [`Self::remaining_history`]. Returns nothing beyond the published revision. Fails with
     /// `Compacted` if `from` is below the compact revision.
-    pub fn history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
+    pub fn history(
+        &self,
+        from: i64,
+        to: i64,
+        bytes_max: usize,
+    ) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin();
         if from < pin.compact_revision() {
             return Err(Rejection::Compacted.into());
@@ -146,16 +151,24 @@ impl Store {
     /// The records from `from` up to the pinned revision that belong in a snapshot, and the
     /// revision to continue from. These are the records that survive the pinned compact revision,
     /// regardless of local compaction progress.
-    pub fn pinned_history(&self, pin: &Pin, from: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
+    pub fn pinned_history(
+        &self,
+        pin: &Pin,
+        from: i64,
+        bytes_max: usize,
+    ) -> Result<(Vec<Record>, i64), StorageError> {
         let (mut records, next) = self.log.history(from, pin.revision(), bytes_max)?;
-        let compacted = records.partition_point(|record| record.revision.main <= pin.compact_revision());
+        let compacted =
+            records.partition_point(|record| record.revision.main <= pin.compact_revision());
         let newer = records.split_off(compacted);
         let mut left = Vec::with_capacity(records.len() + newer.len());
         for records in records.chunks(CHUNK_RECORDS) {
             let index = self.index.read();
             let stays = |record: &&Record| {
                 let entry = index.tree.get(&record.kv.key);
-                entry.is_some_and(|entry| entry.survives_compaction(record.revision, pin.compact_revision()))
+                entry.is_some_and(|entry| {
+                    entry.survives_compaction(record.revision, pin.compact_revision())
+                })
             };
             left.extend(records.iter().filter(stays).cloned());
         }

@@ -32,8 +32,13 @@ impl Store {
     /// All keys with `prefix`, as one partition.
     pub fn prefix_total(&self, prefix: &[u8]) -> KeyPartition {
         let index = self.index.read();
-        let upto = prefix_end(prefix).map_or_else(|| index.tree.sum(), |end| index.tree.sum_below(&end));
-        KeyPartition { name: prefix.to_vec(), is_key: false, sum: upto - index.tree.sum_below(prefix) }
+        let upto =
+            prefix_end(prefix).map_or_else(|| index.tree.sum(), |end| index.tree.sum_below(&end));
+        KeyPartition {
+            name: prefix.to_vec(),
+            is_key: false,
+            sum: upto - index.tree.sum_below(prefix),
+        }
     }
 
     /// Bytes of the keys and values from `from` up to `to` (`None` is unbounded). Includes
@@ -53,13 +58,24 @@ impl Store {
     /// Partitions the keys with `prefix`, in key order. `length` returns the length of a key's
     /// partition name; if that is the whole key, the key is its own partition. Returns `None` for
     /// more than `max_parts` partitions. Writes may happen between two partitions.
-    pub fn parts(&self, prefix: &[u8], length: &dyn Fn(&[u8]) -> usize, max_parts: usize) -> Option<Vec<KeyPartition>> {
+    pub fn parts(
+        &self,
+        prefix: &[u8],
+        length: &dyn Fn(&[u8]) -> usize,
+        max_parts: usize,
+    ) -> Option<Vec<KeyPartition>> {
         let (mut parts, mut from) = (Vec::new(), prefix.to_vec());
         loop {
             let index = self.index.read();
             let mut below = index.tree.sum_below(&from);
             for _ in 0..PARTITIONS_PER_LOCK {
-                let Some(key) = index.tree.iter_from(&from).next().map(|entry| entry.key()).filter(|key| key.starts_with(prefix)) else {
+                let Some(key) = index
+                    .tree
+                    .iter_from(&from)
+                    .next()
+                    .map(|entry| entry.key())
+                    .filter(|key| key.starts_with(prefix))
+                else {
                     return Some(parts);
                 };
                 if parts.len() == max_parts {
@@ -68,7 +84,9 @@ impl Store {
                 let name = key[..length(key).clamp(prefix.len(), key.len())].to_vec();
                 let is_key = name.len() == key.len();
                 let next = if is_key { Some(successor(key)) } else { prefix_end(&name) };
-                let upto = next.as_ref().map_or_else(|| index.tree.sum(), |next| index.tree.sum_below(next));
+                let upto = next
+                    .as_ref()
+                    .map_or_else(|| index.tree.sum(), |next| index.tree.sum_below(next));
                 parts.push(KeyPartition { name, is_key, sum: upto - below });
                 let Some(next) = next else { return Some(parts) };
                 (from, below) = (next, upto);
@@ -102,11 +120,20 @@ mod tests {
                 let main = 2 + records.len() as i64;
                 let tombstone = change == 2;
                 let value = if tombstone { String::new() } else { "v".repeat(number % 100) };
-                let kv = KeyValue { key: key.clone().into(), value: value.into(), mod_revision: main, ..KeyValue::default() };
+                let kv = KeyValue {
+                    key: key.clone().into(),
+                    value: value.into(),
+                    mod_revision: main,
+                    ..KeyValue::default()
+                };
                 records.push(Record { revision: Revision::new(main, 0), tombstone, kv });
             }
         }
-        let log = Arc::new(StateLog::with_frames(Arc::new(FakeFrames::default()), FrameTable::default(), None));
+        let log = Arc::new(StateLog::with_frames(
+            Arc::new(FakeFrames::default()),
+            FrameTable::default(),
+            None,
+        ));
         let mut builder = StoreBuilder::new(1 << 20);
         records.iter().for_each(|record| builder.add(record));
         (builder.finish(log, -1), records)
@@ -115,7 +142,9 @@ mod tests {
     /// Sums the records of the selected keys.
     fn expected(records: &[Record], is_included: impl Fn(&[u8]) -> bool) -> KeyTotals {
         let mut sum = KeyTotals::default();
-        for (place, record) in records.iter().enumerate().filter(|(_, record)| is_included(&record.kv.key)) {
+        for (place, record) in
+            records.iter().enumerate().filter(|(_, record)| is_included(&record.kv.key))
+        {
             let bytes = (record.kv.key.len() + record.kv.value.len()) as u64;
             sum += KeyTotals { keys: 0, bytes: 0, revisions: 1, history: bytes };
             let is_last = records.get(place + 1).is_none_or(|next| next.kv.key != record.kv.key);
@@ -129,16 +158,31 @@ mod tests {
     #[test]
     fn parts_hold_what_their_keys_hold() {
         let names = ["/registry/pods/", "/registry/nodes/", "/registry/events/", "\u{ff}"];
-        let (store, records) = store((0..9000).map(|number| format!("{}{number:05}", names[number % 7 % 4])).chain(["/registry".into()]));
-        let second_slash =
-            |key: &[u8]| key.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(2).map_or(key.len(), |(at, _)| at + 1);
+        let (store, records) = store(
+            (0..9000)
+                .map(|number| format!("{}{number:05}", names[number % 7 % 4]))
+                .chain(["/registry".into()]),
+        );
+        let second_slash = |key: &[u8]| {
+            key.iter()
+                .enumerate()
+                .filter(|(_, byte)| **byte == b'/')
+                .nth(2)
+                .map_or(key.len(), |(at, _)| at + 1)
+        };
         let parts = store.parts(b"/", &second_slash, 100).expect("there are few");
         assert_eq!(
-            parts.iter().map(|part| (String::from_utf8_lossy(&part.name).into_owned(), part.is_key)).collect::<Vec<_>>(),
-            ["/registry", "/registry/events/", "/registry/nodes/", "/registry/pods/"].map(|name| (name.to_owned(), name == "/registry"))
+            parts
+                .iter()
+                .map(|part| (String::from_utf8_lossy(&part.name).into_owned(), part.is_key))
+                .collect::<Vec<_>>(),
+            ["/registry", "/registry/events/", "/registry/nodes/", "/registry/pods/"]
+                .map(|name| (name.to_owned(), name == "/registry"))
         );
         for part in &parts {
-            let is_included = |key: &[u8]| if part.is_key { key == part.name } else { key.starts_with(&part.name) };
+            let is_included = |key: &[u8]| {
+                if part.is_key { key == part.name } else { key.starts_with(&part.name) }
+            };
             assert_eq!(part.sum, expected(&records, is_included), "{part:?}");
         }
         assert_eq!(store.prefix_total(b"").sum, expected(&records, |_| true));
@@ -153,7 +197,13 @@ mod tests {
         let (store, _) = store((0..300).map(|number| format!("/registry/pods/{number:03}")));
         assert_eq!(store.common_prefix_len(b""), Some("/registry/pods/".len()));
         assert_eq!(store.common_prefix_len(b"/registry/pods/29"), Some("/registry/pods/29".len()));
-        assert_eq!(store.common_prefix_len(b"/registry/pods/299"), Some("/registry/pods/299".len()));
-        assert_eq!((store.common_prefix_len(b"/x"), store.common_prefix_len(b"\xff")), (None, None));
+        assert_eq!(
+            store.common_prefix_len(b"/registry/pods/299"),
+            Some("/registry/pods/299".len())
+        );
+        assert_eq!(
+            (store.common_prefix_len(b"/x"), store.common_prefix_len(b"\xff")),
+            (None, None)
+        );
     }
 }

@@ -27,13 +27,17 @@ impl Store {
                 let readable = (pin.compact_revision()..=pin.revision()).contains(revision);
                 let seen = index.tree.get(key).filter(|_| readable)?.seen_at(*revision)?;
                 Some(match seen {
-                    KeyVersion::Current(item) if item.resident().is_some() => ValueLocation::Memory(item.kv()),
+                    KeyVersion::Current(item) if item.resident().is_some() => {
+                        ValueLocation::Memory(item.kv())
+                    }
                     KeyVersion::Current(item) => ValueLocation::Disk(item.revision()),
                     KeyVersion::ChangeRef(older) => ValueLocation::Disk(older.revision()),
                 })
             }));
         }
-        let on_disk = |location: &Option<ValueLocation>| if let Some(ValueLocation::Disk(revision)) = location { Some(*revision) } else { None };
+        let on_disk = |location: &Option<ValueLocation>| {
+            if let Some(ValueLocation::Disk(revision)) = location { Some(*revision) } else { None }
+        };
         let revisions: Vec<Revision> = locations.iter().filter_map(on_disk).collect();
         let mut read = self.log.read(&revisions)?.into_iter();
         let values = locations.into_iter().map(|location| match location? {

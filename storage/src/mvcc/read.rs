@@ -54,7 +54,13 @@ impl PinnedRange {
 
 impl Store {
     /// Pins a range as of change `at`, when it had `count` keys.
-    pub(super) fn pinned_range(&self, key: &Bytes, range_end: &Bytes, at: Revision, count: usize) -> PinnedRange {
+    pub(super) fn pinned_range(
+        &self,
+        key: &Bytes,
+        range_end: &Bytes,
+        at: Revision,
+        count: usize,
+    ) -> PinnedRange {
         let range = Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() };
         let count = Some(i64::try_from(count).unwrap_or(i64::MAX));
         PinnedRange { range, at, revision: at.main, count, _pin: self.pin() }
@@ -78,9 +84,14 @@ impl Store {
 
     /// Pins history, and resolves the revision at which a range is read. `now` is the last change
     /// visible to a range without a revision; within an entry, it is unpublished.
-    pub(super) fn pin_range(&self, range: &Range, now: Option<Revision>) -> Result<PinnedRange, Rejection> {
+    pub(super) fn pin_range(
+        &self,
+        range: &Range,
+        now: Option<Revision>,
+    ) -> Result<PinnedRange, Rejection> {
         let pin = self.pin();
-        let revision = now.map_or(pin.revision(), |now| if now.sub < 0 { now.main - 1 } else { now.main });
+        let revision =
+            now.map_or(pin.revision(), |now| if now.sub < 0 { now.main - 1 } else { now.main });
         let at = match range.revision {
             ..=0 => now.unwrap_or(Revision::new(revision, i64::MAX)),
             requested if requested > pin.revision() => return Err(Rejection::FutureRevision),
@@ -94,7 +105,13 @@ impl Store {
     /// Number of keys in the range, regardless of the limit. May need a full scan, which is too
     /// slow for the apply thread.
     pub(super) fn count_of(&self, pinned_range: &PinnedRange) -> i64 {
-        pinned_range.count.unwrap_or_else(|| self.count(&pinned_range.range.key, &pinned_range.range.range_end, counted_at(pinned_range.at)))
+        pinned_range.count.unwrap_or_else(|| {
+            self.count(
+                &pinned_range.range.key,
+                &pinned_range.range.range_end,
+                counted_at(pinned_range.at),
+            )
+        })
     }
 
     /// Reads a range at a pinned revision, under short read locks.
@@ -123,14 +140,20 @@ impl Store {
             return None;
         }
         let count = i64::from(found.is_some());
-        let mut kvs: Vec<KeyValue> = found.into_iter().filter(|_| !range.count_only).map(|found| found.kv).collect();
+        let mut kvs: Vec<KeyValue> =
+            found.into_iter().filter(|_| !range.count_only).map(|found| found.kv).collect();
         strip(range, &mut kvs);
         Some(RangeResult { revision, kvs, more: false, count })
     }
 
     /// Reads a pinned range inline if it has few keys and all are cached; otherwise defers it.
-    pub(super) fn read_or_defer(&self, pinned_range: PinnedRange) -> Result<MaybeDeferred<RangeResult>, StorageError> {
-        let Some(count) = pinned_range.count else { return Ok(MaybeDeferred::Deferred(pinned_range)) };
+    pub(super) fn read_or_defer(
+        &self,
+        pinned_range: PinnedRange,
+    ) -> Result<MaybeDeferred<RangeResult>, StorageError> {
+        let Some(count) = pinned_range.count else {
+            return Ok(MaybeDeferred::Deferred(pinned_range));
+        };
         if pinned_range.range.count_only {
             return self.read_pinned(&pinned_range).map(MaybeDeferred::Ready);
         }
@@ -138,30 +161,60 @@ impl Store {
         if keys > MAX_INLINE_KEYS {
             return Ok(MaybeDeferred::Deferred(pinned_range));
         }
-        let found = self.gather(&mut pinned_range.walk(), BatchLimits::of_keys(pinned_range.keys_max()), wants_values(&pinned_range.range));
-        if found.iter().any(RangeKey::is_partial) { Ok(MaybeDeferred::Deferred(pinned_range)) } else { self.finish(&pinned_range, found).map(MaybeDeferred::Ready) }
+        let found = self.gather(
+            &mut pinned_range.walk(),
+            BatchLimits::of_keys(pinned_range.keys_max()),
+            wants_values(&pinned_range.range),
+        );
+        if found.iter().any(RangeKey::is_partial) {
+            Ok(MaybeDeferred::Deferred(pinned_range))
+        } else {
+            self.finish(&pinned_range, found).map(MaybeDeferred::Ready)
+        }
     }
 
     /// Reads a pinned range. For a page of a paginated read, also prefetches the following values.
     pub fn read_pinned(&self, pinned_range: &PinnedRange) -> Result<RangeResult, StorageError> {
         let PinnedRange { range, revision, .. } = pinned_range;
         if range.count_only {
-            return Ok(RangeResult { revision: *revision, kvs: Vec::new(), more: false, count: self.count_of(pinned_range) });
+            return Ok(RangeResult {
+                revision: *revision,
+                kvs: Vec::new(),
+                more: false,
+                count: self.count_of(pinned_range),
+            });
         }
         let mut walk = pinned_range.walk();
-        let mut found = self.gather(&mut walk, BatchLimits::of_keys(pinned_range.keys_max()), wants_values(range));
+        let mut found = self.gather(
+            &mut walk,
+            BatchLimits::of_keys(pinned_range.keys_max()),
+            wants_values(range),
+        );
         let ahead = self.page_readahead(pinned_range, &walk, &found);
         if ahead > 0 {
             self.prefetch(pinned_range.walk(), usize::MAX, ahead)?;
-            found = self.gather(&mut pinned_range.walk(), BatchLimits::of_keys(pinned_range.keys_max()), true);
+            found = self.gather(
+                &mut pinned_range.walk(),
+                BatchLimits::of_keys(pinned_range.keys_max()),
+                true,
+            );
         }
         self.finish(pinned_range, found)
     }
 
     /// Returns the bytes to read ahead, if these keys are a page.
-    fn page_readahead(&self, pinned_range: &PinnedRange, walk: &ScanCursor, found: &[RangeKey]) -> usize {
+    fn page_readahead(
+        &self,
+        pinned_range: &PinnedRange,
+        walk: &ScanCursor,
+        found: &[RangeKey],
+    ) -> usize {
         let limit = pinned_range.limit();
-        let (Some(last), Some(next)) = (limit.checked_sub(1).and_then(|last| found.get(last)), found.get(limit)) else { return 0 };
+        let (Some(last), Some(next)) =
+            (limit.checked_sub(1).and_then(|last| found.get(last)), found.get(limit))
+        else {
+            return 0;
+        };
         if walk.next.is_none() || pinned_range.keys_max() == usize::MAX {
             return 0;
         }
@@ -169,17 +222,29 @@ impl Store {
     }
 
     fn readahead_bytes(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
-        let ahead = self.readahead.lock().on_page(start, last, next, found.iter().any(RangeKey::is_evicted));
+        let ahead = self.readahead.lock().on_page(
+            start,
+            last,
+            next,
+            found.iter().any(RangeKey::is_evicted),
+        );
         ahead.min(self.index.read().budget.max_readahead())
     }
 
     /// Builds the result from the keys found. Filters, sort order and limit are evaluated before
     /// any value is read.
-    fn finish(&self, pinned_range: &PinnedRange, mut found: Vec<RangeKey>) -> Result<RangeResult, StorageError> {
+    fn finish(
+        &self,
+        pinned_range: &PinnedRange,
+        mut found: Vec<RangeKey>,
+    ) -> Result<RangeResult, StorageError> {
         let (range, limit) = (&pinned_range.range, pinned_range.limit());
         if range.sort_target() == SortTarget::Value {
             self.fetch(&mut found)?;
-        } else if range.is_filtered() || !wants_values(range) || range.sort_target() != SortTarget::Key {
+        } else if range.is_filtered()
+            || !wants_values(range)
+            || range.sort_target() != SortTarget::Key
+        {
             // As in etcd, a sort target other than the key sorts even if no order is given.
             self.load_metadata(&mut found)?;
         }
@@ -196,7 +261,12 @@ impl Store {
         }
         let mut kvs = kvs(found);
         strip(range, &mut kvs);
-        Ok(RangeResult { revision: pinned_range.revision, kvs, more, count: self.count_of(pinned_range) })
+        Ok(RangeResult {
+            revision: pinned_range.revision,
+            kvs,
+            more,
+            count: self.count_of(pinned_range),
+        })
     }
 
     /// Starts to read a range in chunks at one pinned revision, for RangeStream. The chunks follow
@@ -219,7 +289,9 @@ fn wants_values(range: &Range) -> bool {
 }
 
 fn filter(range: &Range, found: &mut Vec<RangeKey>) {
-    let within = |revision: i64, min: i64, max: i64| (min == 0 || revision >= min) && (max == 0 || revision <= max);
+    let within = |revision: i64, min: i64, max: i64| {
+        (min == 0 || revision >= min) && (max == 0 || revision <= max)
+    };
     found.retain(|RangeKey { kv, .. }| {
         within(kv.mod_revision, range.min_mod_revision, range.max_mod_revision)
             && within(kv.create_revision, range.min_create_revision, range.max_create_revision)
@@ -282,7 +354,8 @@ impl RangeCursor<'_> {
         let (range, mut begin) = (&self.pinned_range.range, self.walk.clone());
         let (limits, values) = (BatchLimits::of_keys(keys_max), wants_values(range));
         let mut found = self.store.gather(&mut self.walk, limits, values);
-        if let (Some(start), Some(last), Some(next)) = (&begin.next, found.last(), &self.walk.next) {
+        if let (Some(start), Some(last), Some(next)) = (&begin.next, found.last(), &self.walk.next)
+        {
             // Each message of a stream is read with its own cursor, so it is treated like a page.
             let ahead = self.store.readahead_bytes(start, &last.kv.key, next, &found);
             if ahead > 0 {

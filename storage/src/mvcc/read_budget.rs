@@ -15,7 +15,11 @@ impl Store {
     pub(super) fn reserve(&self) -> usize {
         let budget = READ_BUDGET_BYTES.min(self.index.read().budget.max_readahead());
         let batch = |held: usize| (budget.saturating_sub(held) / 2).max(MIN_READ_BATCH_BYTES);
-        batch(self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + batch(held))).unwrap_or(0))
+        batch(
+            self.reserved_bytes
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + batch(held)))
+                .unwrap_or(0),
+        )
     }
 
     /// Releases a reservation made by [`Self::reserve`].

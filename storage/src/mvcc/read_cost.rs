@@ -44,7 +44,9 @@ impl Store {
     /// thread would cost more.
     pub fn should_read_inline(&self, range: &Range) -> bool {
         // One extra key determines `more`.
-        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0 && !range.is_sorted() && !range.is_filtered());
+        let limit = usize::try_from(range.limit)
+            .ok()
+            .filter(|limit| *limit > 0 && !range.is_sorted() && !range.is_filtered());
         self.can_read_inline(range, limit.map_or(usize::MAX, |limit| limit.saturating_add(1)))
     }
 
@@ -55,7 +57,10 @@ impl Store {
         let values = wants_values(range);
         let index = self.index.read();
         if range.range_end.is_empty() {
-            let cost = index.tree.get(&range.key).and_then(|entry| Some(KeyCost::of(entry.key(), &entry.seen_at(at)?, values)));
+            let cost = index
+                .tree
+                .get(&range.key)
+                .and_then(|entry| Some(KeyCost::of(entry.key(), &entry.seen_at(at)?, values)));
             return range.count_only || cost.is_none_or(|cost| cost.in_memory);
         }
         // A count at a revision that the count deltas don't cover needs a full scan.
@@ -64,7 +69,10 @@ impl Store {
         }
         let (mut keys, mut bytes) = (0, 0);
         for (scanned, entry) in index.tree.iter_from(&range.key).enumerate() {
-            if range.count_only || keys >= cutoff || !in_range(entry.key(), &range.key, &range.range_end) {
+            if range.count_only
+                || keys >= cutoff
+                || !in_range(entry.key(), &range.key, &range.range_end)
+            {
                 break;
             }
             if let Some(seen) = entry.seen_at(at) {
@@ -86,7 +94,8 @@ impl Store {
     pub fn estimate_bytes(&self, range: &Range, cutoff: usize) -> usize {
         let values = wants_values(range);
         let mut walk = self.walk_from(range);
-        let mut left = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let mut left =
+            usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let mut bytes = 0;
         while walk.next.is_some() && left > 0 && bytes < cutoff {
             let before = bytes;

@@ -55,12 +55,18 @@ impl Store {
 
     /// Whether a compaction is waiting for the dispatcher.
     pub fn waits_for_hub(&self) -> bool {
-        !self.log.retired() && self.work.lock().next().is_some_and(|revision| revision >= self.retained.wanted())
+        !self.log.retired()
+            && self.work.lock().next().is_some_and(|revision| revision >= self.retained.wanted())
     }
 
     /// Like [`Store::history`], but includes logically compacted changes while all of them are
     /// still stored. Fails with `Compacted` if `from` is below [`Store::oldest`].
-    pub fn remaining_history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), ReadError> {
+    pub fn remaining_history(
+        &self,
+        from: i64,
+        to: i64,
+        bytes_max: usize,
+    ) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
         Ok(self.log.history_copied(from, to.min(pin.revision()), bytes_max)?)
     }
@@ -68,9 +74,16 @@ impl Store {
     /// Passes the main revision, key and size of the same changes to `visit`, without buffering,
     /// until it returns false. Returns the revision to continue from. `visit` must be quick: it may
     /// block writes.
-    pub fn visit_history(&self, from: i64, to: i64, visit: &mut dyn FnMut(i64, &[u8], usize) -> bool) -> Result<i64, ReadError> {
+    pub fn visit_history(
+        &self,
+        from: i64,
+        to: i64,
+        visit: &mut dyn FnMut(i64, &[u8], usize) -> bool,
+    ) -> Result<i64, ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
-        Ok(self.log.walk(from, to.min(pin.revision()), |_, record| visit(record.revision.main, record.key, record.bytes()))?)
+        Ok(self.log.walk(from, to.min(pin.revision()), |_, record| {
+            visit(record.revision.main, record.key, record.bytes())
+        })?)
     }
 
     /// Pins every change from `from` on, hidden or not; `None` if some of them are gone.

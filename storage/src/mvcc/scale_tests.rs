@@ -94,7 +94,8 @@ fn a_range_reads_each_frame_once() {
     assert!(frames > 250, "{frames} frames");
     let now = fixture.store.range(&all()).expect("readable");
     check(&now.kvs, 0, 1);
-    let then = fixture.store.range(&Range { revision: 1 + KEYS as i64, ..all() }).expect("readable");
+    let then =
+        fixture.store.range(&Range { revision: 1 + KEYS as i64, ..all() }).expect("readable");
     check(&then.kvs, 0, 0);
     assert_eq!((now.kvs.len(), then.kvs.len()), (KEYS, KEYS));
     assert!(fixture.frames.reads() <= frames + 1, "of {frames} frames");
@@ -128,7 +129,10 @@ fn a_listing_reads_each_frame_once_for_a_large_piece() {
         assert_eq!(from, KEYS);
         // Old values must also be read to be measured, in two batches.
         let (reads, parts) = (fixture.frames.reads(), if round == 0 { pieces + 2 } else { pieces });
-        assert!(reads <= (frames / 2 + 1) * parts, "{reads} reads of {frames} frames in {parts} parts");
+        assert!(
+            reads <= (frames / 2 + 1) * parts,
+            "{reads} reads of {frames} frames in {parts} parts"
+        );
     }
     assert_eq!(fixture.store.reserved_bytes.load(Ordering::Relaxed), 0);
 }
@@ -149,7 +153,11 @@ fn pages_read_each_frame_a_few_times_in_all() {
             break;
         }
         let last = result.kvs.last().expect("a page has keys");
-        page = Range { key: [&last.key[..], b"\0"].concat().into(), revision: result.revision, ..page };
+        page = Range {
+            key: [&last.key[..], b"\0"].concat().into(),
+            revision: result.revision,
+            ..page
+        };
     }
     assert_eq!((from, pages), (KEYS, KEYS / 500));
     let reads = fixture.frames.reads();
@@ -177,7 +185,9 @@ fn previous_values_are_read_lazily() {
     let delete = DeleteRange { key: all().key, range_end: all().range_end, prev_kv: true };
     let (before, inside, deleted) = fixture.write(|txn| {
         let before = txn.range(&all()).expect("accepted");
-        txn.put(&Put { key: key(8).into(), value: "newer".into(), ..Put::default() }).expect("storage").expect("accepted");
+        txn.put(&Put { key: key(8).into(), value: "newer".into(), ..Put::default() })
+            .expect("storage")
+            .expect("accepted");
         let inside = txn.range(&Range { limit: 600, ..all() }).expect("accepted");
         (before, inside, txn.delete_range(&delete).expect("storage"))
     });
@@ -185,18 +195,30 @@ fn previous_values_are_read_lazily() {
     fixture.put(&key(9), "newest".into());
     fixture.store.compact(fixture.store.revision()).expect("valid");
     while fixture.store.compact_step().expect("storage") {}
-    let Some(MaybeDeferred::Deferred(deferred)) = replaced.kv else { panic!("it must be read from disk") };
+    let Some(MaybeDeferred::Deferred(deferred)) = replaced.kv else {
+        panic!("it must be read from disk")
+    };
     check(&fixture.store.read_pinned(&deferred).expect("readable").kvs, 7, 0);
     let later = |found: MaybeDeferred<RangeResult>| match found {
-        MaybeDeferred::Deferred(deferred) => fixture.store.read_pinned(&deferred).expect("readable"),
+        MaybeDeferred::Deferred(deferred) => {
+            fixture.store.read_pinned(&deferred).expect("readable")
+        }
         MaybeDeferred::Ready(_) => panic!("it is too much to be read at once"),
     };
     let (before, inside) = (later(before), later(inside));
     assert_eq!((before.count, inside.count), (KEYS as i64, KEYS as i64));
-    let MaybeDeferred::Deferred(deferred) = &deleted.kvs else { panic!("it must be read from disk") };
+    let MaybeDeferred::Deferred(deferred) = &deleted.kvs else {
+        panic!("it must be read from disk")
+    };
     let deleted = fixture.store.read_pinned(deferred).expect("readable").kvs;
-    assert_eq!((&before.kvs[8].value, &inside.kvs[8].value, &deleted[8].value), (&value(8, 0), &"newer".into(), &"newer".into()));
-    assert_eq!((before.kvs.len(), inside.kvs.len(), inside.more, deleted.len()), (KEYS, 600, true, KEYS));
+    assert_eq!(
+        (&before.kvs[8].value, &inside.kvs[8].value, &deleted[8].value),
+        (&value(8, 0), &"newer".into(), &"newer".into())
+    );
+    assert_eq!(
+        (before.kvs.len(), inside.kvs.len(), inside.more, deleted.len()),
+        (KEYS, 600, true, KEYS)
+    );
     assert_eq!(deleted[7].value, "new");
     check(&deleted[9..], 9, 0);
     check(&before.kvs[9..], 9, 0);
@@ -207,10 +229,17 @@ fn previous_values_are_read_lazily() {
 #[test]
 fn the_last_of_many_is_read_alone() {
     let fixture = Fixture::filled(SMALL_BUDGET, 1);
-    let last = Range { limit: 1, sort_order: SortOrder::Descend.into(), sort_target: SortTarget::Key.into(), ..all() };
-    for range in
-        [last.clone(), Range { sort_target: SortTarget::Create.into(), ..last.clone() }, Range { min_mod_revision: KEYS as i64, ..last }]
-    {
+    let last = Range {
+        limit: 1,
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Key.into(),
+        ..all()
+    };
+    for range in [
+        last.clone(),
+        Range { sort_target: SortTarget::Create.into(), ..last.clone() },
+        Range { min_mod_revision: KEYS as i64, ..last },
+    ] {
         let result = fixture.store.range(&range).expect("readable");
         assert_eq!((result.kvs.len(), result.more), (1, true));
         assert!(fixture.frames.reads() <= 1);
@@ -226,7 +255,11 @@ fn read_values_stay_cached() {
     let part = Range { range_end: key(5000).into(), ..all() };
     assert_eq!(fixture.store.range(&part).expect("readable").kvs.len(), 5000);
     assert!(fixture.frames.reads() > 0);
-    assert_eq!(fixture.store.reserved_bytes.load(Ordering::Relaxed), 0, "its reservation is released");
+    assert_eq!(
+        fixture.store.reserved_bytes.load(Ordering::Relaxed),
+        0,
+        "its reservation is released"
+    );
     let resident = fixture.store.resident_bytes();
     assert!(resident > 5000 * VALUE_BYTES as u64);
     assert_eq!(fixture.store.range(&part).expect("readable").kvs.len(), 5000);
@@ -243,14 +276,21 @@ fn a_listing_that_fits_admits_its_values_batch_by_batch() {
         for is_first in [true, false] {
             let mut listing = fixture.store.listing(&all(), &mut |_| {}).expect("readable");
             let pieces = std::iter::repeat_with(|| listing.next(50_000).expect("readable"));
-            let kvs: Vec<KeyValue> = pieces.take_while(|piece| !piece.is_empty()).flatten().collect();
+            let kvs: Vec<KeyValue> =
+                pieces.take_while(|piece| !piece.is_empty()).flatten().collect();
             check(&kvs, 0, 0);
             assert_eq!(kvs.len(), KEYS);
             let (reads, frames) = (fixture.frames.reads(), fixture.frame_count());
-            assert!(if is_first { (1..=frames).contains(&reads) } else { reads == 0 }, "{reads} reads of {frames} frames");
+            assert!(
+                if is_first { (1..=frames).contains(&reads) } else { reads == 0 },
+                "{reads} reads of {frames} frames"
+            );
             assert_eq!(fixture.store.reserved_bytes.load(Ordering::Relaxed), 0);
         }
-        assert_eq!(fixture.store.resident_bytes(), (0..KEYS).map(|number| value(number, 0).len() as u64).sum::<u64>());
+        assert_eq!(
+            fixture.store.resident_bytes(),
+            (0..KEYS).map(|number| value(number, 0).len() as u64).sum::<u64>()
+        );
     }
 }
 
@@ -259,11 +299,15 @@ fn a_read_error_during_cache_fill_is_returned_and_leaves_the_cache_consistent() 
     let fixture = Fixture::filled(1 << 30, 1);
     let before = fixture.store.resident_bytes();
     fixture.frames.fail_after(fixture.frame_count() / 2);
-    let failed = fixture.store.listing(&all(), &mut |_| {}).expect("the index alone is read").next(50_000);
+    let failed =
+        fixture.store.listing(&all(), &mut |_| {}).expect("the index alone is read").next(50_000);
     assert!(matches!(failed, Err(ReadError::Storage(_))), "{failed:?}");
     assert_eq!(fixture.store.reserved_bytes.load(Ordering::Relaxed), 0);
     let whole: u64 = (0..KEYS).map(|number| value(number, 0).len() as u64).sum();
-    assert!((before + 1..whole).contains(&fixture.store.resident_bytes()), "it failed in the middle");
+    assert!(
+        (before + 1..whole).contains(&fixture.store.resident_bytes()),
+        "it failed in the middle"
+    );
     let kvs = fixture.store.range(&all()).expect("readable again").kvs;
     check(&kvs, 0, 0);
     assert_eq!((kvs.len(), fixture.store.resident_bytes()), (KEYS, whole));
@@ -273,7 +317,9 @@ fn a_read_error_during_cache_fill_is_returned_and_leaves_the_cache_consistent() 
 fn size_in_use_never_exceeds_db_size() {
     let mut fixture = Fixture::new(SMALL_BUDGET);
     let log = fixture.log.clone();
-    let writer = std::thread::spawn(move || scattered().for_each(|number| drop(fixture.put(&key(number), value(number, 0)))));
+    let writer = std::thread::spawn(move || {
+        scattered().for_each(|number| drop(fixture.put(&key(number), value(number, 0))))
+    });
     while !writer.is_finished() {
         let sizes = log.sizes();
         assert!(sizes.live <= sizes.held, "{sizes:?}");
@@ -288,26 +334,42 @@ fn size_in_use_never_exceeds_db_size() {
 fn a_key_with_many_revisions_is_sorted_once() {
     let changes = 600_000i64;
     let record = |main: i64| {
-        let kv = KeyValue { key: "often".into(), mod_revision: main, version: main - 1, create_revision: 2, ..KeyValue::default() };
+        let kv = KeyValue {
+            key: "often".into(),
+            mod_revision: main,
+            version: main - 1,
+            create_revision: 2,
+            ..KeyValue::default()
+        };
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
     };
     let mut builder = StoreBuilder::new(0);
     (2..2 + changes).rev().for_each(|main| builder.add(&record(main)));
     // These records come twice, as after a crash that left a frame beside the one that replaces it.
     (2..1000).for_each(|main| builder.add(&record(main)));
-    let log = Arc::new(StateLog::with_frames(Arc::new(FakeFrames::default()), FrameTable::default(), None));
+    let log = Arc::new(StateLog::with_frames(
+        Arc::new(FakeFrames::default()),
+        FrameTable::default(),
+        None,
+    ));
     let store = builder.finish(log, -1);
     let index = store.index.read();
     let entry = index.tree.get(b"often").expect("it is there");
     for main in [2, 3, 999, 1000, changes, 1 + changes] {
-        assert_eq!(entry.change_at(main).map(|change| change.revision()), Some(Revision::new(main, 0)));
+        assert_eq!(
+            entry.change_at(main).map(|change| change.revision()),
+            Some(Revision::new(main, 0))
+        );
     }
     drop(index);
     store.compact(changes).expect("valid");
     while store.compact_step().expect("storage") {}
     let index = store.index.read();
     let entry = index.tree.get(b"often").expect("it is there");
-    assert!(entry.has_revision(Revision::new(changes, 0)) && !entry.has_revision(Revision::new(changes - 1, 0)));
+    assert!(
+        entry.has_revision(Revision::new(changes, 0))
+            && !entry.has_revision(Revision::new(changes - 1, 0))
+    );
 }
 
 /// A restart at this size recovers the same keys and values.
@@ -350,9 +412,11 @@ fn seek(search: &mut RangeSearch, part: &str) -> Vec<(usize, String)> {
 fn a_search_reads_each_frame_once_and_keeps_nothing() {
     let mut fixture = Fixture::filled(SMALL_BUDGET, 2);
     let (frames, resident) = (fixture.frame_count(), fixture.store.resident_bytes());
-    let expected: Vec<_> = (0..KEYS).filter(|number| number % 10 == 7).map(|number| (number, key(number))).collect();
+    let expected: Vec<_> =
+        (0..KEYS).filter(|number| number % 10 == 7).map(|number| (number, key(number))).collect();
     let mut now = fixture.store.search(&all()).expect("readable");
-    let mut then = fixture.store.search(&Range { revision: 1 + KEYS as i64, ..all() }).expect("readable");
+    let mut then =
+        fixture.store.search(&Range { revision: 1 + KEYS as i64, ..all() }).expect("readable");
     assert_eq!((now.revision(), then.revision()), (1 + 2 * KEYS as i64, 1 + KEYS as i64));
     // Concurrent writes, deletes and compactions don't affect the search.
     fixture.put(&key(7), "in round 3".into());
@@ -365,7 +429,10 @@ fn a_search_reads_each_frame_once_and_keeps_nothing() {
     assert!(fixture.frames.reads() <= frames + 2, "of {frames} frames");
     assert_eq!(seek(&mut then, "in round 0"), expected);
     assert!(fixture.frames.reads() <= frames + 2, "of {frames} frames");
-    assert!(fixture.store.resident_bytes() <= resident + VALUE_BYTES as u64, "{resident} bytes before");
+    assert!(
+        fixture.store.resident_bytes() <= resident + VALUE_BYTES as u64,
+        "{resident} bytes before"
+    );
     assert_eq!((then.keys(), then.last()), (KEYS, key(KEYS - 1).as_bytes()));
 }
 

@@ -6,9 +6,9 @@
 
 use super::Store;
 use super::entry::KeyVersion;
-use super::read_budget::MIN_READ_BATCH_BYTES;
 use super::in_range;
-use super::item::{PackedKv, KvMeta};
+use super::item::{KvMeta, PackedKv};
+use super::read_budget::MIN_READ_BATCH_BYTES;
 use crate::error::StorageError;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
@@ -83,11 +83,18 @@ impl RangeKey {
     pub(super) fn of(key: &[u8], seen: &KeyVersion<'_>, values: bool) -> Self {
         let (kv, missing) = match seen {
             KeyVersion::Current(item) if !values => (item.kv_without_value(), Unloaded::Nothing),
-            KeyVersion::Current(item) if item.resident().is_some() => (item.kv(), Unloaded::Nothing),
-            KeyVersion::Current(item) => (item.kv(), Unloaded::Value(item.revision(), item.value_len())),
+            KeyVersion::Current(item) if item.resident().is_some() => {
+                (item.kv(), Unloaded::Nothing)
+            }
+            KeyVersion::Current(item) => {
+                (item.kv(), Unloaded::Value(item.revision(), item.value_len()))
+            }
             KeyVersion::ChangeRef(older) => {
                 let (key, revision) = (Bytes::copy_from_slice(key), older.revision());
-                (KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, Unloaded::Record(revision))
+                (
+                    KeyValue { key, mod_revision: revision.main, ..KeyValue::default() },
+                    Unloaded::Record(revision),
+                )
             }
         };
         Self { kv, missing }
@@ -107,7 +114,11 @@ impl RangeKey {
 impl Store {
     /// Passes the next keys to `visitor` under one short read lock, until it returns false. The
     /// scan resumes at the key that it returned false for.
-    pub(super) fn visit(&self, walk: &mut ScanCursor, visitor: &mut dyn FnMut(&[u8], KeyVersion<'_>) -> bool) {
+    pub(super) fn visit(
+        &self,
+        walk: &mut ScanCursor,
+        visitor: &mut dyn FnMut(&[u8], KeyVersion<'_>) -> bool,
+    ) {
         let Some(next) = walk.next.take() else { return };
         let index = self.index.read();
         if walk.end.is_empty() {
@@ -123,7 +134,9 @@ impl Store {
             if !in_range(entry.key(), &next, &walk.end) {
                 return;
             }
-            if passed == CHUNK_KEYS || entry.seen(walk.at).is_some_and(|seen| !visitor(entry.key(), seen)) {
+            if passed == CHUNK_KEYS
+                || entry.seen(walk.at).is_some_and(|seen| !visitor(entry.key(), seen))
+            {
                 walk.next = Some(Bytes::copy_from_slice(entry.key()));
                 return;
             }
@@ -132,7 +145,12 @@ impl Store {
 
     /// Collects the next keys of a range from the index alone. At the end of the range `walk.next`
     /// is `None`. Without `values` the values may be missing.
-    pub(super) fn gather(&self, walk: &mut ScanCursor, limits: BatchLimits, values: bool) -> Vec<RangeKey> {
+    pub(super) fn gather(
+        &self,
+        walk: &mut ScanCursor,
+        limits: BatchLimits,
+        values: bool,
+    ) -> Vec<RangeKey> {
         let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, limits.cached_bytes);
         while walk.next.is_some() && found.len() < limits.keys && bytes < bytes_max {
             self.visit(walk, &mut |key, seen| {
@@ -171,7 +189,9 @@ impl Store {
             range_key.kv = KeyValue { key, ..record.record(|_| Bytes::new()).kv };
             range_key.missing = Unloaded::Value(record.revision, record.value.len());
         })?;
-        let lost = found.iter().find_map(|range_key| if let Unloaded::Record(revision) = range_key.missing { Some(revision) } else { None });
+        let lost = found.iter().find_map(|range_key| {
+            if let Unloaded::Record(revision) = range_key.missing { Some(revision) } else { None }
+        });
         lost.map_or(Ok(()), |revision| Err(missing(revision)))
     }
 
@@ -189,7 +209,9 @@ impl Store {
             return Ok(());
         }
         let records = self.log.read(&wanted)?.into_iter().zip(wanted);
-        for (range_key, (record, revision)) in found.iter_mut().filter(|range_key| range_key.is_partial()).zip(records) {
+        for (range_key, (record, revision)) in
+            found.iter_mut().filter(|range_key| range_key.is_partial()).zip(records)
+        {
             let Record { kv, .. } = record.ok_or_else(|| missing(revision))?;
             *range_key = RangeKey { kv, missing: Unloaded::Nothing };
         }
@@ -207,7 +229,9 @@ impl Store {
             }
         }
         if !wanted.is_empty() && bytes <= self.admissible_bytes() {
-            self.load_into_cache(&wanted, &mut |at, item| found[places[at]] = RangeKey { kv: item.kv(), missing: Unloaded::Nothing })?;
+            self.load_into_cache(&wanted, &mut |at, item| {
+                found[places[at]] = RangeKey { kv: item.kv(), missing: Unloaded::Nothing }
+            })?;
         }
         self.load(found)
     }
@@ -220,11 +244,20 @@ impl Store {
 
     /// Prefetches values into the cache from the position of `walk` on, until `keys_max` keys were
     /// scanned or about `bytes_max` bytes were read.
-    pub(super) fn prefetch(&self, mut walk: ScanCursor, keys_max: usize, bytes_max: usize) -> Result<(), StorageError> {
+    pub(super) fn prefetch(
+        &self,
+        mut walk: ScanCursor,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<(), StorageError> {
         let (mut keys, mut bytes) = (0, 0);
         while walk.next.is_some() && keys < keys_max && bytes < bytes_max {
             let mut wanted: Vec<Revision> = Vec::new();
-            while walk.next.is_some() && keys < keys_max && bytes < bytes_max && wanted.len() < PREFETCH_BATCH_KEYS {
+            while walk.next.is_some()
+                && keys < keys_max
+                && bytes < bytes_max
+                && wanted.len() < PREFETCH_BATCH_KEYS
+            {
                 self.visit(&mut walk, &mut |_, seen| {
                     if keys == keys_max || bytes >= bytes_max {
                         return false;
@@ -246,12 +279,17 @@ impl Store {
 
     /// Reads these newest values into the cache, each frame once. `visitor` gets each with its
     /// index in `wanted`.
-    fn load_into_cache(&self, wanted: &[Revision], visitor: &mut dyn FnMut(usize, &PackedKv)) -> Result<(), StorageError> {
+    fn load_into_cache(
+        &self,
+        wanted: &[Revision],
+        visitor: &mut dyn FnMut(usize, &PackedKv),
+    ) -> Result<(), StorageError> {
         let (mut batch, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         // The budget doesn't count values until they are admitted.
         let reserved = if wanted.len() > SMALL_READ_KEYS { self.reserve() } else { 0 };
         let visited = self.log.visit(wanted, &mut |place, record| {
-            let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
+            let (create_revision, version, lease) =
+                (record.create_revision, record.version, record.lease);
             let meta = KvMeta { revision: record.revision, create_revision, version, lease };
             let item = PackedKv::put(record.key, &meta, record.value).mark_read();
             visitor(place, &item);
@@ -278,7 +316,12 @@ impl Store {
     }
 
     /// The next keys; empty at the end. Without `values` the values may be missing.
-    pub(super) fn walk(&self, walk: &mut ScanCursor, limits: BatchLimits, values: bool) -> Result<Vec<KeyValue>, StorageError> {
+    pub(super) fn walk(
+        &self,
+        walk: &mut ScanCursor,
+        limits: BatchLimits,
+        values: bool,
+    ) -> Result<Vec<KeyValue>, StorageError> {
         let mut found = self.gather(walk, limits, values);
         if values {
             self.load(&mut found)?
@@ -297,5 +340,9 @@ pub(super) fn kvs(found: Vec<RangeKey>) -> Vec<KeyValue> {
 /// The error for a record that is indexed but in no frame.
 pub(super) fn missing(revision: Revision) -> StorageError {
     let detail = "no frame holds it".to_string();
-    StorageError::Damaged { path: PathBuf::from("db"), what: format!("record of revision {}.{}", revision.main, revision.sub), detail }
+    StorageError::Damaged {
+        path: PathBuf::from("db"),
+        what: format!("record of revision {}.{}", revision.main, revision.sub),
+        detail,
+    }
 }

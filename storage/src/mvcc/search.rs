@@ -58,7 +58,15 @@ impl Store {
         let pinned = self.pin_range(range, None)?;
         let walk = pinned.walk();
         let (store, uncached) = (Arc::clone(self), Vec::new());
-        Ok(RangeSearch { store, _pinned: pinned, walk, keys: 0, last: Vec::new(), uncached, uncached_bytes: 0 })
+        Ok(RangeSearch {
+            store,
+            _pinned: pinned,
+            walk,
+            keys: 0,
+            last: Vec::new(),
+            uncached,
+            uncached_bytes: 0,
+        })
     }
 }
 
@@ -95,7 +103,11 @@ impl RangeSearch {
 
     /// Scans the next keys. `filter` must be quick, because it blocks writers. Selected keys are
     /// passed to `visit` if their values are cached, and queued for [`Self::read`] if not.
-    pub fn scan_next(&mut self, filter: &mut dyn FnMut(&[u8]) -> bool, visit: &mut dyn FnMut(&SearchHit<'_>)) {
+    pub fn scan_next(
+        &mut self,
+        filter: &mut dyn FnMut(&[u8]) -> bool,
+        visit: &mut dyn FnMut(&SearchHit<'_>),
+    ) {
         let Self { store, walk, keys, last, uncached, uncached_bytes, .. } = self;
         let (mut cached, mut bytes): (Vec<(usize, PackedKv)>, usize) = (Vec::new(), 0);
         store.visit(walk, &mut |key, seen| {
@@ -123,8 +135,17 @@ impl RangeSearch {
         });
         for (place, item) in cached {
             let kv = item.kv();
-            let (create_revision, mod_revision, version, lease) = (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
-            visit(&SearchHit { place, key: &kv.key, value: &kv.value, create_revision, mod_revision, version, lease });
+            let (create_revision, mod_revision, version, lease) =
+                (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
+            visit(&SearchHit {
+                place,
+                key: &kv.key,
+                value: &kv.value,
+                create_revision,
+                mod_revision,
+                version,
+                lease,
+            });
         }
     }
 
@@ -133,15 +154,28 @@ impl RangeSearch {
     ///
     /// # Errors
     /// The disk fails, or a snapshot has replaced this state.
-    pub fn read(&mut self, visit: &mut dyn FnMut(&SearchHit<'_>), should_continue: &mut dyn FnMut() -> bool) -> Result<bool, ReadError> {
+    pub fn read(
+        &mut self,
+        visit: &mut dyn FnMut(&SearchHit<'_>),
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<bool, ReadError> {
         let wanted = std::mem::take(&mut self.uncached);
         self.uncached_bytes = 0;
         let visited = self.store.log.visit_while(
             wanted,
             &mut |place, record| {
                 let (key, value, mod_revision) = (record.key, record.value, record.revision.main);
-                let (create_revision, version, lease) = (record.create_revision, record.version, record.lease);
-                visit(&SearchHit { place, key, value, create_revision, mod_revision, version, lease });
+                let (create_revision, version, lease) =
+                    (record.create_revision, record.version, record.lease);
+                visit(&SearchHit {
+                    place,
+                    key,
+                    value,
+                    create_revision,
+                    mod_revision,
+                    version,
+                    lease,
+                });
             },
             should_continue,
         )?;

@@ -39,10 +39,18 @@ impl<'a> Spans<'a> {
     }
 
     fn add(&mut self, mut start: &'a [u8], mut end: SpanEnd<'a>) {
-        if let Some((before, span_end)) = self.last_from(start).filter(|(_, span_end)| span_end.is_above(start)) {
+        if let Some((before, span_end)) =
+            self.last_from(start).filter(|(_, span_end)| span_end.is_above(start))
+        {
             (start, end) = (before, end.max(span_end));
         }
-        while let Some((next, span_end)) = self.0.range(start..).next().map(|(next, span_end)| (*next, *span_end)).filter(|(next, _)| end.is_above(next)) {
+        while let Some((next, span_end)) = self
+            .0
+            .range(start..)
+            .next()
+            .map(|(next, span_end)| (*next, *span_end))
+            .filter(|(next, _)| end.is_above(next))
+        {
             end = end.max(span_end);
             self.0.remove(next);
         }
@@ -51,7 +59,10 @@ impl<'a> Spans<'a> {
 
     /// The last range that begins at or below `key`.
     fn last_from(&self, key: &[u8]) -> Option<(&'a [u8], SpanEnd<'a>)> {
-        self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back().map(|(start, end)| (*start, *end))
+        self.0
+            .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
+            .next_back()
+            .map(|(start, end)| (*start, *end))
     }
 
     /// Whether `key` is in one of the ranges.
@@ -62,10 +73,20 @@ impl<'a> Spans<'a> {
     /// The intersection with the range from `start` to `end`, as half-open ranges; `None` is
     /// unbounded.
     pub fn within(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
-        let first = self.last_from(start).filter(|(_, span_end)| span_end.is_above(start)).map(|(_, span_end)| (start, span_end));
-        let others = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded)).map(|(from, span_end)| (*from, *span_end));
+        let first = self
+            .last_from(start)
+            .filter(|(_, span_end)| span_end.is_above(start))
+            .map(|(_, span_end)| (start, span_end));
+        let others = self
+            .0
+            .range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded))
+            .map(|(from, span_end)| (*from, *span_end));
         let mut parts = Vec::new();
-        for (from, span_end) in first.into_iter().chain(others).take_while(|(from, _)| end.is_none_or(|end| *from < end)) {
+        for (from, span_end) in first
+            .into_iter()
+            .chain(others)
+            .take_while(|(from, _)| end.is_none_or(|end| *from < end))
+        {
             let to = match span_end {
                 SpanEnd { open: true, .. } => None,
                 SpanEnd { included: true, key, .. } => Some(successor(key)),
@@ -86,7 +107,9 @@ impl<'a> Spans<'a> {
         if keys.len() <= self.0.len() {
             return keys.iter().any(|key| self.contains(key));
         }
-        self.0.iter().any(|(start, end)| keys.range::<&[u8], _>(*start..).next().is_some_and(|key| end.is_above(key)))
+        self.0.iter().any(|(start, end)| {
+            keys.range::<&[u8], _>(*start..).next().is_some_and(|key| end.is_above(key))
+        })
     }
 
     /// Adds the ranges of `other`. Takes one step per element of the smaller set.

@@ -60,7 +60,17 @@ impl Fixture {
         let frames = Arc::new(FakeFrames::default());
         let log = Arc::new(StateLog::with_frames(frames.clone(), FrameTable::default(), None));
         let store = StoreBuilder::new(memory).finish(log.clone(), -1);
-        Self { frames, log, store, model: Vec::new(), revision: 1, compacted: -1, index: 0, memory, entries: Vec::new() }
+        Self {
+            frames,
+            log,
+            store,
+            model: Vec::new(),
+            revision: 1,
+            compacted: -1,
+            index: 0,
+            memory,
+            entries: Vec::new(),
+        }
     }
 
     /// The keys in the model as of revision `at`.
@@ -79,16 +89,27 @@ impl Fixture {
     fn model_put(&mut self, put: &Put, sub: i64) -> Option<KeyValue> {
         let main = self.revision + 1;
         let previous = self.at(main).remove(&put.key);
-        let (create_revision, version) = previous.as_ref().map_or((main, 1), |kv| (kv.create_revision, kv.version + 1));
-        let kv =
-            KeyValue { key: put.key.clone(), value: put.value.clone(), create_revision, mod_revision: main, version, lease: put.lease };
+        let (create_revision, version) =
+            previous.as_ref().map_or((main, 1), |kv| (kv.create_revision, kv.version + 1));
+        let kv = KeyValue {
+            key: put.key.clone(),
+            value: put.value.clone(),
+            create_revision,
+            mod_revision: main,
+            version,
+            lease: put.lease,
+        };
         self.model.push(Record { revision: Revision::new(main, sub), tombstone: false, kv });
         previous
     }
 
     fn model_delete(&mut self, delete: &DeleteRange, mut sub: i64) -> Vec<KeyValue> {
         let main = self.revision + 1;
-        let gone: Vec<KeyValue> = self.at(main).into_values().filter(|kv| in_range(&kv.key, &delete.key, &delete.range_end)).collect();
+        let gone: Vec<KeyValue> = self
+            .at(main)
+            .into_values()
+            .filter(|kv| in_range(&kv.key, &delete.key, &delete.range_end))
+            .collect();
         for kv in &gone {
             let kv = KeyValue { key: kv.key.clone(), mod_revision: main, ..KeyValue::default() };
             self.model.push(Record { revision: Revision::new(main, sub), tombstone: true, kv });
@@ -112,7 +133,9 @@ impl Fixture {
                 Change::Put(put) => {
                     let got = txn.put(put).expect("storage").expect("accepted");
                     let got = match got.and_then(|got| got.kv) {
-                        Some(MaybeDeferred::Deferred(deferred)) => MaybeDeferred::Deferred(deferred),
+                        Some(MaybeDeferred::Deferred(deferred)) => {
+                            MaybeDeferred::Deferred(deferred)
+                        }
                         Some(MaybeDeferred::Ready(kv)) => MaybeDeferred::Ready(vec![kv]),
                         None => MaybeDeferred::Ready(Vec::new()),
                     };
@@ -132,7 +155,10 @@ impl Fixture {
             };
             results.push((inside, self.at(self.revision + 1).into_values().collect()));
             let outside = store.range(&all).expect("range");
-            assert_eq!((outside.kvs, outside.count), (before.values().cloned().collect(), i64::try_from(before.len()).expect("small")));
+            assert_eq!(
+                (outside.kvs, outside.count),
+                (before.values().cloned().collect(), i64::try_from(before.len()).expect("small"))
+            );
         }
         self.revision += i64::from(sub > 0);
         assert_eq!(txn.publish(), self.revision);
@@ -181,7 +207,8 @@ impl Fixture {
     fn crash(&mut self) {
         let applied = self.recover().map_or(0, |position| position.index);
         let lost = self.entries.split_off(usize::try_from(applied).expect("small"));
-        (self.index, self.revision, self.compacted) = (applied, self.store.revision(), self.store.compact_revision());
+        (self.index, self.revision, self.compacted) =
+            (applied, self.store.revision(), self.store.compact_revision());
         self.model.retain(|record| record.revision.main <= self.revision);
         for entry in lost {
             match entry {
@@ -203,7 +230,14 @@ impl Fixture {
         });
         self.log = Arc::new(StateLog::with_frames(self.frames.clone(), table, applied));
         self.store = builder.finish(self.log.clone(), compacted.unwrap_or(-1));
-        let there = self.store.index.read().tree.iter_from(b"").filter_map(|entry| entry.item.resident()).sum::<usize>();
+        let there = self
+            .store
+            .index
+            .read()
+            .tree
+            .iter_from(b"")
+            .filter_map(|entry| entry.item.resident())
+            .sum::<usize>();
         assert_eq!(self.store.resident_bytes(), there as u64);
         applied
     }
@@ -217,9 +251,19 @@ impl Fixture {
             assert_eq!(got.kvs, expected, "at {at}");
             assert_eq!(got.count, i64::try_from(expected.len()).expect("small"), "at {at}");
             for (start, end) in [("b", "e"), ("c", "\0"), ("e", "b"), ("d", "")] {
-                let got = self.store.range(&Range { revision: at, count_only: true, ..range(start, end) }).expect("readable");
-                let count = expected.iter().filter(|kv| in_range(&kv.key, start.as_bytes(), end.as_bytes())).count();
-                assert_eq!(got.count, i64::try_from(count).expect("small"), "{start} {end} at {at}");
+                let got = self
+                    .store
+                    .range(&Range { revision: at, count_only: true, ..range(start, end) })
+                    .expect("readable");
+                let count = expected
+                    .iter()
+                    .filter(|kv| in_range(&kv.key, start.as_bytes(), end.as_bytes()))
+                    .count();
+                assert_eq!(
+                    got.count,
+                    i64::try_from(count).expect("small"),
+                    "{start} {end} at {at}"
+                );
             }
         }
         if self.compacted > 1 {
@@ -227,11 +271,13 @@ impl Fixture {
             assert!(matches!(old, Err(ReadError::Rejected(Rejection::Compacted))));
         }
         let from = (self.compacted + 1).max(1);
-        let expected: Vec<Record> = self.model.iter().filter(|record| record.revision.main >= from).cloned().collect();
+        let expected: Vec<Record> =
+            self.model.iter().filter(|record| record.revision.main >= from).cloned().collect();
         let mut history = Vec::new();
         let mut next = from;
         while next <= self.revision {
-            let (mut records, after) = self.store.history(next, self.revision, 100).expect("readable");
+            let (mut records, after) =
+                self.store.history(next, self.revision, 100).expect("readable");
             assert!(after > next);
             history.append(&mut records);
             next = after;
@@ -239,7 +285,11 @@ impl Fixture {
         assert_eq!(history, expected);
         assert_eq!(self.store.key_count(), self.at(self.revision).len());
         self.store.index.read().tree.verify();
-        let bytes = self.at(self.revision).values().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
+        let bytes = self
+            .at(self.revision)
+            .values()
+            .map(|kv| (kv.key.len() + kv.value.len()) as u64)
+            .sum::<u64>();
         assert_eq!(self.store.prefix_total(b"").sum.bytes, bytes);
     }
 }
@@ -352,7 +402,9 @@ fn ignore_keeps_value_or_lease() {
     let missing = txn.put(&Put { ignore_value: true, ..put("x", "") }).expect("storage");
     assert!(matches!(missing, Err(Rejection::KeyNotFound)));
     assert!(!txn.changed());
-    txn.put(&Put { ignore_value: true, lease: 9, ..put("a", "") }).expect("storage").expect("there");
+    txn.put(&Put { ignore_value: true, lease: 9, ..put("a", "") })
+        .expect("storage")
+        .expect("there");
     let kv = txn.get(b"a").expect("storage").expect("there");
     assert_eq!((&kv.value[..], kv.lease, kv.version), (&b"one"[..], 9, 2));
     txn.put(&Put { ignore_lease: true, ..put("a", "two") }).expect("storage").expect("there");
@@ -368,11 +420,23 @@ fn limit_sort_and_filters_are_etcds() {
     }
     let keys = |range: &Range| {
         let result = fixture.store.range(range).expect("readable");
-        (result.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect::<String>(), result.more, result.count)
+        (
+            result
+                .kvs
+                .iter()
+                .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
+                .collect::<String>(),
+            result.more,
+            result.count,
+        )
     };
     let all = range("a", "\0");
-    let sorted =
-        |order: SortOrder, target: SortTarget, limit| Range { sort_order: order.into(), sort_target: target.into(), limit, ..all.clone() };
+    let sorted = |order: SortOrder, target: SortTarget, limit| Range {
+        sort_order: order.into(),
+        sort_target: target.into(),
+        limit,
+        ..all.clone()
+    };
     assert_eq!(keys(&Range { limit: 2, ..all.clone() }), ("ab".into(), true, 3));
     assert_eq!(keys(&Range { limit: 3, ..all.clone() }), ("abc".into(), false, 3));
     assert_eq!(keys(&sorted(SortOrder::Descend, SortTarget::Mod, 1)), ("b".into(), true, 3));
@@ -382,9 +446,15 @@ fn limit_sort_and_filters_are_etcds() {
         ("a".into(), true, 3),
         "the first limit + 1 keys are taken, then sorted"
     );
-    assert_eq!(keys(&Range { min_mod_revision: 4, limit: 1, ..all.clone() }), ("b".into(), true, 3));
+    assert_eq!(
+        keys(&Range { min_mod_revision: 4, limit: 1, ..all.clone() }),
+        ("b".into(), true, 3)
+    );
     assert_eq!(keys(&Range { max_create_revision: 2, ..all.clone() }), ("a".into(), false, 3));
-    assert_eq!(keys(&Range { count_only: true, limit: 1, ..all.clone() }), (String::new(), false, 3));
+    assert_eq!(
+        keys(&Range { count_only: true, limit: 1, ..all.clone() }),
+        (String::new(), false, 3)
+    );
     assert_eq!(keys(&range("c", "a")), (String::new(), false, 0));
     let names = fixture.store.range(&Range { keys_only: true, ..all.clone() }).expect("readable");
     assert!(names.kvs.iter().all(|kv| kv.value.is_empty() && kv.version > 0));

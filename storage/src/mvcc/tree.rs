@@ -83,7 +83,11 @@ impl KeyTree {
 
     /// Updates a key's entry and the totals; `None` if there is no such entry. The key itself must
     /// not change.
-    pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut IndexEntry) -> R) -> Option<R> {
+    pub fn update<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut IndexEntry) -> R,
+    ) -> Option<R> {
         let (result, delta) = self.root.update(key, change)?;
         self.sum += delta;
         Some(result)
@@ -91,7 +95,11 @@ impl KeyTree {
 
     /// Passes the entries of one leaf to `change`, from `key` on, until it returns false. It must
     /// not change keys, liveness or value lengths.
-    pub fn for_each_in_leaf(&mut self, key: &[u8], mut change: impl FnMut(&mut IndexEntry) -> bool) {
+    pub fn for_each_in_leaf(
+        &mut self,
+        key: &[u8],
+        mut change: impl FnMut(&mut IndexEntry) -> bool,
+    ) {
         let mut node = &mut self.root;
         loop {
             match node {
@@ -117,13 +125,19 @@ impl KeyTree {
     ///
     /// # Panics
     /// If `change` returns an entry for an existing key, or none for a new key.
-    pub fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>)) -> R {
+    pub fn upsert<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>),
+    ) -> R {
         let done = self.root.upsert(key, change);
         self.sum += done.delta;
         self.len += usize::from(done.new);
         if let Some(right) = done.split {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(FANOUT)));
-            let Node::Inner(children) = &mut self.root else { unreachable!("it was made an inner node") };
+            let Node::Inner(children) = &mut self.root else {
+                unreachable!("it was made an inner node")
+            };
             children.push(Child { low: Box::default(), sum: left.sum(), node: left });
             children.push(right);
         }
@@ -172,7 +186,8 @@ impl KeyTree {
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    let upto = key.map_or(leaf.entries().len(), |key| leaf.find(key).unwrap_or_else(|at| at));
+                    let upto = key
+                        .map_or(leaf.entries().len(), |key| leaf.find(key).unwrap_or_else(|at| at));
                     return leaf.entries()[..upto].last().or_else(|| left.and_then(Node::last));
                 }
                 Node::Inner(children) => {
@@ -196,7 +211,12 @@ impl KeyTree {
 
     /// Sums a quantity over the entries below `key`. `one` gets it from an entry, `all` from a
     /// subtree's totals.
-    fn below<T: std::iter::Sum + std::ops::AddAssign>(&self, key: &[u8], one: impl Fn(&IndexEntry) -> T, all: impl Fn(KeyTotals) -> T) -> T {
+    fn below<T: std::iter::Sum + std::ops::AddAssign>(
+        &self,
+        key: &[u8],
+        one: impl Fn(&IndexEntry) -> T,
+        all: impl Fn(KeyTotals) -> T,
+    ) -> T {
         let mut below = std::iter::empty::<T>().sum::<T>();
         let mut node = &self.root;
         loop {
@@ -245,7 +265,11 @@ impl Node {
         }
     }
 
-    fn update<R>(&mut self, key: &[u8], change: impl FnOnce(&mut IndexEntry) -> R) -> Option<(R, KeyTotals)> {
+    fn update<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut IndexEntry) -> R,
+    ) -> Option<(R, KeyTotals)> {
         match self {
             Self::Leaf(leaf) => {
                 let entry = leaf.find(key).ok().map(|at| leaf.entry(at))?;
@@ -262,7 +286,11 @@ impl Node {
         }
     }
 
-    fn upsert<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>)) -> Upserted<R> {
+    fn upsert<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(Option<&mut IndexEntry>) -> (R, Option<IndexEntry>),
+    ) -> Upserted<R> {
         match self {
             Self::Leaf(leaf) => match leaf.find(key) {
                 Ok(at) => {
@@ -270,7 +298,12 @@ impl Node {
                     let before = entry.sum();
                     let (result, new) = change(Some(entry));
                     assert!(new.is_none(), "the key is there");
-                    Upserted { result, delta: leaf.entries()[at].sum() - before, new: false, split: None }
+                    Upserted {
+                        result,
+                        delta: leaf.entries()[at].sum() - before,
+                        new: false,
+                        split: None,
+                    }
                 }
                 Err(at) => {
                     let (result, entry) = change(None);
@@ -340,8 +373,14 @@ fn insert_child(children: &mut Vec<Child>, at: usize, split: Child) -> Option<Ch
 
 /// Merges child `at` with its left or right sibling, if both fit into three quarters of a node.
 fn merge_with_sibling(children: &mut Vec<Child>, at: usize) {
-    let fits = |left: usize| children.len() > left + 1 && children[left].node.size() + children[left + 1].node.size() <= FANOUT / 4 * 3;
-    let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(|left| fits(*left)) else { return };
+    let fits = |left: usize| {
+        children.len() > left + 1
+            && children[left].node.size() + children[left + 1].node.size() <= FANOUT / 4 * 3
+    };
+    let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(|left| fits(*left))
+    else {
+        return;
+    };
     let right = children.remove(left + 1);
     let left = &mut children[left];
     left.sum += right.sum;
@@ -366,7 +405,10 @@ mod tests {
 
     fn entry(key: u16, tombstone: bool) -> IndexEntry {
         let kv = KeyValue { key: key.to_be_bytes().to_vec().into(), ..KeyValue::default() };
-        IndexEntry::new(PackedKv::new(&Record { revision: Revision::new(2, 0), tombstone, kv }, true))
+        IndexEntry::new(PackedKv::new(
+            &Record { revision: Revision::new(2, 0), tombstone, kv },
+            true,
+        ))
     }
 
     /// Removes most keys in compaction order, and adds others. Inner nodes merge, which takes a
@@ -376,7 +418,9 @@ mod tests {
         for (keys, left) in [(6000u16, 40), (12_000, 40), (40_000, 97), (60_000, 5000)] {
             let (mut tree, mut map) = (KeyTree::default(), BTreeMap::new());
             for key in 0..keys {
-                tree.upsert(&key.to_be_bytes(), |was| (assert!(was.is_none()), Some(entry(key, false))));
+                tree.upsert(&key.to_be_bytes(), |was| {
+                    (assert!(was.is_none()), Some(entry(key, false)))
+                });
                 map.insert(key, ());
             }
             tree.verify();
@@ -395,7 +439,12 @@ mod tests {
                 });
             }
             tree.verify();
-            assert!(tree.iter_from(&[]).map(IndexEntry::key).eq(map.keys().map(|key| key.to_be_bytes())), "{keys} keys");
+            assert!(
+                tree.iter_from(&[])
+                    .map(IndexEntry::key)
+                    .eq(map.keys().map(|key| key.to_be_bytes())),
+                "{keys} keys"
+            );
         }
     }
 

@@ -18,7 +18,8 @@ const DELETE_KEYS: usize = 512;
 
 /// Batch limits of a compare over a range: the first for disk reads, the second for cached keys.
 /// The latter is small, because the first key may decide.
-const COMPARE_LIMITS: BatchLimits = BatchLimits { keys: usize::MAX, disk_bytes: 8 << 20, cached_bytes: 64 << 10 };
+const COMPARE_LIMITS: BatchLimits =
+    BatchLimits { keys: usize::MAX, disk_bytes: 8 << 20, cached_bytes: 64 << 10 };
 
 /// What a put has replaced.
 #[derive(Debug)]
@@ -69,7 +70,12 @@ impl Store {
 
     /// Starts the changes of one entry. To be called between `StateLog::begin` and `StateLog::end`.
     pub fn write(&self) -> WriteTxn<'_> {
-        WriteTxn { store: self, main: self.revision() + 1, sub: 0, tally: OperationCounts::default() }
+        WriteTxn {
+            store: self,
+            main: self.revision() + 1,
+            sub: 0,
+            tally: OperationCounts::default(),
+        }
     }
 
     // ---- any thread
@@ -137,7 +143,14 @@ impl WriteTxn<'_> {
 
     /// The current value of a key, including the changes of this entry.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, StorageError> {
-        let item = self.store.index.read().tree.get(key).filter(|entry| entry.live()).map(|entry| entry.item.clone());
+        let item = self
+            .store
+            .index
+            .read()
+            .tree
+            .get(key)
+            .filter(|entry| entry.live())
+            .map(|entry| entry.item.clone());
         item.map(|item| self.load(&item)).transpose()
     }
 
@@ -178,7 +191,10 @@ impl WriteTxn<'_> {
 
     /// Puts a key, and returns what it has replaced. The caller has checked the lease, and updates
     /// the lessor's attachments.
-    pub fn put(&mut self, put: &Put) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
+    pub fn put(
+        &mut self,
+        put: &Put,
+    ) -> Result<Result<Option<ReplacedKv>, Rejection>, StorageError> {
         let (mut value, mut lease) = (put.value.clone(), put.lease);
         self.tally.ranges += u64::from(put.ignore_value || put.ignore_lease || put.prev_kv);
         if put.ignore_value || put.ignore_lease {
@@ -195,7 +211,12 @@ impl WriteTxn<'_> {
         let Some(before) = before else { return Ok(Ok(None)) };
         let kv = put.prev_kv.then(|| match before.resident() {
             Some(_) => MaybeDeferred::Ready(before.kv()),
-            None => MaybeDeferred::Deferred(self.store.pinned_range(&put.key, &Bytes::new(), Revision::new(revision.main, revision.sub - 1), 1)),
+            None => MaybeDeferred::Deferred(self.store.pinned_range(
+                &put.key,
+                &Bytes::new(),
+                Revision::new(revision.main, revision.sub - 1),
+                1,
+            )),
         });
         Ok(Ok(Some(ReplacedKv { lease: before.lease(), kv })))
     }
@@ -207,7 +228,11 @@ impl WriteTxn<'_> {
             return self.get(&put.key);
         }
         let index = self.store.index.read();
-        Ok(index.tree.get(&put.key).filter(|entry| entry.live()).map(|entry| entry.item.kv_without_value()))
+        Ok(index
+            .tree
+            .get(&put.key)
+            .filter(|entry| entry.live())
+            .map(|entry| entry.item.kv_without_value()))
     }
 
     /// Deletes a range of keys.
@@ -222,9 +247,16 @@ impl WriteTxn<'_> {
             let items: Vec<PackedKv> = {
                 let index = self.store.index.read();
                 if delete.range_end.is_empty() {
-                    index.tree.get(&from).filter(|entry| entry.live()).map(|entry| entry.item.clone()).into_iter().collect()
+                    index
+                        .tree
+                        .get(&from)
+                        .filter(|entry| entry.live())
+                        .map(|entry| entry.item.clone())
+                        .into_iter()
+                        .collect()
                 } else {
-                    let within = |entry: &&IndexEntry| in_range(entry.key(), &delete.key, &delete.range_end);
+                    let within =
+                        |entry: &&IndexEntry| in_range(entry.key(), &delete.key, &delete.range_end);
                     let (mut passed, mut items) = (0, Vec::new());
                     for entry in index.tree.iter_from(&from).take_while(within) {
                         if passed == DELETE_KEYS {
@@ -242,28 +274,45 @@ impl WriteTxn<'_> {
             self.delete(&items, &mut deleted);
             // Previous values aren't read from disk here: that would block the apply thread, and
             // only one member has a client that wants them.
-            kvs = kvs.filter(|kvs| kvs.len() + items.len() <= MAX_INLINE_KEYS && items.iter().all(|item| item.resident().is_some()));
+            kvs = kvs.filter(|kvs| {
+                kvs.len() + items.len() <= MAX_INLINE_KEYS
+                    && items.iter().all(|item| item.resident().is_some())
+            });
             if let Some(kvs) = &mut kvs {
                 kvs.extend(items.iter().map(PackedKv::kv));
             }
         }
         deleted.kvs = match kvs {
             Some(kvs) => MaybeDeferred::Ready(kvs),
-            None if delete.prev_kv => MaybeDeferred::Deferred(self.store.pinned_range(&delete.key, &delete.range_end, before, deleted.count)),
+            None if delete.prev_kv => MaybeDeferred::Deferred(self.store.pinned_range(
+                &delete.key,
+                &delete.range_end,
+                before,
+                deleted.count,
+            )),
             None => MaybeDeferred::Ready(Vec::new()),
         };
         Ok(deleted)
     }
 
     /// Deletes those of `keys` that exist, in the given order.
-    pub fn delete_keys<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<DeletedKeys, StorageError> {
+    pub fn delete_keys<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = &'k [u8]>,
+    ) -> Result<DeletedKeys, StorageError> {
         let mut deleted = DeletedKeys::default();
         let mut keys = keys.into_iter().peekable();
         while keys.peek().is_some() {
             let items: Vec<PackedKv> = {
                 let index = self.store.index.read();
-                let live = |key: &[u8]| index.tree.get(key).filter(|entry| entry.live()).map(|entry| entry.item.clone());
-                keys.by_ref().take(DELETE_KEYS).inspect(|_| self.tally.deletes += 1).filter_map(live).collect()
+                let live = |key: &[u8]| {
+                    index.tree.get(key).filter(|entry| entry.live()).map(|entry| entry.item.clone())
+                };
+                keys.by_ref()
+                    .take(DELETE_KEYS)
+                    .inspect(|_| self.tally.deletes += 1)
+                    .filter_map(live)
+                    .collect()
             };
             self.delete(&items, &mut deleted);
         }
@@ -280,7 +329,11 @@ impl WriteTxn<'_> {
                 deleted.leased.push((lease, key.clone()));
             }
             let kv = KeyValue { key, mod_revision: self.main, ..KeyValue::default() };
-            records.push(Record { revision: Revision::new(self.main, self.sub), tombstone: true, kv });
+            records.push(Record {
+                revision: Revision::new(self.main, self.sub),
+                tombstone: true,
+                kv,
+            });
             self.sub += 1;
         }
         deleted.count += records.len();

@@ -74,6 +74,8 @@ impl CacheBudget {
     /// How much one reader may add to the cache: the free capacity, but at least an eighth of the
     /// budget.
     pub fn admissible_bytes(self, resident: CacheUsage) -> usize {
-        usize::try_from(self.0.saturating_sub(resident.all)).unwrap_or(usize::MAX).max(self.max_readahead())
+        usize::try_from(self.0.saturating_sub(resident.all))
+            .unwrap_or(usize::MAX)
+            .max(self.max_readahead())
     }
 }

@@ -27,12 +27,18 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
     let applied = frames.iter().map(|(_, span)| span.last).max();
     let before = engine.usage();
     if let Some(last) = applied {
-        tracing::info!(current_db_size_bytes = before.file_bytes, current_db_size_in_use_bytes = before.frame_bytes, "defragmenting");
+        tracing::info!(
+            current_db_size_bytes = before.file_bytes,
+            current_db_size_in_use_bytes = before.frame_bytes,
+            "defragmenting"
+        );
         frames.sort_unstable_by_key(|(id, _)| id.0);
         let mut incoming = engine.begin_install()?;
         progress.begin("copying the data into a smaller file", 0, frames.len() as u64);
         for (done, (id, span)) in (1..).zip(frames) {
-            let body = engine.read_state(id)?.ok_or_else(|| damaged(directory, "state frame", "it is missing"))?;
+            let body = engine
+                .read_state(id)?
+                .ok_or_else(|| damaged(directory, "state frame", "it is missing"))?;
             let bytes = body.len() as u64;
             incoming.put_state(StateFrame { span, body })?;
             progress.reached(done, bytes);
@@ -42,7 +48,11 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
         engine.switch(incoming, last, Box::new(move |result| drop(done.send(result))));
         switched.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))?;
         let after = engine.usage().file_bytes;
-        tracing::info!(db_size_before_bytes = before.file_bytes, db_size_after_bytes = after, "finished defragmenting directory");
+        tracing::info!(
+            db_size_before_bytes = before.file_bytes,
+            db_size_after_bytes = after,
+            "finished defragmenting directory"
+        );
     }
     engine.close()
 }

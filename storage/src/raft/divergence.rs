@@ -34,8 +34,15 @@ impl LeaderLogClaim<'_> {
         let first = self.entries.first().map(|entry| entry.log_id.index);
         // Log Matching: logs that agree on one entry agree on all before it, unless a term was
         // reused.
-        let same = first.and_then(|first| self.entries.get(usize::try_from(committed.index.checked_sub(first)?).ok()?));
-        let claimed = [self.previous, self.committed, self.entries.last().map(|entry| entry.log_id), same.map(|entry| entry.log_id)];
+        let same = first.and_then(|first| {
+            self.entries.get(usize::try_from(committed.index.checked_sub(first)?).ok()?)
+        });
+        let claimed = [
+            self.previous,
+            self.committed,
+            self.entries.last().map(|entry| entry.log_id),
+            same.map(|entry| entry.log_id),
+        ];
         !claimed.iter().flatten().all(|id| can_share_log(id, committed))
     }
 }
@@ -45,7 +52,9 @@ impl LogStore {
     /// this call that the leader is not known to be deposed, since a stale leader may legitimately
     /// have other entries.
     pub fn contradicted(&self, claim: LeaderLogClaim<'_>) -> Option<LogPosition> {
-        self.committed().filter(|committed| claim.contradicts(committed)).map(|committed| position(&committed))
+        self.committed()
+            .filter(|committed| claim.contradicts(committed))
+            .map(|committed| position(&committed))
     }
 }
 
@@ -67,15 +76,26 @@ mod tests {
     #[test]
     fn a_leader_has_what_is_committed_or_is_contradicted() {
         let committed = at(5, 100);
-        let sends = |previous, entries: &[Entry]| LeaderLogClaim { previous: Some(previous), entries, ..LeaderLogClaim::default() }.contradicts(&committed);
+        let sends = |previous, entries: &[Entry]| {
+            LeaderLogClaim { previous: Some(previous), entries, ..LeaderLogClaim::default() }
+                .contradicts(&committed)
+        };
         // The leader continues at this member's position, probes further back, or is ahead.
         assert!(!sends(at(5, 100), &entries(6, 101, 103)) && !sends(at(5, 100), &[]));
-        assert!(!sends(at(4, 50), &entries(5, 51, 120)) && !sends(at(6, 130), &entries(6, 131, 140)));
+        assert!(
+            !sends(at(4, 50), &entries(5, 51, 120)) && !sends(at(6, 130), &entries(6, 131, 140))
+        );
         // It was elected by members that lost everything after entry 60.
         assert!(sends(at(6, 63), &[]) && sends(at(5, 60), &entries(6, 61, 80)));
-        assert!(sends(at(5, 60), &entries(6, 61, 110)), "its log is longer, but has another entry 100");
+        assert!(
+            sends(at(5, 60), &entries(6, 61, 110)),
+            "its log is longer, but has another entry 100"
+        );
         assert!(sends(at(6, 100), &[]));
-        let commit = |committed_there| LeaderLogClaim { committed: Some(committed_there), ..LeaderLogClaim::default() }.contradicts(&committed);
+        let commit = |committed_there| {
+            LeaderLogClaim { committed: Some(committed_there), ..LeaderLogClaim::default() }
+                .contradicts(&committed)
+        };
         assert!(commit(at(6, 80)) && !commit(at(5, 80)) && !commit(at(6, 180)));
     }
 }

@@ -39,19 +39,27 @@ impl OpenedStore {
     /// # Errors
     /// The log cannot be read.
     pub fn newest_membership(&self) -> Result<Membership, StorageError> {
-        let applied = || self.state.parts().membership.read().membership.as_ref().and_then(membership_from_state);
-        Ok(self.unapplied_membership()?.map(|(_, membership)| membership).or_else(applied).unwrap_or_default())
+        let applied = || {
+            self.state.parts().membership.read().membership.as_ref().and_then(membership_from_state)
+        };
+        Ok(self
+            .unapplied_membership()?
+            .map(|(_, membership)| membership)
+            .or_else(applied)
+            .unwrap_or_default())
     }
 
     /// The newest membership that is in the log but not applied yet, with its index.
     fn unapplied_membership(&self) -> Result<Option<(u64, Membership)>, StorageError> {
         let (bounds, _) = self.engine.log_bounds();
         let Some((oldest, last)) = bounds else { return Ok(None) };
-        let (mut newest, mut next) = (None, self.state.applied().map_or(oldest, |applied| oldest.max(applied.index + 1)));
+        let (mut newest, mut next) =
+            (None, self.state.applied().map_or(oldest, |applied| oldest.max(applied.index + 1)));
         while next <= last.index {
             let end = (next + READ_BATCH_ENTRIES).min(last.index + 1);
             let entries = self.log_store.read(next, end, false)?.into_iter();
-            let changes = entries.filter_map(|entry| Some((entry.log_id.index, entry.payload.membership?)));
+            let changes =
+                entries.filter_map(|entry| Some((entry.log_id.index, entry.payload.membership?)));
             newest = changes.last().or(newest);
             next = end;
         }
@@ -65,8 +73,13 @@ impl OpenedStore {
     /// # Errors
     /// The log cannot be read.
     pub fn pending_single_member_index(&self, id: u64) -> Result<Option<u64>, StorageError> {
-        let alone = |membership: &Membership| membership.nodes().count() == 1 && membership.get_node(&id).is_some();
-        Ok(self.unapplied_membership()?.filter(|(_, membership)| alone(membership)).map(|(index, _)| index))
+        let alone = |membership: &Membership| {
+            membership.nodes().count() == 1 && membership.get_node(&id).is_some()
+        };
+        Ok(self
+            .unapplied_membership()?
+            .filter(|(_, membership)| alone(membership))
+            .map(|(index, _)| index))
     }
 
     /// Permanently makes `id` the only member. Call it before Raft starts. Returns the position of
@@ -96,8 +109,13 @@ impl OpenedStore {
 }
 
 fn alone(id: u64, node: Node) -> Payload {
-    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)])).expect("the one voter has a node");
+    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]))
+        .expect("the one voter has a node");
     let change = ChangeMember { change: Some(Change::KeepOnly(id)) };
-    let proposal = Proposal { command: Some(proposal::Command::ChangeMember(change)), ..Proposal::default() };
-    Payload { command: Some(Command::logged(proposal.encode_to_vec().into())), membership: Some(membership) }
+    let proposal =
+        Proposal { command: Some(proposal::Command::ChangeMember(change)), ..Proposal::default() };
+    Payload {
+        command: Some(Command::logged(proposal.encode_to_vec().into())),
+        membership: Some(membership),
+    }
 }

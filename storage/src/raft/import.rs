@@ -52,7 +52,8 @@ impl Import {
     /// # Errors
     /// The directory holds a store already, or the disk fails.
     pub fn begin(directory: &Path, options: Options) -> Result<Self, StorageError> {
-        let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
+        let engine_options =
+            engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
         let (engine, recovered) = Engine::open(directory, engine_options, &mut |_| Ok(()))?;
         if recovered.last.is_some() || recovered.vote.is_some() {
             return Err(StorageError::Occupied("the directory holds a member already".into()));
@@ -97,9 +98,22 @@ impl Import {
         let vote = Vote::new(term, voted_for);
         wait(|done| engine.save_vote(encode_vote(&vote), done))?;
         let state = Arc::new(State::new(received.parts, options.slow_apply));
-        let log_store = LogStore::new(engine.clone(), Arc::clone(&state), Some(vote), Some(log_id(end.committed)));
-        let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
-        Ok(OpenedStore { engine, state, log_store, state_machine, committed: Some(end.committed), has_vote: true })
+        let log_store = LogStore::new(
+            engine.clone(),
+            Arc::clone(&state),
+            Some(vote),
+            Some(log_id(end.committed)),
+        );
+        let state_machine =
+            StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
+        Ok(OpenedStore {
+            engine,
+            state,
+            log_store,
+            state_machine,
+            committed: Some(end.committed),
+            has_vote: true,
+        })
     }
 }
 
@@ -111,7 +125,8 @@ fn append<E: From<StorageError>>(
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for entry in entries {
         let (position, command) = entry?;
-        let body = encode_payload(&Payload { command: command.map(Command::from), membership: None });
+        let body =
+            encode_payload(&Payload { command: command.map(Command::from), membership: None });
         bytes += body.len();
         batch.push(LogEntry { position, body });
         if bytes >= APPEND_BATCH_BYTES {

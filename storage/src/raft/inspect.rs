@@ -21,9 +21,17 @@ impl ResultSink for NoWaiters {
 ///
 /// # Errors
 /// The member is running, or the store is corrupt or unreadable.
-pub fn inspect(directory: &Path, id: Option<u64>, memory_bytes: u64) -> Result<OpenedStore, StorageError> {
+pub fn inspect(
+    directory: &Path,
+    id: Option<u64>,
+    memory_bytes: u64,
+) -> Result<OpenedStore, StorageError> {
     let engine = engine::Options { read_only: true, ..engine::Options::default() };
-    let opened = open(directory, Options { engine, memory_bytes, ..Options::default() }, Arc::new(NoWaiters))?;
+    let opened = open(
+        directory,
+        Options { engine, memory_bytes, ..Options::default() },
+        Arc::new(NoWaiters),
+    )?;
     opened.apply_through(opened.committed)?;
     // The only voter commits its whole log at its next start.
     let voters: Vec<u64> = opened.newest_membership()?.voter_ids().collect();

@@ -5,7 +5,10 @@
 //! is `0, flags, membership length (u32 LE), membership, command`.
 
 use super::single_member::SingleMemberTracker;
-use super::types::{Command, Entry, LogId, Payload, TypeConfig, Vote, log_id, membership_from_state, membership_to_state, position};
+use super::types::{
+    Command, Entry, LogId, Payload, TypeConfig, Vote, log_id, membership_from_state,
+    membership_to_state, position,
+};
 use super::{damaged, durable};
 use crate::apply::State;
 use crate::command::state;
@@ -42,7 +45,10 @@ impl VoteCell {
     /// Whether `leader` may still be the leader of `term`, as far as this member knows: its own
     /// vote has a lower term, or this term and this leader.
     pub fn confirms(&self, term: u64, leader: u64) -> bool {
-        self.get().is_none_or(|vote| vote.leader_id.term < term || (vote.leader_id.term == term && vote.leader_id.voted_for == leader))
+        self.get().is_none_or(|vote| {
+            vote.leader_id.term < term
+                || (vote.leader_id.term == term && vote.leader_id.voted_for == leader)
+        })
     }
     fn set(&self, vote: Vote) {
         *self.0.lock() = Some(vote);
@@ -68,10 +74,21 @@ pub struct LogStore {
 impl LogStore {
     /// The log store beside `state`, on the same engine; `vote` and `committed` are what the engine
     /// has recovered.
-    pub(super) fn new(engine: Engine, state: Arc<State>, vote: Option<Vote>, committed: Option<LogId>) -> Self {
+    pub(super) fn new(
+        engine: Engine,
+        state: Arc<State>,
+        vote: Option<Vote>,
+        committed: Option<LogId>,
+    ) -> Self {
         let cell = VoteCell(Mutex::new(vote));
         let sole = Arc::new(SingleMemberTracker::new(engine.log_bounds().0.map(|(_, last)| last)));
-        Self { engine, vote: Arc::new(cell), saved: Arc::new(Mutex::new(Saved { vote, committed })), sole, state }
+        Self {
+            engine,
+            vote: Arc::new(cell),
+            saved: Arc::new(Mutex::new(Saved { vote, committed })),
+            sole,
+            state,
+        }
     }
 
     /// The vote that the ConfirmLeader RPC checks against.
@@ -102,7 +119,12 @@ impl LogStore {
 
     /// Reads entries from `first` to `end`, or to the first missing one; none if `first` is purged.
     /// With `once` it reads a single chunk of at most [`REPLICATION_BYTES_MAX`] bytes.
-    pub(super) fn read(&self, mut first: u64, end: u64, once: bool) -> Result<Vec<Entry>, StorageError> {
+    pub(super) fn read(
+        &self,
+        mut first: u64,
+        end: u64,
+        once: bool,
+    ) -> Result<Vec<Entry>, StorageError> {
         let mut entries = Vec::new();
         while first < end {
             let chunk = self.engine.read_log(first, end, REPLICATION_BYTES_MAX)?;
@@ -129,12 +151,18 @@ pub fn encode(entry: &Entry) -> LogEntry {
 pub fn encode_payload(payload: &Payload) -> Bytes {
     match (&payload.command, &payload.membership) {
         (None, None) => return Bytes::new(),
-        (Some(command), None) if command.bytes().first().is_some_and(|byte| *byte != 0) => return command.bytes().clone(),
+        (Some(command), None) if command.bytes().first().is_some_and(|byte| *byte != 0) => {
+            return command.bytes().clone();
+        }
         _ => {}
     }
-    let membership = payload.membership.as_ref().map(|membership| membership_to_state(membership).encode_to_vec());
+    let membership = payload
+        .membership
+        .as_ref()
+        .map(|membership| membership_to_state(membership).encode_to_vec());
     let command = payload.command.as_ref().map(|command| &command.bytes()[..]);
-    let flags = command.map_or(0, |_| HAS_COMMAND) | membership.as_ref().map_or(0, |_| HAS_MEMBERSHIP);
+    let flags =
+        command.map_or(0, |_| HAS_COMMAND) | membership.as_ref().map_or(0, |_| HAS_MEMBERSHIP);
     let (membership, command) = (membership.unwrap_or_default(), command.unwrap_or_default());
     let mut body = BytesMut::with_capacity(6 + membership.len() + command.len());
     body.put_slice(&[0, flags]);
@@ -165,13 +193,18 @@ pub fn decode_payload(mut body: Bytes) -> Option<Payload> {
         0 => None,
         _ => Some(membership_from_state(&state::Membership::decode(message).ok()?)?),
     };
-    Some(Payload { command: (flags & HAS_COMMAND != 0).then_some(Command::logged(body)), membership })
+    Some(Payload {
+        command: (flags & HAS_COMMAND != 0).then_some(Command::logged(body)),
+        membership,
+    })
 }
 
 fn decode(entry: LogEntry) -> Result<Entry, StorageError> {
     let index = entry.position.index;
-    let payload = decode_payload(entry.body)
-        .ok_or_else(|| StorageError::UnknownCommand { index, detail: "its payload has an unknown form".into() })?;
+    let payload = decode_payload(entry.body).ok_or_else(|| StorageError::UnknownCommand {
+        index,
+        detail: "its payload has an unknown form".into(),
+    })?;
     Ok(Entry::new(log_id(entry.position), payload))
 }
 
@@ -215,7 +248,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // openraft may request a range that starts in the purged part, and expects the remainder.
         // The engine would return nothing.
         loop {
-            let (Some((oldest, newest)), _) = self.engine.log_bounds() else { return Ok(Vec::new()) };
+            let (Some((oldest, newest)), _) = self.engine.log_bounds() else {
+                return Ok(Vec::new());
+            };
             let (from, upto) = (first.max(oldest), end.min(newest.index + 1));
             let entries = self.read(from, upto, false)?;
             // The result is short only if the log was purged or truncated between the two reads.
@@ -229,7 +264,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.saved.lock().vote)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.read(start, end, true)?)
     }
 }
@@ -268,7 +307,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.saved.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -278,15 +321,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 self.sole.changing(entry.log_id.index);
             }
         };
-        let entries: Vec<LogEntry> = entries.into_iter().inspect(note_membership).map(|entry| encode(&entry)).collect();
-        self.engine.append(entries, Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))));
+        let entries: Vec<LogEntry> =
+            entries.into_iter().inspect(note_membership).map(|entry| encode(&entry)).collect();
+        self.engine.append(
+            entries,
+            Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))),
+        );
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |last| last.index + 1);
         // Beyond the end there is nothing to remove, nor an entry that would become the last one.
-        let Some((_, newest)) = self.engine.log_bounds().0.filter(|(_, newest)| newest.index >= from) else { return Ok(()) };
+        let Some((_, newest)) =
+            self.engine.log_bounds().0.filter(|(_, newest)| newest.index >= from)
+        else {
+            return Ok(());
+        };
         // After a restart or a snapshot the state is ahead of the saved commit position.
         let (committed, applied) = (self.saved.lock().committed, self.state.applied());
         let kept = committed.map(|id| id.index).max(applied.map(|at| at.index));
@@ -295,7 +346,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 "entries from {from} on were to be removed, up to {kept} they are committed. \
                 Others may have lost them, so keep a copy of this data dir"
             );
-            return Err(damaged(&self.engine.directory(), "order of truncation and commit", detail).into());
+            return Err(damaged(
+                &self.engine.directory(),
+                "order of truncation and commit",
+                detail,
+            )
+            .into());
         }
         tracing::debug!(from, newest = newest.index, "truncating the log");
         Ok(durable(|done| self.engine.truncate(from, done)).await?)
@@ -315,8 +371,14 @@ mod tests {
     #[test]
     fn payloads_and_votes_survive_their_encoding() {
         let nodes = BTreeMap::from([(7, Node { peer_urls: vec!["http://127.0.0.1:2380".into()] })]);
-        let membership = Membership::new(vec![BTreeSet::from([7])], nodes).expect("voter 7 has a node");
-        for command in [None, Some(Bytes::new()), Some(Bytes::from_static(&[9, 1])), Some(Bytes::from_static(&[0, 3]))] {
+        let membership =
+            Membership::new(vec![BTreeSet::from([7])], nodes).expect("voter 7 has a node");
+        for command in [
+            None,
+            Some(Bytes::new()),
+            Some(Bytes::from_static(&[9, 1])),
+            Some(Bytes::from_static(&[0, 3])),
+        ] {
             for membership in [None, Some(membership.clone())] {
                 let payload = Payload { command: command.clone().map(Command::logged), membership };
                 assert_eq!(decode_payload(encode_payload(&payload)), Some(payload));
@@ -336,6 +398,11 @@ mod tests {
         let cell = VoteCell::default();
         assert!(cell.confirms(1, 1));
         cell.set(Vote::new(2, 3));
-        assert!(!cell.confirms(1, 1) && !cell.confirms(2, 1) && cell.confirms(2, 3) && cell.confirms(3, 1));
+        assert!(
+            !cell.confirms(1, 1)
+                && !cell.confirms(2, 1)
+                && cell.confirms(2, 3)
+                && cell.confirms(3, 1)
+        );
     }
 }

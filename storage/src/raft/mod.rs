@@ -1,9 +1,9 @@
 //! openraft's storage traits, implemented on the engine and the state machine. Only this module,
 //! the network crate and `src/server` use openraft.
 
-mod force_new_cluster;
-mod divergence;
 mod defragment;
+mod divergence;
+mod force_new_cluster;
 mod import;
 mod inspect;
 pub mod log_store;
@@ -13,14 +13,14 @@ mod state_machine;
 pub mod types;
 
 pub use divergence::{LeaderLogClaim, can_share_log};
-pub use import::{ImportEnd, Import};
+pub use import::{Import, ImportEnd};
 pub use inspect::inspect;
 pub use log_store::{LogStore, VoteCell};
 pub use responder::{ProposalLoss, ProposalLossSink, Responder};
 pub use single_member::{SingleMemberTracker, Voters};
 pub use state_machine::{StateMachine, run_blocking};
 
-use crate::apply::{StateRecovery, State};
+use crate::apply::{State, StateRecovery};
 use crate::cluster::IMPORTS_BEGIN;
 use crate::command::{ApplyResult, TokenChange};
 use crate::engine::{self, Completion, Engine, RecoveryEvent, VerifiedStore};
@@ -90,28 +90,54 @@ pub struct OpenedStore {
 ///
 /// # Errors
 /// The directory is locked, damaged, of an unknown format, or the disk fails.
-pub fn open(directory: &Path, options: Options, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, StorageError> {
+pub fn open(
+    directory: &Path,
+    options: Options,
+    sink: Arc<dyn ResultSink>,
+) -> Result<OpenedStore, StorageError> {
     let mut found = verify(directory, &options)?;
-    if options.defragment_from_bytes.is_some_and(|threshold| defragment::is_worthwhile(&found.0.engine, threshold)) {
+    if options
+        .defragment_from_bytes
+        .is_some_and(|threshold| defragment::is_worthwhile(&found.0.engine, threshold))
+    {
         drop(found);
         defragment::defragment(directory, options.engine.clone())?;
         found = verify(directory, &options)?;
     }
     let (verified, state, vote) = found;
     let (engine, recovered) = verified.start()?;
-    let log_store = LogStore::new(engine.clone(), Arc::clone(&state), vote, recovered.committed.map(types::log_id));
-    let state_machine = StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
-    Ok(OpenedStore { engine, state, log_store, state_machine, committed: recovered.committed, has_vote: vote.is_some() })
+    let log_store = LogStore::new(
+        engine.clone(),
+        Arc::clone(&state),
+        vote,
+        recovered.committed.map(types::log_id),
+    );
+    let state_machine =
+        StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
+    Ok(OpenedStore {
+        engine,
+        state,
+        log_store,
+        state_machine,
+        committed: recovered.committed,
+        has_vote: vote.is_some(),
+    })
 }
 
 /// Reads and checks the store, and returns it with its state and its vote.
-fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<State>, Option<types::Vote>), StorageError> {
+fn verify(
+    directory: &Path,
+    options: &Options,
+) -> Result<(VerifiedStore, Arc<State>, Option<types::Vote>), StorageError> {
     let mut recovery = Recovery::new();
     let mut parts = StateRecovery::new(options.memory_bytes)?;
-    let engine_options = engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
+    let engine_options =
+        engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
     let progress = Arc::clone(&engine_options.progress);
     let verified = Engine::verify(directory, engine_options, &mut |event| match event {
-        RecoveryEvent::Frame(id, frame) => recovery.frame(id, frame, &mut |record| parts.record(record)),
+        RecoveryEvent::Frame(id, frame) => {
+            recovery.frame(id, frame, &mut |record| parts.record(record))
+        }
         RecoveryEvent::Reset => {
             (recovery, parts) = (Recovery::new(), StateRecovery::new(options.memory_bytes)?);
             Ok(())
@@ -122,7 +148,10 @@ fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<Sta
     let (applied, deltas, frames) = recovery.finish()?;
     let vote = match &recovered.vote {
         None => None,
-        Some(bytes) => Some(log_store::decode_vote(bytes.clone()).ok_or_else(|| damaged(directory, "vote", "it can't be decoded"))?),
+        Some(bytes) => Some(
+            log_store::decode_vote(bytes.clone())
+                .ok_or_else(|| damaged(directory, "vote", "it can't be decoded"))?,
+        ),
     };
     check_order(directory, applied, recovered)?;
     let vote = vote_of_import(vote, recovered.last);
@@ -134,12 +163,24 @@ fn verify(directory: &Path, options: &Options) -> Result<(VerifiedStore, Arc<Sta
 
 /// Checks the order of log and state. The state may be behind the log, but never ahead of it, and
 /// never before the log's floor: the entries in between would be lost.
-fn check_order(directory: &Path, applied: Option<LogPosition>, recovered: &engine::Recovered) -> Result<(), StorageError> {
+fn check_order(
+    directory: &Path,
+    applied: Option<LogPosition>,
+    recovered: &engine::Recovered,
+) -> Result<(), StorageError> {
     if applied.map(|at| at.index) > recovered.last.map(|at| at.index) {
-        return Err(damaged(directory, "order of log and state", format!("applied {applied:?}, last entry {:?}", recovered.last)));
+        return Err(damaged(
+            directory,
+            "order of log and state",
+            format!("applied {applied:?}, last entry {:?}", recovered.last),
+        ));
     }
     if recovered.purged.map(|at| at.index) > applied.map(|at| at.index) {
-        return Err(damaged(directory, "order of log and state", format!("purged {:?}, applied {applied:?}", recovered.purged)));
+        return Err(damaged(
+            directory,
+            "order of log and state",
+            format!("purged {:?}, applied {applied:?}", recovered.purged),
+        ));
     }
     Ok(())
 }
@@ -147,7 +188,9 @@ fn check_order(directory: &Path, applied: Option<LogPosition>, recovered: &engin
 /// Earlier builds could import the log of an etcd that was killed after persisting a term's first
 /// entries but before the term itself. That member has not voted in this term.
 fn vote_of_import(vote: Option<types::Vote>, last: Option<LogPosition>) -> Option<types::Vote> {
-    let newer = last.filter(|last| last.index >= IMPORTS_BEGIN && vote.is_some_and(|vote| vote.leader_id.term < last.term));
+    let newer = last.filter(|last| {
+        last.index >= IMPORTS_BEGIN && vote.is_some_and(|vote| vote.leader_id.term < last.term)
+    });
     newer.map(|last| types::Vote::new(last.term, 0)).or(vote)
 }
 
@@ -161,9 +204,14 @@ fn check_terms(
     last: Option<LogPosition>,
     engine: &Engine,
 ) -> Result<(), StorageError> {
-    let (voted, last) = (vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.term));
+    let (voted, last) =
+        (vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.term));
     if voted < last {
-        return Err(damaged(directory, "order of vote and log", format!("the vote is of term {voted}, the last entry of term {last}")));
+        return Err(damaged(
+            directory,
+            "order of vote and log",
+            format!("the vote is of term {voted}, the last entry of term {last}"),
+        ));
     }
     let Some(LogPosition { term, index }) = applied else { return Ok(()) };
     let logged = engine.read_log(index, index.saturating_add(1), 0)?;
@@ -171,14 +219,20 @@ fn check_terms(
     match same.map(|entry| entry.position.term).filter(|logged| *logged != term) {
         None => Ok(()),
         Some(logged) => {
-            let detail = format!("entry {index} was applied in term {term}, the log has it in term {logged}");
+            let detail = format!(
+                "entry {index} was applied in term {term}, the log has it in term {logged}"
+            );
             Err(damaged(directory, "order of log and state", detail))
         }
     }
 }
 
 fn damaged(directory: &Path, what: &str, detail: impl Into<String>) -> StorageError {
-    StorageError::Damaged { path: directory.to_path_buf(), what: what.into(), detail: detail.into() }
+    StorageError::Damaged {
+        path: directory.to_path_buf(),
+        what: what.into(),
+        detail: detail.into(),
+    }
 }
 
 /// Starts an engine operation and waits until it is durable.

@@ -49,7 +49,9 @@ impl<T: OptionalSend + 'static> responder::Responder<TypeConfig, T> for Responde
         // openraft's trait allows any type of result, but it uses this one alone.
         match (&result as &dyn Any).downcast_ref::<ClientWriteResult<TypeConfig>>() {
             Some(Ok(_)) => {}
-            Some(Err(ClientWriteError::ForwardToLeader(_))) => losses.lost(self.token, ProposalLoss::NotLeader),
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => {
+                losses.lost(self.token, ProposalLoss::NotLeader)
+            }
             Some(Err(_)) | None => losses.lost(self.token, ProposalLoss::Discarded),
         }
     }

@@ -42,7 +42,11 @@ pub type Voters = Vec<BTreeSet<u64>>;
 impl SingleMemberTracker {
     /// The tracker for a log that ends at `last`. Its unapplied entries may hold a membership.
     pub(super) fn new(last: Option<LogPosition>) -> Self {
-        Self { open: AtomicBool::new(true), until: Mutex::new(last.map_or(0, |last| last.index)), ..Self::default() }
+        Self {
+            open: AtomicBool::new(true),
+            until: Mutex::new(last.map_or(0, |last| last.index)),
+            ..Self::default()
+        }
     }
 
     /// The term of the last applied entry, if `id` is the only member; else `None`.
@@ -96,7 +100,8 @@ mod tests {
     }
 
     fn members(ids: &[u64]) -> Membership {
-        let nodes: BTreeMap<u64, Node> = ids.iter().map(|id| (*id, Node { peer_urls: Vec::new() })).collect();
+        let nodes: BTreeMap<u64, Node> =
+            ids.iter().map(|id| (*id, Node { peer_urls: Vec::new() })).collect();
         Membership::new(vec![BTreeSet::from([ids[0]])], nodes).expect("the voter has a node")
     }
 

@@ -3,7 +3,8 @@
 
 use super::single_member::SingleMemberTracker;
 use super::types::{
-    Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id, membership_from_state, membership_to_state, position,
+    Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
+    membership_from_state, membership_to_state, position,
 };
 use super::{ResultSink, damaged, durable};
 use crate::apply::State;
@@ -15,7 +16,7 @@ use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::Pin;
 use crate::statelog::StateLog;
-use crate::transfer::{PinnedState, Outgoing, Received, Receiver, SnapshotPayload};
+use crate::transfer::{Outgoing, PinnedState, Received, Receiver, SnapshotPayload};
 use crate::types::LogPosition;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
@@ -53,7 +54,12 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    pub(super) fn new(state: Arc<State>, engine: Engine, sink: Arc<dyn ResultSink>, sole: Arc<SingleMemberTracker>) -> Self {
+    pub(super) fn new(
+        state: Arc<State>,
+        engine: Engine,
+        sink: Arc<dyn ResultSink>,
+        sole: Arc<SingleMemberTracker>,
+    ) -> Self {
         Self { state, engine, sink, taken: Arc::default(), sole }
     }
 
@@ -77,7 +83,12 @@ impl StateMachine {
             let detail = format!("entry {} came after entry {}", at.index, last.index);
             return Err(damaged(&self.engine.directory(), "order of applied entries", detail));
         }
-        if entry.payload.command.as_ref().is_some_and(|command| command.bytes().len() >= LARGE_COMMAND_BYTES) {
+        if entry
+            .payload
+            .command
+            .as_ref()
+            .is_some_and(|command| command.bytes().len() >= LARGE_COMMAND_BYTES)
+        {
             run_blocking(|| self.apply_payload(at, entry.payload))?;
         } else {
             self.apply_payload(at, entry.payload)?;
@@ -91,10 +102,9 @@ impl StateMachine {
     fn apply_payload(&self, at: LogPosition, payload: Payload) -> Result<(), StorageError> {
         let proposal = match payload.command {
             None => None,
-            Some(command) => Some(
-                Proposal::decode(command.into_bytes())
-                    .map_err(|error| StorageError::UnknownCommand { index: at.index, detail: error.to_string() })?,
-            ),
+            Some(command) => Some(Proposal::decode(command.into_bytes()).map_err(|error| {
+                StorageError::UnknownCommand { index: at.index, detail: error.to_string() }
+            })?),
         };
         // A proposal is valid only in the term that it names. In another term it was meant for
         // another leader and is a no-op; its proposer has had no response.
@@ -123,7 +133,9 @@ impl StateMachine {
         }
         match receiver.finish()? {
             SnapshotPayload::Received(received) => Ok(received),
-            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
+            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion(
+                "the snapshot receiver returned a non-received snapshot".into(),
+            )),
         }
     }
 
@@ -136,8 +148,10 @@ impl StateMachine {
 
     fn membership(&self) -> StoredMembership {
         let stored = self.state.parts().membership.read().clone();
-        let at = stored.log_position.map(|at| log_id(LogPosition { term: at.term, index: at.index }));
-        let membership = stored.membership.as_ref().and_then(membership_from_state).unwrap_or_default();
+        let at =
+            stored.log_position.map(|at| log_id(LogPosition { term: at.term, index: at.index }));
+        let membership =
+            stored.membership.as_ref().and_then(membership_from_state).unwrap_or_default();
         StoredMembership::new(at, membership)
     }
 
@@ -156,18 +170,28 @@ impl StateMachine {
         let size_estimate = self.engine.usage().frame_bytes.saturating_sub(self.engine.log_bytes());
         let mut taken = self.taken.lock();
         let (_, floor) = self.engine.log_bounds();
-        if let Some(taken) = taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
+        if let Some(taken) =
+            taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
             && let Some(pin) = taken.pin.upgrade()
         {
-            let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, size_estimate);
-            return Snapshot { meta: taken.meta.clone(), snapshot: SnapshotPayload::Outgoing(outgoing) };
+            let outgoing =
+                Outgoing::new(store, pin, taken.image.clone(), taken.position, size_estimate);
+            return Snapshot {
+                meta: taken.meta.clone(),
+                snapshot: SnapshotPayload::Outgoing(outgoing),
+            };
         }
         let (meta, applied) = self.meta();
         // An empty state has an empty snapshot, without a position.
         let position = applied.unwrap_or_default();
         let pin = Arc::new(store.pin());
         let image: Bytes = self.state.parts().image().encode_to_vec().into();
-        *taken = Some(CachedSnapshot { meta: meta.clone(), position, image: image.clone(), pin: Arc::downgrade(&pin) });
+        *taken = Some(CachedSnapshot {
+            meta: meta.clone(),
+            position,
+            image: image.clone(),
+            pin: Arc::downgrade(&pin),
+        });
         let outgoing = Outgoing::new(store, pin, image, position, size_estimate);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
@@ -196,8 +220,9 @@ fn is_expensive(proposal: &Proposal) -> bool {
 /// Runs blocking work on the current thread, while the runtime moves this thread's other tasks
 /// elsewhere.
 pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
-    let is_multi_thread =
-        tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread);
+    let is_multi_thread = tokio::runtime::Handle::try_current().is_ok_and(|runtime| {
+        runtime.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread
+    });
     if is_multi_thread { tokio::task::block_in_place(work) } else { work() }
 }
 
@@ -222,7 +247,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         durable(|done| self.engine.sync(done)).await?;
         measures.snapshots.synced.took(sync.elapsed());
         measures.snapshots.made.took(whole.elapsed());
-        tracing::info!(snapshot_index = self.meta.last_log_id.as_ref().map(|id| position(id).index), "saved snapshot to disk");
+        tracing::info!(
+            snapshot_index = self.meta.last_log_id.as_ref().map(|id| position(id).index),
+            "saved snapshot to disk"
+        );
         Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotPayload::Local })
     }
 }
@@ -272,18 +300,27 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder { log: Arc::clone(&self.state.parts().log), engine: self.engine.clone(), meta }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotPayload) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotPayload,
+    ) -> Result<(), io::Error> {
         let measures = self.engine.measures();
         let _installing = measures.installing.begin();
         let received = match data {
             SnapshotPayload::Received(received) => received,
             // An in-process snapshot, installed like a received one.
             SnapshotPayload::Outgoing(outgoing) => run_blocking(|| self.transfer(outgoing))?,
-            SnapshotPayload::Local => return Err(io::Error::other("our own state can't be installed")),
+            SnapshotPayload::Local => {
+                return Err(io::Error::other("our own state can't be installed"));
+            }
         };
         let last = meta.last_log_id.as_ref().map(position);
         if last.unwrap_or_default() != received.position {
-            return Err(io::Error::other(format!("the snapshot ends at {:?}, but its metadata has {last:?}", received.position)));
+            return Err(io::Error::other(format!(
+                "the snapshot ends at {:?}, but its metadata has {last:?}",
+                received.position
+            )));
         }
         let Received { incoming, parts, position: at } = *received;
         // Frames of the old state must not be queued after the switch, for they would become part

@@ -11,8 +11,8 @@ use openraft::impls::leader_id_std;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// An encoded [`crate::command::Proposal`]. A new one can only be made from [`EncodedProposal`], which has
-/// checked that every reader of the log can decode it.
+/// An encoded [`crate::command::Proposal`]. A new one can only be made from [`EncodedProposal`],
+/// which has checked that every reader of the log can decode it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Command(Bytes);
 
@@ -152,7 +152,8 @@ pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// openraft's log entry.
 pub type Entry = <TypeConfig as openraft::RaftTypeConfig>::Entry;
 /// The committed form of a leader id, which is its term.
-pub type CommittedLeaderId = <leader_id_std::LeaderId<u64, u64> as openraft::vote::RaftLeaderId>::Committed;
+pub type CommittedLeaderId =
+    <leader_id_std::LeaderId<u64, u64> as openraft::vote::RaftLeaderId>::Committed;
 /// A membership with the log id of the entry that set it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// openraft's metadata of a snapshot.
@@ -171,15 +172,27 @@ pub fn log_id(position: crate::types::LogPosition) -> LogId {
 /// Converts a membership into its protobuf message.
 pub fn membership_to_state(membership: &Membership) -> state::Membership {
     state::Membership {
-        configs: membership.get_joint_config().iter().map(|ids| state::Voters { ids: ids.iter().copied().collect() }).collect(),
-        nodes: membership.nodes().map(|(id, node)| state::Node { id: *id, peer_urls: node.peer_urls.clone() }).collect(),
+        configs: membership
+            .get_joint_config()
+            .iter()
+            .map(|ids| state::Voters { ids: ids.iter().copied().collect() })
+            .collect(),
+        nodes: membership
+            .nodes()
+            .map(|(id, node)| state::Node { id: *id, peer_urls: node.peer_urls.clone() })
+            .collect(),
     }
 }
 
 /// Converts the protobuf message into a membership; `None` if openraft finds it inconsistent (a
 /// voter without a node).
 pub fn membership_from_state(message: &state::Membership) -> Option<Membership> {
-    let configs: Vec<BTreeSet<u64>> = message.configs.iter().map(|voters| voters.ids.iter().copied().collect()).collect();
-    let nodes: BTreeMap<u64, Node> = message.nodes.iter().map(|node| (node.id, Node { peer_urls: node.peer_urls.clone() })).collect();
+    let configs: Vec<BTreeSet<u64>> =
+        message.configs.iter().map(|voters| voters.ids.iter().copied().collect()).collect();
+    let nodes: BTreeMap<u64, Node> = message
+        .nodes
+        .iter()
+        .map(|node| (node.id, Node { peer_urls: node.peer_urls.clone() }))
+        .collect();
     Membership::new(configs, nodes).ok()
 }

@@ -41,7 +41,9 @@ impl FrameInfo {
 
     /// Estimated bytes of dead records, plus the bytes of obsolete deltas.
     pub(super) fn dead_bytes(&self, image: Option<u64>) -> usize {
-        let of_records = self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0) * self.dead;
+        let of_records =
+            self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0)
+                * self.dead;
         of_records + if self.obsolete(image) { self.delta_bytes } else { 0 }
     }
 }
@@ -74,7 +76,8 @@ impl FrameTable {
     /// Adds a frame.
     pub fn insert(&mut self, info: FrameInfo) {
         let before = self.frames.insert(info.span.first.index, info);
-        self.bytes = self.bytes + info.bytes as u64 - before.map_or(0, |before| before.bytes as u64);
+        self.bytes =
+            self.bytes + info.bytes as u64 - before.map_or(0, |before| before.bytes as u64);
         if info.span.first_revision > 0 {
             self.revisions.insert(info.span.first_revision, info.span.first.index);
         }
@@ -92,7 +95,13 @@ impl FrameTable {
     /// Counts the deltas of all frames of a store that was just opened.
     pub(super) fn recount_deltas(&mut self, image: Option<u64>) {
         self.image = image;
-        let of = |obsolete: bool| self.frames.values().filter(|info| info.obsolete(image) == obsolete).map(|info| info.delta_bytes).sum();
+        let of = |obsolete: bool| {
+            self.frames
+                .values()
+                .filter(|info| info.obsolete(image) == obsolete)
+                .map(|info| info.delta_bytes)
+                .sum()
+        };
         (self.obsolete, self.valid) = (of(true), of(false));
     }
 
@@ -145,7 +154,10 @@ impl FrameTable {
 
     /// Last main revision in any frame, 0 if none.
     pub fn last_revision(&self) -> i64 {
-        self.revisions.last_key_value().and_then(|(_, index)| self.frames.get(index)).map_or(0, |info| info.span.last_revision)
+        self.revisions
+            .last_key_value()
+            .and_then(|(_, index)| self.frames.get(index))
+            .map_or(0, |info| info.span.last_revision)
     }
 
     /// Counts a record as dead in its frame. Returns false if no frame in the table holds it.
@@ -173,7 +185,9 @@ impl FrameTable {
                 count.remove();
             }
             // Otherwise the map would stay as large as a single big compaction has made it.
-            if self.dead_puts.capacity() > DEAD_PUTS_RETAINED_CAPACITY && self.dead_puts.len() < self.dead_puts.capacity() / 8 {
+            if self.dead_puts.capacity() > DEAD_PUTS_RETAINED_CAPACITY
+                && self.dead_puts.len() < self.dead_puts.capacity() / 8
+            {
                 self.dead_puts.shrink_to(self.dead_puts.len() * 2);
             }
         }
@@ -194,7 +208,10 @@ impl FrameTable {
 
     /// Estimate of the bytes that are not dead.
     pub fn live_bytes(&self) -> u64 {
-        self.frames.values().map(|info| info.bytes.saturating_sub(info.dead_bytes(self.image)) as u64).sum()
+        self.frames
+            .values()
+            .map(|info| info.bytes.saturating_sub(info.dead_bytes(self.image)) as u64)
+            .sum()
     }
 
     /// Number of frames.

@@ -75,7 +75,8 @@ impl FrameInfo {
     fn is_worth_rewriting(&self, image: Option<u64>, thorough: bool) -> bool {
         // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
-        let divisor = if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
+        let divisor =
+            if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
         self.is_dead(image, divisor) || self.is_all_garbage(image)
     }
 
@@ -88,7 +89,9 @@ impl FrameInfo {
     /// Estimate of the bytes that remain of the frame, including dead tombstones that
     /// may have to stay.
     fn surviving_bytes(&self, image: Option<u64>) -> usize {
-        let held = self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0) * self.held;
+        let held =
+            self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0)
+                * self.held;
         (self.bytes + held).saturating_sub(self.dead_bytes(image))
     }
 }
@@ -133,7 +136,11 @@ impl StateLog {
         wanted || self.table.read().obsolete_bytes() >= OBSOLETE_BYTES_TRIGGER
     }
 
-    fn rewrite(&self, chosen: Vec<FrameInfo>, alive: &dyn Fn(&Record) -> bool) -> Result<(), StorageError> {
+    fn rewrite(
+        &self,
+        chosen: Vec<FrameInfo>,
+        alive: &dyn Fn(&Record) -> bool,
+    ) -> Result<(), StorageError> {
         let mut merged = MergedFrame::default();
         merged.span.first = chosen[0].span.first;
         let image = self.table.read().image;
@@ -142,7 +149,10 @@ impl StateLog {
                 merged.free(info);
                 continue;
             }
-            let body = self.frames.read_state(info.id).and_then(|body| body.ok_or_else(|| damaged(info.id, "it is missing")));
+            let body = self
+                .frames
+                .read_state(info.id)
+                .and_then(|body| body.ok_or_else(|| damaged(info.id, "it is missing")));
             if let Err(error) = body.and_then(|body| merged.add(info, body, &self.table, alive)) {
                 // Nothing was erased from disk, so the dead puts are counted again. Otherwise the
                 // next try might erase a tombstone before them.
@@ -159,15 +169,26 @@ impl StateLog {
         }
         let old = merged.old.iter().map(|info| info.id).collect();
         let bytes = merged.body.len();
-        let frame = (bytes > 0).then(|| StateFrame { span: merged.span, body: Bytes::from(merged.body) });
+        let frame =
+            (bytes > 0).then(|| StateFrame { span: merged.span, body: Bytes::from(merged.body) });
         let id = self.frames.replace_state(frame, old);
         let mut table = self.table.write();
         for info in &merged.old {
             table.remove(info);
         }
         if let Some(id) = id {
-            let (records, held, last_delta, delta_bytes) = (merged.records, merged.held, merged.last_delta, merged.delta_bytes);
-            table.insert(FrameInfo { id, span: merged.span, bytes, records, dead: held, held, last_delta, delta_bytes });
+            let (records, held, last_delta, delta_bytes) =
+                (merged.records, merged.held, merged.last_delta, merged.delta_bytes);
+            table.insert(FrameInfo {
+                id,
+                span: merged.span,
+                bytes,
+                records,
+                dead: held,
+                held,
+                last_delta,
+                delta_bytes,
+            });
         }
         Ok(())
     }
@@ -186,7 +207,9 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
         let surviving_bytes = info.surviving_bytes(table.image);
         let to_read = if info.can_free_unread(table.image) { 0 } else { info.bytes };
         let fits = info.is_worth_rewriting(table.image, thorough) || info.bytes < SMALL_BYTES;
-        let full = bytes + surviving_bytes > FULL_BYTES || read + to_read > READ_PER_STEP || chosen.len() == MERGES_PER_STEP;
+        let full = bytes + surviving_bytes > FULL_BYTES
+            || read + to_read > READ_PER_STEP
+            || chosen.len() == MERGES_PER_STEP;
         if !chosen.is_empty() && (!fits || full) {
             let selected = drop_if_pointless(std::mem::take(&mut chosen), table, thorough);
             if !selected.is_empty() {
@@ -206,7 +229,11 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
 
 /// Drops a choice that isn't worth the work: a single small frame with nothing dead in it.
 fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, thorough: bool) -> Vec<FrameInfo> {
-    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, thorough) { Vec::new() } else { chosen }
+    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, thorough) {
+        Vec::new()
+    } else {
+        chosen
+    }
 }
 
 /// The changes of one entry that stay.
@@ -235,7 +262,9 @@ impl MergedFrame {
         alive: &dyn Fn(&Record) -> bool,
     ) -> Result<(), StorageError> {
         let mut units = Units::new(body);
-        let classify = |located: LocatedChange| (matches!(&located.change, Change::Record(record) if alive(record)), located);
+        let classify = |located: LocatedChange| {
+            (matches!(&located.change, Change::Record(record) if alive(record)), located)
+        };
         let changes: Vec<(bool, LocatedChange)> = units.by_ref().map(classify).collect();
         if units.broken() {
             return Err(damaged(info.id, "its units are malformed"));
@@ -264,7 +293,13 @@ impl MergedFrame {
         Ok(())
     }
 
-    fn record(&mut self, record: &Record, kept: &mut KeptUnit, table: &mut FrameTable, alive: bool) {
+    fn record(
+        &mut self,
+        record: &Record,
+        kept: &mut KeptUnit,
+        table: &mut FrameTable,
+        alive: bool,
+    ) {
         if !alive && !table.must_keep(record) {
             self.erased += 1;
             if !record.tombstone {

@@ -7,11 +7,11 @@
 //! last frame are reapplied from the Raft log.
 
 mod frame_table;
+mod gc;
 pub(crate) mod open;
 mod read;
 mod recovery;
 mod self_check;
-mod gc;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -97,7 +97,11 @@ impl StateLog {
     }
 
     /// A state log on any store of frames.
-    pub fn with_frames(frames: Arc<dyn Frames>, table: FrameTable, applied: Option<LogPosition>) -> Self {
+    pub fn with_frames(
+        frames: Arc<dyn Frames>,
+        table: FrameTable,
+        applied: Option<LogPosition>,
+    ) -> Self {
         Self {
             frames,
             open: Mutex::new(OpenFrame::new(applied)),
@@ -166,8 +170,18 @@ impl StateLog {
         let id = self.frames.put_state(frame);
         let mut table = self.table.write();
         table.count_deltas(summary.delta_bytes, summary.image);
-        let (records, dead, last_delta, delta_bytes) = (summary.records, summary.dead, summary.last_delta, summary.delta_bytes);
-        table.insert(FrameInfo { id, span, bytes, records, dead, held: 0, last_delta, delta_bytes });
+        let (records, dead, last_delta, delta_bytes) =
+            (summary.records, summary.dead, summary.last_delta, summary.delta_bytes);
+        table.insert(FrameInfo {
+            id,
+            span,
+            bytes,
+            records,
+            dead,
+            held: 0,
+            last_delta,
+            delta_bytes,
+        });
         open.clear();
     }
 

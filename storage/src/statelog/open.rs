@@ -70,7 +70,11 @@ impl OpenFrame {
         let unit = &mut self.unit;
         let offset = unit.body.len();
         encode_record(&mut unit.body, record);
-        unit.locations.push(RecordLocation { revision: record.revision, offset, len: unit.body.len() - offset });
+        unit.locations.push(RecordLocation {
+            revision: record.revision,
+            offset,
+            len: unit.body.len() - offset,
+        });
         unit.changes += 1;
     }
 
@@ -97,7 +101,11 @@ impl OpenFrame {
             span.last_revision = last.revision.main;
         }
         self.summary.records += unit.locations.len();
-        self.locations.extend(unit.locations.drain(..).map(|location| RecordLocation { offset: location.offset + shift, ..location }));
+        self.locations.extend(
+            unit.locations
+                .drain(..)
+                .map(|location| RecordLocation { offset: location.offset + shift, ..location }),
+        );
         self.applied = Some(unit.position);
         if unit.delta_bytes > 0 {
             self.summary.last_delta = Some(unit.position.index);
@@ -163,7 +171,12 @@ impl OpenFrame {
 
     /// The record of a revision, in an ended unit or in the open one.
     pub fn find(&self, revision: Revision) -> Option<RecordRef<'_>> {
-        let location = |locations: &[RecordLocation]| locations.binary_search_by_key(&revision, |location| location.revision).ok().map(|at| locations[at]);
+        let location = |locations: &[RecordLocation]| {
+            locations
+                .binary_search_by_key(&revision, |location| location.revision)
+                .ok()
+                .map(|at| locations[at])
+        };
         if let Some(location) = location(&self.locations) {
             return record_at(&self.body, location);
         }

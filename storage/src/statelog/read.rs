@@ -34,13 +34,21 @@ impl StateLog {
     /// compacted. Each frame is read once.
     pub fn read(&self, revisions: &[Revision]) -> Result<Vec<Option<Record>>, StorageError> {
         let mut records: Vec<Option<Record>> = vec![None; revisions.len()];
-        self.find(numbered(revisions), &mut |body, found| extract(body, found, &mut records), &mut || true)?;
+        self.find(
+            numbered(revisions),
+            &mut |body, found| extract(body, found, &mut records),
+            &mut || true,
+        )?;
         Ok(records)
     }
 
     /// Passes the records of exactly these revisions to `visit` in any order, each with its index
     /// in `revisions`, without retaining them. Compacted records are skipped.
-    pub fn visit(&self, revisions: &[Revision], visit: &mut dyn FnMut(usize, &RecordRef<'_>)) -> Result<(), StorageError> {
+    pub fn visit(
+        &self,
+        revisions: &[Revision],
+        visit: &mut dyn FnMut(usize, &RecordRef<'_>),
+    ) -> Result<(), StorageError> {
         self.visit_while(numbered(revisions), visit, &mut || true).map(drop)
     }
 
@@ -52,7 +60,11 @@ impl StateLog {
         visit: &mut dyn FnMut(usize, &RecordRef<'_>),
         should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<VisitOutcome, StorageError> {
-        self.find(wanted, &mut |_, found| found.iter().for_each(|(index, record)| visit(*index, record)), should_continue)
+        self.find(
+            wanted,
+            &mut |_, found| found.iter().for_each(|(index, record)| visit(*index, record)),
+            should_continue,
+        )
     }
 
     /// Passes all wanted records of a frame to `visit` at once, with the frame's body if it can be
@@ -75,13 +87,17 @@ impl StateLog {
                 wanted = &wanted[1..];
                 continue;
             };
-            let here = wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision);
+            let here =
+                wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision);
             let found = pick(&body, &wanted[..here]).ok_or_else(|| malformed(&info))?;
             if found.len() < here {
                 // Both are sorted.
                 let there = found.iter().map(|(_, record)| Some(record.revision)).chain([None]);
-                lost =
-                    wanted.iter().zip(there).find(|((revision, _), there)| Some(*revision) != *there).map(|((revision, _), _)| *revision);
+                lost = wanted
+                    .iter()
+                    .zip(there)
+                    .find(|((revision, _), there)| Some(*revision) != *there)
+                    .map(|((revision, _), _)| *revision);
             }
             visit(Some(&body), &found);
             wanted = &wanted[here..];
@@ -92,7 +108,11 @@ impl StateLog {
     /// Removes from `wanted` what is in the open frame, which has the newest revisions.
     /// Records that leave the open frame meanwhile stay in `wanted`, and are found through the
     /// table afterwards.
-    fn find_open(&self, wanted: &mut Vec<(Revision, usize)>, visit: &mut dyn FnMut(Option<&Bytes>, &Found<'_>)) {
+    fn find_open(
+        &self,
+        wanted: &mut Vec<(Revision, usize)>,
+        visit: &mut dyn FnMut(Option<&Bytes>, &Found<'_>),
+    ) {
         let Some(first) = self.open.lock().first() else { return };
         let from = wanted.partition_point(|(revision, _)| *revision < first);
         let newest = wanted.split_off(from);
@@ -108,12 +128,21 @@ impl StateLog {
                 }
             }
             // The lock is released first, because `visit` may take other locks.
-            visit(None, &records.iter().map(|(index, record)| (*index, RecordRef::of(record))).collect::<Vec<_>>());
+            visit(
+                None,
+                &records
+                    .iter()
+                    .map(|(index, record)| (*index, RecordRef::of(record)))
+                    .collect::<Vec<_>>(),
+            );
         }
     }
 
     /// The frame that `choose` selects, with its body. Retries if the frame is replaced in between.
-    fn body_of(&self, choose: impl Fn(&FrameTable) -> Option<FrameInfo>) -> Result<Option<(FrameInfo, Bytes)>, StorageError> {
+    fn body_of(
+        &self,
+        choose: impl Fn(&FrameTable) -> Option<FrameInfo>,
+    ) -> Result<Option<(FrameInfo, Bytes)>, StorageError> {
         let mut missed = None;
         loop {
             let Some(info) = choose(&self.table.read()) else { return Ok(None) };
@@ -138,12 +167,22 @@ impl StateLog {
     /// after about `bytes_max`, but never within a main revision, and returns the main revision to
     /// resume from (`to + 1` at the end). Each record may keep its whole frame alive, so callers
     /// should drop them soon.
-    pub fn history(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
+    pub fn history(
+        &self,
+        from: i64,
+        to: i64,
+        bytes_max: usize,
+    ) -> Result<(Vec<Record>, i64), StorageError> {
         self.gather(from, to, bytes_max, |body, record| record.record(|part| body.slice_ref(part)))
     }
 
     /// Like [`Self::history`], but copies each record, for callers that keep a few.
-    pub fn history_copied(&self, from: i64, to: i64, bytes_max: usize) -> Result<(Vec<Record>, i64), StorageError> {
+    pub fn history_copied(
+        &self,
+        from: i64,
+        to: i64,
+        bytes_max: usize,
+    ) -> Result<(Vec<Record>, i64), StorageError> {
         self.gather(from, to, bytes_max, |_, record| copy_record(record))
     }
 
@@ -156,7 +195,9 @@ impl StateLog {
     ) -> Result<(Vec<Record>, i64), StorageError> {
         let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
         let next = self.walk(from, to, |body, record| {
-            if bytes >= bytes_max && records.last().is_some_and(|last| last.revision.main != record.revision.main) {
+            if bytes >= bytes_max
+                && records.last().is_some_and(|last| last.revision.main != record.revision.main)
+            {
                 return false;
             }
             bytes += record.bytes() + 64;
@@ -170,7 +211,12 @@ impl StateLog {
     /// frame's body, until it returns false. Returns the main revision of the declined record, or
     /// `to + 1`. Records of the open frame have no body, and apply is blocked while they are
     /// visited.
-    pub fn walk(&self, from: i64, to: i64, mut visit: impl FnMut(Option<&Bytes>, &RecordRef<'_>) -> bool) -> Result<i64, StorageError> {
+    pub fn walk(
+        &self,
+        from: i64,
+        to: i64,
+        mut visit: impl FnMut(Option<&Bytes>, &RecordRef<'_>) -> bool,
+    ) -> Result<i64, StorageError> {
         // No record is below revision 1, so `next` is at least 1: where nothing was ever written,
         // the last revision on disk counts as 0 and must lie below `next`.
         let mut next = from.max(1);
@@ -230,7 +276,9 @@ fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, 
 fn extract(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record>]) {
     let bytes: usize = found.iter().map(|(_, record)| record.bytes()).sum();
     if let Some(body) = body.filter(|body| bytes >= body.len() / 2) {
-        found.iter().for_each(|(index, record)| records[*index] = Some(record.record(|part| body.slice_ref(part))));
+        found.iter().for_each(|(index, record)| {
+            records[*index] = Some(record.record(|part| body.slice_ref(part)))
+        });
         return;
     }
     let mut copy = Vec::with_capacity(bytes);
@@ -239,7 +287,9 @@ fn extract(body: Option<&Bytes>, found: &Found<'_>, records: &mut [Option<Record
         copy.extend_from_slice(record.value);
     }
     let mut copy = Bytes::from(copy);
-    found.iter().for_each(|(index, record)| records[*index] = Some(record.record(|part| copy.split_to(part.len()))));
+    found.iter().for_each(|(index, record)| {
+        records[*index] = Some(record.record(|part| copy.split_to(part.len())))
+    });
 }
 
 /// Copies a record into its own allocation.

@@ -29,7 +29,11 @@ pub type Recovered = (Option<LogPosition>, Vec<(LogPosition, Delta)>, FrameTable
 
 /// The error for a corrupt frame.
 pub(super) fn damaged(id: FrameId, detail: &str) -> StorageError {
-    StorageError::Damaged { path: PathBuf::from("db"), what: format!("state frame {}", id.0), detail: detail.to_string() }
+    StorageError::Damaged {
+        path: PathBuf::from("db"),
+        what: format!("state frame {}", id.0),
+        detail: detail.to_string(),
+    }
 }
 
 impl Recovery {
@@ -40,14 +44,30 @@ impl Recovery {
 
     /// Decodes one frame. If two frames hold the same record, `on_record` gets it twice and must
     /// ignore the second.
-    pub fn frame(&mut self, id: FrameId, frame: StateFrame, on_record: &mut dyn FnMut(Record)) -> Result<(), StorageError> {
+    pub fn frame(
+        &mut self,
+        id: FrameId,
+        frame: StateFrame,
+        on_record: &mut dyn FnMut(Record),
+    ) -> Result<(), StorageError> {
         let span = frame.span;
-        let mut info = FrameInfo { id, span, bytes: frame.body.len(), records: 0, dead: 0, held: 0, last_delta: None, delta_bytes: 0 };
+        let mut info = FrameInfo {
+            id,
+            span,
+            bytes: frame.body.len(),
+            records: 0,
+            dead: 0,
+            held: 0,
+            last_delta: None,
+            delta_bytes: 0,
+        };
         let mut units = Units::new(frame.body);
         for located in units.by_ref() {
             match located.change {
                 Change::Record(record) => {
-                    if record.revision.main < span.first_revision || record.revision.main > span.last_revision {
+                    if record.revision.main < span.first_revision
+                        || record.revision.main > span.last_revision
+                    {
                         return Err(damaged(id, "a record lies outside its revisions"));
                     }
                     info.records += 1;
@@ -121,9 +141,17 @@ mod tests {
     #[test]
     fn an_encoded_image_is_known_by_its_first_byte() {
         let image = delta::Delta::Image(Image::default());
-        for (delta, expected) in [(image, true), (delta::Delta::RevokedLease(1), false), (delta::Delta::CompactRevision(10), false)] {
+        for (delta, expected) in [
+            (image, true),
+            (delta::Delta::RevokedLease(1), false),
+            (delta::Delta::CompactRevision(10), false),
+        ] {
             let delta = Delta { delta: Some(delta) };
-            assert_eq!((holds_image(&delta.encode_to_vec()), is_image(&delta)), (expected, expected), "{delta:?}");
+            assert_eq!(
+                (holds_image(&delta.encode_to_vec()), is_image(&delta)),
+                (expected, expected),
+                "{delta:?}"
+            );
         }
     }
 }

@@ -18,17 +18,26 @@ impl StateLog {
 
     /// The first frame that begins at or after a log index, with all its records; `None`
     /// after the last one.
-    pub(crate) fn frame_from(&self, index: u64) -> Result<Option<(FrameInfo, Vec<Record>)>, StorageError> {
+    pub(crate) fn frame_from(
+        &self,
+        index: u64,
+    ) -> Result<Option<(FrameInfo, Vec<Record>)>, StorageError> {
         let Some(info) = self.table.read().from_index(index) else { return Ok(None) };
-        let body = self.frames.read_state(info.id)?.ok_or_else(|| recovery::damaged(info.id, "it is missing"))?;
+        let body = self
+            .frames
+            .read_state(info.id)?
+            .ok_or_else(|| recovery::damaged(info.id, "it is missing"))?;
         let bytes = body.len();
         let mut units = Units::new(body);
         let record = |change| if let Change::Record(record) = change { Some(record) } else { None };
-        let records: Vec<Record> = units.by_ref().filter_map(|located| record(located.change)).collect();
+        let records: Vec<Record> =
+            units.by_ref().filter_map(|located| record(located.change)).collect();
         if units.broken() || bytes != info.bytes || records.len() != info.records {
             return Err(recovery::damaged(info.id, "its content does not match the frame table"));
         }
-        let within = |record: &Record| (info.span.first_revision..=info.span.last_revision).contains(&record.revision.main);
+        let within = |record: &Record| {
+            (info.span.first_revision..=info.span.last_revision).contains(&record.revision.main)
+        };
         if records.iter().all(within) && records.is_sorted_by(|a, b| a.revision < b.revision) {
             return Ok(Some((info, records)));
         }
@@ -38,14 +47,19 @@ impl StateLog {
     /// Number of live records, for a log that has no writer yet.
     pub(crate) fn alive(&self) -> usize {
         let frames = self.table.read();
-        std::iter::successors(frames.from_index(0), |info| frames.from_index(info.span.first.index + 1))
-            .map(|info| info.records - info.dead)
-            .sum()
+        std::iter::successors(frames.from_index(0), |info| {
+            frames.from_index(info.span.first.index + 1)
+        })
+        .map(|info| info.records - info.dead)
+        .sum()
     }
 
     /// Number of live records, and the count from `others` at the same instant; `None` while an
     /// entry is being applied. The error describes an inconsistency in the frame table.
-    pub(crate) fn count_alive(&self, others: impl FnOnce() -> usize) -> Result<Option<(usize, usize)>, String> {
+    pub(crate) fn count_alive(
+        &self,
+        others: impl FnOnce() -> usize,
+    ) -> Result<Option<(usize, usize)>, String> {
         let mut totals = Totals::default();
         while !self.table.read().check_next(&mut totals, COUNT_BATCH_SIZE)? {}
         let open = self.open.lock();
@@ -67,8 +81,10 @@ impl StateLog {
     #[cfg(test)]
     pub(crate) fn lose_frame(&self) {
         let mut table = self.table.write();
-        let infos: Vec<FrameInfo> =
-            std::iter::successors(table.from_index(0), |info| table.from_index(info.span.first.index + 1)).collect();
+        let infos: Vec<FrameInfo> = std::iter::successors(table.from_index(0), |info| {
+            table.from_index(info.span.first.index + 1)
+        })
+        .collect();
         table.remove(&infos[infos.len() / 2]);
     }
 }

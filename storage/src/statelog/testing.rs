@@ -42,7 +42,11 @@ impl FakeFrames {
 
     /// Whether these bytes lie inside the body of a stored frame, rather than in a copy.
     pub(crate) fn hold(&self, bytes: &[u8]) -> bool {
-        self.inner.lock().1.values().any(|frame| frame.body.as_ptr_range().contains(&bytes.as_ptr()))
+        self.inner
+            .lock()
+            .1
+            .values()
+            .any(|frame| frame.body.as_ptr_range().contains(&bytes.as_ptr()))
     }
 
     fn put(inner: &mut (u64, BTreeMap<u64, StateFrame>), frame: StateFrame) -> FrameId {

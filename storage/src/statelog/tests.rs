@@ -59,10 +59,16 @@ fn records_are_readable_when_buffered_flushed_and_recovered() {
         all.extend(unit);
         let revisions: Vec<Revision> = all.iter().rev().map(|record| record.revision).collect();
         let read = log.read(&revisions).expect("readable");
-        assert!(read.iter().zip(all.iter().rev()).all(|(got, expected)| got.as_ref() == Some(expected)));
+        assert!(
+            read.iter().zip(all.iter().rev()).all(|(got, expected)| got.as_ref() == Some(expected))
+        );
     }
     assert!(log.frame_count() >= 2, "full frames are flushed");
-    assert_eq!(log.read(&[Revision::new(3, 0), Revision::new(2, 2), Revision::new(999, 0)]).expect("readable"), [None, None, None]);
+    assert_eq!(
+        log.read(&[Revision::new(3, 0), Revision::new(2, 2), Revision::new(999, 0)])
+            .expect("readable"),
+        [None, None, None]
+    );
     let (records, next) = log.history(3, 100, usize::MAX).expect("readable");
     assert_eq!((records.len(), next), (97 / 2 * 2 + 2, 101));
     let (records, next) = log.history(4, i64::MAX - 1, 1).expect("readable");
@@ -98,14 +104,22 @@ fn deltas_count_from_the_newest_image_on() {
     log.flush();
     let check = |frames: &FakeFrames| {
         let (_, (applied, deltas, _)) = recover(frames);
-        let found: Vec<_> = deltas.into_iter().map(|(position, delta)| (position.index, delta.delta.expect("set"))).collect();
-        let expected = vec![(2, delta::Delta::Image(Image::default())), (2, version("3")), (3, version("4"))];
+        let found: Vec<_> = deltas
+            .into_iter()
+            .map(|(position, delta)| (position.index, delta.delta.expect("set")))
+            .collect();
+        let expected =
+            vec![(2, delta::Delta::Image(Image::default())), (2, version("3")), (3, version("4"))];
         assert_eq!((found, applied), (expected, Some(at(4))));
     };
     check(&frames);
     while log.compact_step(&|_| true).expect("sound") {}
     check(&frames);
-    assert_eq!(frames.all().len(), 2, "obsolete deltas are gone, small frames are merged, the last stays");
+    assert_eq!(
+        frames.all().len(),
+        2,
+        "obsolete deltas are gone, small frames are merged, the last stays"
+    );
 }
 
 #[test]
@@ -169,7 +183,8 @@ fn thousands_of_frames_hold_through_every_step() {
         for _ in 0..3000 {
             for _ in 0..random(4) {
                 let len = if random(500) == 0 { 90_000 } else { random(60) as usize };
-                let unit: Vec<Record> = (0..random(4) as i64).map(|sub| record(next, sub, len)).collect();
+                let unit: Vec<Record> =
+                    (0..random(4) as i64).map(|sub| record(next, sub, len)).collect();
                 write(&log, next.unsigned_abs(), &unit, &[]);
                 alive.extend(unit.into_iter().map(|record| (record.revision, record)));
                 next += 1;
@@ -179,32 +194,49 @@ fn thousands_of_frames_hold_through_every_step() {
         log.verify();
         let most = log.frame_count();
         assert!(most > 2000, "{most} frames");
-        let dead: Vec<Record> =
-            alive.values().filter(|record| record.revision.main / 50 % 2 == round % 2 || random(9) == 0).cloned().collect();
+        let dead: Vec<Record> = alive
+            .values()
+            .filter(|record| record.revision.main / 50 % 2 == round % 2 || random(9) == 0)
+            .cloned()
+            .collect();
         log.mark_all_dead(dead.iter().map(|record| (&record.kv.key[..], record.revision, false)));
         dead.iter().for_each(|record| drop(alive.remove(&record.revision)));
         let mut steps = 0;
         while log.compact_step(&|record| alive.contains_key(&record.revision)).expect("sound") {
             steps += 1;
             log.verify();
-            let some: Vec<Revision> = alive.keys().skip(random(200) as usize).step_by(211).copied().collect();
+            let some: Vec<Revision> =
+                alive.keys().skip(random(200) as usize).step_by(211).copied().collect();
             let read = log.read(&some).expect("readable");
-            assert!(some.iter().zip(&read).all(|(revision, got)| got.as_ref() == alive.get(revision)), "round {round}, step {steps}");
+            assert!(
+                some.iter().zip(&read).all(|(revision, got)| got.as_ref() == alive.get(revision)),
+                "round {round}, step {steps}"
+            );
         }
-        assert!(steps > 10 && log.frame_count() < most / 10, "{steps} steps, {} frames of {most}", log.frame_count());
+        assert!(
+            steps > 10 && log.frame_count() < most / 10,
+            "{steps} steps, {} frames of {most}",
+            log.frame_count()
+        );
         assert_eq!(log.alive(), alive.len());
     }
     log.flush();
     let (records, (applied, _, table)) = recover(&frames);
     table.verify();
-    let living: Vec<&Record> = records.iter().filter(|record| alive.contains_key(&record.revision)).collect();
+    let living: Vec<&Record> =
+        records.iter().filter(|record| alive.contains_key(&record.revision)).collect();
     assert!(living.into_iter().eq(alive.values()));
     assert_eq!(applied.map(|at| at.index), Some(next.unsigned_abs() - 1));
 }
 
 #[test]
 fn a_malformed_frame_is_an_error() {
-    for body in [&b"\x01\x01\x01\x09"[..], b"\x01\x01\x05", b"\xff\xff", b"\x01\x01\x01\x01\x00\x02\x00\x02\x01\x00\xff\xff\xff\xff\x0f"] {
+    for body in [
+        &b"\x01\x01\x01\x09"[..],
+        b"\x01\x01\x05",
+        b"\xff\xff",
+        b"\x01\x01\x01\x01\x00\x02\x00\x02\x01\x00\xff\xff\xff\xff\x0f",
+    ] {
         let frame = StateFrame { span: Default::default(), body: Bytes::from_static(body) };
         let error = Recovery::new().frame(FrameId(7), frame, &mut |_| {}).expect_err("nonsense");
         assert!(error.to_string().contains("state frame 7"), "{error}");

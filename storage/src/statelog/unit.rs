@@ -55,7 +55,9 @@ pub fn encode_record(out: &mut Vec<u8>, record: &Record) {
     out.reserve(kv.key.len() + kv.value.len() + 48);
     out.put_u8(RECORD);
     out.put_u8(if record.tombstone { TOMBSTONE } else { 0 });
-    for number in [record.revision.main, record.revision.sub, kv.create_revision, kv.version, kv.lease] {
+    for number in
+        [record.revision.main, record.revision.sub, kv.create_revision, kv.version, kv.lease]
+    {
         encode_varint(number.cast_unsigned(), out);
     }
     for bytes in [&kv.key, &kv.value] {
@@ -96,9 +98,17 @@ pub fn decode_change(input: &mut Bytes) -> Option<Change> {
         RECORD if input.has_remaining() => {
             let tombstone = input.get_u8() & TOMBSTONE != 0;
             let revision = Revision::new(signed(input)?, signed(input)?);
-            let (create_revision, version, lease) = (signed(input)?, signed(input)?, signed(input)?);
+            let (create_revision, version, lease) =
+                (signed(input)?, signed(input)?, signed(input)?);
             let (key, value) = (sized(input)?, sized(input)?);
-            let kv = KeyValue { key, value, create_revision, mod_revision: revision.main, version, lease };
+            let kv = KeyValue {
+                key,
+                value,
+                create_revision,
+                mod_revision: revision.main,
+                version,
+                lease,
+            };
             Some(Change::Record(Record { revision, tombstone, kv }))
         }
         DELTA => sized(input).map(Change::Delta),
@@ -131,7 +141,15 @@ impl<'b> RecordRef<'b> {
     pub fn of(record: &'b Record) -> Self {
         let (Record { revision, tombstone, kv }, lease) = (record, record.kv.lease);
         let (create_revision, version) = (kv.create_revision, kv.version);
-        Self { revision: *revision, tombstone: *tombstone, create_revision, version, lease, key: &kv.key, value: &kv.value }
+        Self {
+            revision: *revision,
+            tombstone: *tombstone,
+            create_revision,
+            version,
+            lease,
+            key: &kv.key,
+            value: &kv.value,
+        }
     }
 
     /// Bytes of key and value together.
@@ -143,7 +161,14 @@ impl<'b> RecordRef<'b> {
     pub fn record(&self, mut take: impl FnMut(&[u8]) -> Bytes) -> Record {
         let (key, value) = (take(self.key), take(self.value));
         let (create_revision, version, lease) = (self.create_revision, self.version, self.lease);
-        let kv = KeyValue { key, value, create_revision, mod_revision: self.revision.main, version, lease };
+        let kv = KeyValue {
+            key,
+            value,
+            create_revision,
+            mod_revision: self.revision.main,
+            version,
+            lease,
+        };
         Record { revision: self.revision, tombstone: self.tombstone, kv }
     }
 }
@@ -192,9 +217,18 @@ impl<'b> RecordRefs<'b> {
             RECORD => {
                 let tombstone = self.byte()? & TOMBSTONE != 0;
                 let revision = Revision::new(self.signed()?, self.signed()?);
-                let (create_revision, version, lease) = (self.signed()?, self.signed()?, self.signed()?);
+                let (create_revision, version, lease) =
+                    (self.signed()?, self.signed()?, self.signed()?);
                 let (key, value) = (self.sized()?, self.sized()?);
-                Some(Some(RecordRef { revision, tombstone, create_revision, version, lease, key, value }))
+                Some(Some(RecordRef {
+                    revision,
+                    tombstone,
+                    create_revision,
+                    version,
+                    lease,
+                    key,
+                    value,
+                }))
             }
             DELTA => self.sized().map(|_| None),
             _ => None,
@@ -264,7 +298,12 @@ impl Units {
         let offset = self.len - self.body.len();
         let change = decode_change(&mut self.body).ok_or(())?;
         self.left -= 1;
-        Ok(Some(LocatedChange { position: self.position, offset, len: self.len - self.body.len() - offset, change }))
+        Ok(Some(LocatedChange {
+            position: self.position,
+            offset,
+            len: self.len - self.body.len() - offset,
+            change,
+        }))
     }
 }
 

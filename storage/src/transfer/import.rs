@@ -24,7 +24,12 @@ impl Import {
     /// # Errors
     /// The disk fails.
     pub fn begin(engine: Engine) -> Result<Self, StorageError> {
-        Ok(Self { receiver: Receiver::begin(engine)?, open: OpenFrame::new(None), last: None, units: 0 })
+        Ok(Self {
+            receiver: Receiver::begin(engine)?,
+            open: OpenFrame::new(None),
+            last: None,
+            units: 0,
+        })
     }
 
     /// The newest revision so far; 0 before the first.
@@ -57,7 +62,11 @@ impl Import {
     ///
     /// # Errors
     /// An I/O error.
-    pub(crate) fn finish(mut self, position: LogPosition, image: Image) -> Result<Box<Received>, StorageError> {
+    pub(crate) fn finish(
+        mut self,
+        position: LogPosition,
+        image: Image,
+    ) -> Result<Box<Received>, StorageError> {
         if self.units > position.index {
             return Err(malformed("number of revisions"));
         }
@@ -65,7 +74,9 @@ impl Import {
         (self.receiver.head, self.receiver.done) = (Some((position, image)), true);
         match self.receiver.finish()? {
             SnapshotPayload::Received(received) => Ok(received),
-            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion("the snapshot receiver returned a non-received snapshot".into())),
+            SnapshotPayload::Outgoing(_) | SnapshotPayload::Local => Err(StorageError::Assertion(
+                "the snapshot receiver returned a non-received snapshot".into(),
+            )),
         }
     }
 

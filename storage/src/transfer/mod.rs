@@ -24,7 +24,7 @@ mod progress;
 
 pub use import::Import;
 pub use pinned_state::PinnedState;
-pub use progress::{SnapshotGuard, Progress};
+pub use progress::{Progress, SnapshotGuard};
 
 use crate::apply::{StateParts, StateRecovery};
 use crate::command::state::Image;
@@ -101,7 +101,13 @@ enum NextChunk {
 }
 
 impl Outgoing {
-    pub(crate) fn new(store: Arc<Store>, pin: Arc<Pin>, image: Bytes, position: LogPosition, size_estimate: u64) -> Self {
+    pub(crate) fn new(
+        store: Arc<Store>,
+        pin: Arc<Pin>,
+        image: Bytes,
+        position: LogPosition,
+        size_estimate: u64,
+    ) -> Self {
         let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
             store,
@@ -138,7 +144,8 @@ impl Outgoing {
     /// Resumes after the part that a receiver already has. Returns false and changes nothing if
     /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
-        let follows = held.precedes(self.position, self.pin.compact_revision()) && held.revision <= self.pin.revision();
+        let follows = held.precedes(self.position, self.pin.compact_revision())
+            && held.revision <= self.pin.revision();
         let can_resume = matches!(self.next, NextChunk::Head) && follows && held.is_plausible();
         if can_resume {
             (self.from, self.units) = (held.revision + 1, held.units);
@@ -337,16 +344,21 @@ impl Receiver {
         match kind {
             HEAD if self.head.is_none() && chunk.len() >= 20 => self.take_head(chunk),
             FRAME if self.head.is_some() && chunk.len() >= 52 => self.take_frame(chunk),
-            HEAD_PART if self.head.is_none() && self.parts.len() + chunk.len() <= BODY_BYTES_MAX => {
+            HEAD_PART
+                if self.head.is_none() && self.parts.len() + chunk.len() <= BODY_BYTES_MAX =>
+            {
                 self.parts.extend_from_slice(&chunk);
                 Ok(())
             }
-            FRAME_PART if self.head.is_some() && self.parts.len() + chunk.len() <= BODY_BYTES_MAX => {
+            FRAME_PART
+                if self.head.is_some() && self.parts.len() + chunk.len() <= BODY_BYTES_MAX =>
+            {
                 self.parts.extend_from_slice(&chunk);
                 Ok(())
             }
             END if self.head.is_some() && chunk.len() == 16 => {
-                self.done = chunk.get_u64_le() == self.progress.frames && chunk.get_u64_le() == self.progress.records;
+                self.done = chunk.get_u64_le() == self.progress.frames
+                    && chunk.get_u64_le() == self.progress.records;
                 if self.done { Ok(()) } else { Err(malformed("end of the snapshot")) }
             }
             _ => Err(malformed("order of chunks")),
@@ -388,11 +400,18 @@ impl Receiver {
         let checksum = chunk.get_u32_le();
         let first = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
         let last = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
-        let span = Span { first, last, first_revision: chunk.get_i64_le(), last_revision: chunk.get_i64_le() };
+        let span = Span {
+            first,
+            last,
+            first_revision: chunk.get_i64_le(),
+            last_revision: chunk.get_i64_le(),
+        };
         let body = self.reassemble(chunk);
         let progress = &mut self.progress;
         let follows = span.first.index >= progress.units && span.first_revision > progress.revision;
-        let ascends = span.first <= span.last && span.first_revision <= span.last_revision && span.last.index < progress.position.index;
+        let ascends = span.first <= span.last
+            && span.first_revision <= span.last_revision
+            && span.last.index < progress.position.index;
         if checksum != crc32c::crc32c(&body) || !follows || !ascends {
             return Err(malformed("frame"));
         }
@@ -417,7 +436,9 @@ impl Receiver {
     /// # Errors
     /// The end is missing, or the disk fails.
     pub fn finish(mut self) -> Result<SnapshotPayload, StorageError> {
-        let (Some((position, image)), true) = (self.head.take(), self.done) else { return Err(malformed("end of the snapshot")) };
+        let (Some((position, image)), true) = (self.head.take(), self.done) else {
+            return Err(malformed("end of the snapshot"));
+        };
         let mut open = OpenFrame::new(None);
         open.begin(position);
         image.stored().for_each(|delta| open.delta(&delta));
@@ -432,6 +453,10 @@ impl Receiver {
         let (applied, deltas, directory) = self.recovery.finish()?;
         let log = StateLog::new(self.engine.clone(), directory, applied);
         let parts = self.state.finish(log, deltas)?;
-        Ok(SnapshotPayload::Received(Box::new(Received { incoming: self.incoming, parts, position })))
+        Ok(SnapshotPayload::Received(Box::new(Received {
+            incoming: self.incoming,
+            parts,
+            position,
+        })))
     }
 }

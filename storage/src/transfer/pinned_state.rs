@@ -17,7 +17,12 @@ pub struct PinnedState {
 }
 
 impl PinnedState {
-    pub(crate) fn new(applied: Option<LogPosition>, image: Image, store: Arc<Store>, pin: Pin) -> Self {
+    pub(crate) fn new(
+        applied: Option<LogPosition>,
+        image: Image,
+        store: Arc<Store>,
+        pin: Pin,
+    ) -> Self {
         Self { applied, image, store, pin }
     }
 

@@ -37,7 +37,9 @@ impl Progress {
     /// module comment.
     pub fn precedes(&self, position: LogPosition, compact_revision: i64) -> bool {
         let covered = self.compact_revision < compact_revision && compact_revision <= self.revision;
-        self.revision > 0 && self.position <= position && (self.compact_revision == compact_revision || covered)
+        self.revision > 0
+            && self.position <= position
+            && (self.compact_revision == compact_revision || covered)
     }
 
     /// Sanity-checks these numbers. They come from another member, and the sender continues
@@ -62,13 +64,26 @@ mod tests {
     #[test]
     fn a_part_is_continued_only_where_nothing_can_have_vanished() {
         let at = |index| LogPosition { term: 2, index };
-        let part = Progress { position: at(100), compact_revision: 20, revision: 50, units: 40, frames: 2, records: 60 };
+        let part = Progress {
+            position: at(100),
+            compact_revision: 20,
+            revision: 50,
+            units: 40,
+            frames: 2,
+            records: 60,
+        };
         assert!(part.precedes(at(100), 20) && part.precedes(at(200), 20));
-        assert!(part.precedes(LogPosition { term: 3, index: 101 }, 50), "what it compacts is all here");
+        assert!(
+            part.precedes(LogPosition { term: 3, index: 101 }, 50),
+            "what it compacts is all here"
+        );
         assert!(!part.precedes(at(200), 51), "revision 51 may have deleted something, and be gone");
         assert!(!part.precedes(at(200), 19) && !part.precedes(at(99), 20), "an older state");
         assert!(!Progress { revision: 0, ..part }.precedes(at(100), 20), "nothing");
         assert!(part.is_plausible());
-        assert!(!Progress { units: u64::MAX, ..part }.is_plausible() && !Progress { records: u64::MAX, ..part }.is_plausible());
+        assert!(
+            !Progress { units: u64::MAX, ..part }.is_plausible()
+                && !Progress { records: u64::MAX, ..part }.is_plausible()
+        );
     }
 }

@@ -11,7 +11,9 @@ use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
 use prost::Message;
 use rusd_storage::command::proposal::Command as Kind;
-use rusd_storage::command::{ApplyResult, Compact, DeleteRange, Proposal, Put, Range, Response, TokenChange};
+use rusd_storage::command::{
+    ApplyResult, Compact, DeleteRange, Proposal, Put, Range, Response, TokenChange,
+};
 use rusd_storage::mvcc::CheckProgress;
 use rusd_storage::raft::log_store::{encode, encode_vote};
 use rusd_storage::raft::types::{Command, Entry, Membership, Payload, Vote, log_id};
@@ -80,7 +82,14 @@ pub fn proposal(sequence: u64, command: Kind) -> Command {
 }
 
 fn proposal_as((user, auth_revision): Identity<'_>, sequence: u64, command: Kind) -> Command {
-    let proposal = Proposal { origin: 1, sequence, user: user.into(), auth_revision, command: Some(command), ..Proposal::default() };
+    let proposal = Proposal {
+        origin: 1,
+        sequence,
+        user: user.into(),
+        auth_revision,
+        command: Some(command),
+        ..Proposal::default()
+    };
     Command::logged(proposal.encode_to_vec().into())
 }
 
@@ -99,14 +108,26 @@ impl Member {
     pub fn try_open(directory: &Path, memory_bytes: u64) -> Result<Self, String> {
         let answers = Arc::new(ResultCollector::default());
         let options = Options { memory_bytes, ..Options::default() };
-        let opened = open(directory, options, answers.clone()).map_err(|error| format!("it does not open: {error}"))?;
+        let opened = open(directory, options, answers.clone())
+            .map_err(|error| format!("it does not open: {error}"))?;
         // As in production, each journal of a store gets a unique id.
         let id = u64::from(std::process::id()) << 32 | JOURNALS.fetch_add(1, Ordering::Relaxed);
-        opened.engine.enable_journal(directory, id).map_err(|error| format!("it has no journal: {error}"))?;
+        opened
+            .engine
+            .enable_journal(directory, id)
+            .map_err(|error| format!("it has no journal: {error}"))?;
         if opened.engine.log_bounds().0.is_none() && opened.state.applied().is_none() {
-            opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("no disk error")));
-            let blank = |index| encode(&Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()));
-            opened.engine.append(vec![blank(0), blank(1)], Box::new(|result| result.expect("no disk error")));
+            opened.engine.save_vote(
+                encode_vote(&Vote::new(1, 1)),
+                Box::new(|result| result.expect("no disk error")),
+            );
+            let blank = |index| {
+                encode(&Entry::new(log_id(LogPosition { term: 1, index }), Payload::default()))
+            };
+            opened.engine.append(
+                vec![blank(0), blank(1)],
+                Box::new(|result| result.expect("no disk error")),
+            );
         }
         let next = opened.state.applied().map_or(2, |applied| applied.index + 1);
         Ok(Self { opened, answers, next })
@@ -117,7 +138,11 @@ impl Member {
     }
 
     /// Appends and applies an entry. `durable` runs when the entry is on disk.
-    async fn append_and_apply(&mut self, payload: Payload, durable: impl FnOnce() + Send + 'static) -> Result<(), StorageError> {
+    async fn append_and_apply(
+        &mut self,
+        payload: Payload,
+        durable: impl FnOnce() + Send + 'static,
+    ) -> Result<(), StorageError> {
         let at = LogPosition { term: 1, index: self.next };
         self.next += 1;
         let entry = Entry::new(log_id(at), payload);
@@ -127,7 +152,11 @@ impl Member {
         };
         self.opened.engine.append(vec![encode(&entry)], Box::new(done));
         let entries = futures::stream::iter([Ok((entry, None))]);
-        self.opened.state_machine.apply(entries).await.map_err(|error| StorageError::Assertion(error.to_string()))
+        self.opened
+            .state_machine
+            .apply(entries)
+            .await
+            .map_err(|error| StorageError::Assertion(error.to_string()))
     }
 
     /// Applies one command and returns its result.
@@ -136,9 +165,15 @@ impl Member {
     }
 
     /// Applies one command. `durable` runs when its entry is on disk.
-    pub async fn apply_then(&mut self, command: Kind, durable: impl FnOnce() + Send + 'static) -> ApplyResult {
+    pub async fn apply_then(
+        &mut self,
+        command: Kind,
+        durable: impl FnOnce() + Send + 'static,
+    ) -> ApplyResult {
         let command = proposal(self.next, command);
-        self.append_and_apply(Payload { command: Some(command), membership: None }, durable).await.expect("no apply error");
+        self.append_and_apply(Payload { command: Some(command), membership: None }, durable)
+            .await
+            .expect("no apply error");
         self.answers.results.lock().last().expect("an answer").1.clone()
     }
 
@@ -151,12 +186,16 @@ impl Member {
     pub async fn apply_all(&mut self, commands: Vec<(Identity<'_>, Kind)>) -> Vec<ApplyResult> {
         let count = commands.len();
         let entry = |(index, (identity, command)): (u64, (Identity<'_>, Kind))| {
-            let payload = Payload { command: Some(proposal_as(identity, index, command)), membership: None };
+            let payload =
+                Payload { command: Some(proposal_as(identity, index, command)), membership: None };
             Entry::new(log_id(LogPosition { term: 1, index }), payload)
         };
         let entries: Vec<Entry> = (self.next..).zip(commands).map(entry).collect();
         self.next += count as u64;
-        self.opened.engine.append(entries.iter().map(encode).collect(), Box::new(|result| result.expect("no disk error")));
+        self.opened.engine.append(
+            entries.iter().map(encode).collect(),
+            Box::new(|result| result.expect("no disk error")),
+        );
         let entries = futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
         self.opened.state_machine.apply(entries).await.expect("no apply error");
         let results = self.answers.results.lock();
@@ -166,7 +205,9 @@ impl Member {
     /// Applies a command and a membership that share one entry.
     pub async fn apply_with(&mut self, command: Kind, membership: Membership) -> ApplyResult {
         let command = proposal(self.next, command);
-        self.apply_payload(Payload { command: Some(command), membership: Some(membership) }).await.expect("no apply error");
+        self.apply_payload(Payload { command: Some(command), membership: Some(membership) })
+            .await
+            .expect("no apply error");
         self.answers.results.lock().last().expect("an answer").1.clone()
     }
 
@@ -175,7 +216,11 @@ impl Member {
     }
 
     pub async fn delete(&mut self, key: &str, end: &str) {
-        let command = Kind::DeleteRange(DeleteRange { key: bytes(key), range_end: bytes(end), prev_kv: false });
+        let command = Kind::DeleteRange(DeleteRange {
+            key: bytes(key),
+            range_end: bytes(end),
+            prev_kv: false,
+        });
         self.apply(command).await.expect("a delete");
     }
 
@@ -198,7 +243,11 @@ impl Member {
 
     /// All existing keys with their values.
     pub fn all(&self) -> Vec<KeyValue> {
-        self.range(&Range { key: Bytes::from_static(&[0]), range_end: Bytes::from_static(&[0]), ..Range::default() })
+        self.range(&Range {
+            key: Bytes::from_static(&[0]),
+            range_end: Bytes::from_static(&[0]),
+            ..Range::default()
+        })
     }
 
     pub fn range(&self, range: &Range) -> Vec<KeyValue> {
@@ -206,7 +255,8 @@ impl Member {
     }
 
     pub fn value(&self, key: &str) -> Option<String> {
-        let kvs = self.range(&Range { key: Bytes::copy_from_slice(key.as_bytes()), ..Range::default() });
+        let kvs =
+            self.range(&Range { key: Bytes::copy_from_slice(key.as_bytes()), ..Range::default() });
         kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
     }
 
@@ -217,7 +267,13 @@ impl Member {
     /// Makes everything durable that was applied, as openraft does when it builds a snapshot.
     pub async fn settle(&mut self) {
         use openraft::RaftSnapshotBuilder;
-        self.opened.state_machine.get_snapshot_builder().await.build_snapshot().await.expect("durable");
+        self.opened
+            .state_machine
+            .get_snapshot_builder()
+            .await
+            .build_snapshot()
+            .await
+            .expect("durable");
     }
 
     /// Closes the member and opens it again. Entries that were applied but not yet framed are
@@ -237,7 +293,10 @@ impl Member {
         let Some((first, last)) = self.opened.engine.log_bounds().0 else { return Ok(self) };
         let from = self.opened.state.applied().map_or(first, |applied| applied.index + 1);
         let mut reader = self.opened.log_store.clone();
-        let entries = reader.try_get_log_entries(from..=last.index).await.map_err(|error| error.to_string())?;
+        let entries = reader
+            .try_get_log_entries(from..=last.index)
+            .await
+            .map_err(|error| error.to_string())?;
         let entries = futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
         self.opened.state_machine.apply(entries).await.map_err(|error| error.to_string())?;
         self.next = last.index + 1;

@@ -11,9 +11,16 @@ use rusd_storage::{LogPosition, Record};
 const CHUNK_BYTES_MAX: usize = 600 << 10;
 
 pub async fn outgoing(member: &mut Member) -> (SnapshotMeta, Outgoing) {
-    let snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload> =
-        member.opened.state_machine.get_current_snapshot().await.expect("no error").expect("something was applied");
-    let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else { panic!("something to send") };
+    let snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload> = member
+        .opened
+        .state_machine
+        .get_current_snapshot()
+        .await
+        .expect("no error")
+        .expect("something was applied");
+    let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else {
+        panic!("something to send")
+    };
     (snapshot.meta, outgoing)
 }
 
@@ -43,7 +50,14 @@ pub async fn switch(member: &mut Member, meta: &SnapshotMeta, receiver: Receiver
 
 /// All observable state: keys, history, leases with their keys, the number of alarms, the KV hash,
 /// and the applied position.
-pub type VisibleState = (Vec<rusd_storage::KeyValue>, Vec<Record>, Vec<(i64, Vec<Bytes>)>, usize, (u32, i64, i64), Option<LogPosition>);
+pub type VisibleState = (
+    Vec<rusd_storage::KeyValue>,
+    Vec<Record>,
+    Vec<(i64, Vec<Bytes>)>,
+    usize,
+    (u32, i64, i64),
+    Option<LogPosition>,
+);
 
 pub fn visible(member: &Member) -> VisibleState {
     member.self_check().expect("nothing is wrong with it");
@@ -51,8 +65,19 @@ pub fn visible(member: &Member) -> VisibleState {
     let store = state.store();
     let from = store.compact_revision().max(0);
     let history = store.history(from + 1, store.revision(), usize::MAX).expect("history").0;
-    let leases = state.leases().iter().map(|lease| (lease.id, state.lease(lease.id, true).expect("listed").1)).collect();
-    (member.all(), history, leases, state.alarms().len(), store.hash_kv(0).expect("a hash"), state.applied())
+    let leases = state
+        .leases()
+        .iter()
+        .map(|lease| (lease.id, state.lease(lease.id, true).expect("listed").1))
+        .collect();
+    (
+        member.all(),
+        history,
+        leases,
+        state.alarms().len(),
+        store.hash_kv(0).expect("a hash"),
+        state.applied(),
+    )
 }
 
 pub fn directories() -> (tempfile::TempDir, tempfile::TempDir) {

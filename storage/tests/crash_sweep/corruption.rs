@@ -4,7 +4,9 @@
 use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
@@ -47,7 +49,9 @@ fn read_contents(directory: &Path) -> Result<Contents, String> {
     let options = Options { cache_bytes: 1 << 20, ..Options::default() };
     let opened = Engine::open(directory, options, &mut |shown| {
         match shown {
-            RecoveryEvent::Frame(_, frame) => frames.push((frame.span.first.index, frame.span.last.index, frame.body)),
+            RecoveryEvent::Frame(_, frame) => {
+                frames.push((frame.span.first.index, frame.span.last.index, frame.body))
+            }
             RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
@@ -62,7 +66,8 @@ fn read_contents(directory: &Path) -> Result<Contents, String> {
 /// Makes a small store that holds everything a store can hold: entries that were truncated and
 /// purged, a vote, frames of which some have replaced others, and runs if `runs` is set.
 pub fn store(directory: &Path, runs: bool) -> Contents {
-    let (engine, _) = Engine::open(directory, Options::default(), &mut |_| Ok(())).expect("a new store");
+    let (engine, _) =
+        Engine::open(directory, Options::default(), &mut |_| Ok(())).expect("a new store");
     let len = if runs { 70_000 } else { 200 };
     for first in [0, 4, 8] {
         wait(|done| engine.append((first..first + 4).map(entry).collect(), done));
@@ -98,7 +103,9 @@ pub fn files(directory: &Path) -> Vec<File> {
             } else {
                 let mut content = std::fs::read(entry.path()).expect("readable");
                 let len = content.len() as u64;
-                content.truncate(content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+                content.truncate(
+                    content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1),
+                );
                 files.push(File { path: entry.path(), content, len });
             }
         }
@@ -148,7 +155,9 @@ pub fn damages(file: &File, bits: bool) -> Vec<Damage> {
     if bits {
         return (0..len * 8).map(Damage::Bit).collect();
     }
-    (0..len.div_ceil(SECTOR)).flat_map(|at| [Damage::Lost(at), Damage::Noise(at), Damage::Misplaced(at)]).collect()
+    (0..len.div_ceil(SECTOR))
+        .flat_map(|at| [Damage::Lost(at), Damage::Noise(at), Damage::Misplaced(at)])
+        .collect()
 }
 
 /// How many corruptions were detected, and how many were harmless.
@@ -159,9 +168,21 @@ pub struct Outcomes {
 }
 
 /// Corrupts one file of the store, opens the store, and counts the outcome.
-pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expected: &Contents, count: &mut Outcomes) {
+pub fn damage(
+    directory: &Path,
+    files: &[File],
+    at: usize,
+    damage: Damage,
+    expected: &Contents,
+    count: &mut Outcomes,
+) {
     restore(directory, files, at, damage);
-    let case = || format!("{} with {damage:?}", files[at].path.strip_prefix(directory).expect("inside").display());
+    let case = || {
+        format!(
+            "{} with {damage:?}",
+            files[at].path.strip_prefix(directory).expect("inside").display()
+        )
+    };
     match catch_unwind(AssertUnwindSafe(|| read_contents(directory))) {
         Err(_) => panic!("{}: it panics", case()),
         Ok(Ok(found)) => {
@@ -169,7 +190,11 @@ pub fn damage(directory: &Path, files: &[File], at: usize, damage: Damage, expec
             count.harmless += 1;
         }
         Ok(Err(reason)) => {
-            assert!(reason.contains(&directory.display().to_string()), "{}: the error names no file: {reason}", case());
+            assert!(
+                reason.contains(&directory.display().to_string()),
+                "{}: the error names no file: {reason}",
+                case()
+            );
             count.refused += 1;
         }
     }
@@ -181,6 +206,10 @@ fn restore(directory: &Path, files: &[File], damaged: usize, damage: Damage) {
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("creatable");
         let content = if at == damaged { &damage.make(content) } else { content };
         std::fs::write(path, content).expect("writable");
-        std::fs::OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(*len)).expect("room");
+        std::fs::OpenOptions::new()
+            .write(true)
+            .open(path)
+            .and_then(|file| file.set_len(*len))
+            .expect("room");
     }
 }

@@ -133,7 +133,9 @@ impl Disk {
             Op::Mkdir(path) => self.name(DirChange::Add(path.clone(), Node::Directory)),
             Op::Rename(from, to) => self.name(DirChange::Rename(from.clone(), to.clone())),
             Op::Remove(path) => self.name(DirChange::Remove(path.clone())),
-            Op::Write(path, at, bytes) => self.data.push((self.file(path), DataChange::Write(*at, bytes.clone()))),
+            Op::Write(path, at, bytes) => {
+                self.data.push((self.file(path), DataChange::Write(*at, bytes.clone())))
+            }
             Op::SetLen(path, len) => self.data.push((self.file(path), DataChange::SetLen(*len))),
             Op::Sync(path) => {
                 let synced = self.file(path);
@@ -181,9 +183,17 @@ impl Disk {
     pub fn image(&self, loss: Loss, rng: &mut Rng, directory: &Path) {
         let mut names = self.durable.clone();
         let kept = self.kept_names(loss, rng);
-        self.names.iter().zip(kept).filter(|(_, kept)| *kept).for_each(|(name, _)| make(name, &mut names));
+        self.names
+            .iter()
+            .zip(kept)
+            .filter(|(_, kept)| *kept)
+            .for_each(|(name, _)| make(name, &mut names));
         // A name may be durable although its directory is not. It is lost with the directory.
-        let lost = |path: &Path| path.ancestors().skip(1).any(|above| !above.as_os_str().is_empty() && !names.contains_key(above));
+        let lost = |path: &Path| {
+            path.ancestors()
+                .skip(1)
+                .any(|above| !above.as_os_str().is_empty() && !names.contains_key(above))
+        };
         let lost: Vec<PathBuf> = names.keys().filter(|path| lost(path)).cloned().collect();
         names.retain(|path, _| !lost.contains(path));
         let mut files: BTreeMap<usize, Vec<u8>> = BTreeMap::new();
@@ -201,11 +211,17 @@ impl Disk {
                 Loss::Everything => {}
                 Loss::Zeros => change.lengthen(content),
                 Loss::Tail if at < split => change.make(content, |_| true),
-                Loss::Tail if at == split => change.make(content, |left| left > torn % change.sectors()),
+                Loss::Tail if at == split => {
+                    change.make(content, |left| left > torn % change.sectors())
+                }
                 Loss::Head if at > split => change.make(content, |_| true),
-                Loss::Head if at == split => change.make(content, |left| left < torn % change.sectors()),
+                Loss::Head if at == split => {
+                    change.make(content, |left| left < torn % change.sectors())
+                }
                 Loss::Tail | Loss::Head => {}
-                Loss::End if at + 1 == self.data.len() => change.make(content, |left| left > torn % 4),
+                Loss::End if at + 1 == self.data.len() => {
+                    change.make(content, |left| left > torn % 4)
+                }
                 Loss::End => change.make(content, |_| true),
                 Loss::Some if rng.below(2) == 0 => change.make(content, |_| true),
                 Loss::Some => {}

@@ -53,9 +53,13 @@ fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
     });
     let (engine, recovered) = opened.map_err(|error| format!("it does not open: {error}"))?;
     let mut log = Log { floor: recovered.purged, ..Log::default() };
-    log.vote = recovered.vote.map_or(0, |vote| vote[..].try_into().map_or(u64::MAX, u64::from_le_bytes));
+    log.vote =
+        recovered.vote.map_or(0, |vote| vote[..].try_into().map_or(u64::MAX, u64::from_le_bytes));
     let oldest = engine.log_bounds().0.map_or(0, |(oldest, _)| oldest);
-    for found in engine.read_log(oldest, u64::MAX, usize::MAX).map_err(|error| format!("its log can't be read: {error}"))? {
+    for found in engine
+        .read_log(oldest, u64::MAX, usize::MAX)
+        .map_err(|error| format!("its log can't be read: {error}"))?
+    {
         if found != entry(found.position) {
             return Err(format!("entry {:?} holds something else", found.position));
         }
@@ -71,13 +75,22 @@ fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
         }
     }
     if recovered.last != log.last() {
-        return Err(format!("it says that it reaches {:?}, its log reaches {:?}", recovered.last, log.last()));
+        return Err(format!(
+            "it says that it reaches {:?}, its log reaches {:?}",
+            recovered.last,
+            log.last()
+        ));
     }
     Ok((engine, RecoveredState { log, states, committed: recovered.committed }))
 }
 
 /// Checks an image. If `deep`, also appends an entry, reopens the store, and checks again.
-pub fn check_image(directory: &Path, trace: &Trace, progress: &Progress, deep: bool) -> Result<(), String> {
+pub fn check_image(
+    directory: &Path,
+    trace: &Trace,
+    progress: &Progress,
+    deep: bool,
+) -> Result<(), String> {
     let (engine, found) = open(directory)?;
     check(&found, trace, progress)?;
     if deep {
@@ -97,13 +110,32 @@ fn check(found: &RecoveredState, trace: &Trace, progress: &Progress) -> Result<(
     }
     // The log must be explained by one prefix of the steps, and the state by another. A snapshot is
     // in both or in neither.
-    let logs = allowed_values(trace, progress, |step| !matches!(step, Step::State(_) | Step::Replace(..)), |log: &Log, step| log.after(step))
-        .filter(|(_, log, next)| *log == found.log || next.is_some_and(|next| log.is_intermediate(next, &found.log)));
-    let states = allowed_values(trace, progress, |step| matches!(step, Step::State(_) | Step::Replace(..) | Step::Install(_)), states_after)
-        .filter(|(_, states, next)| *states == found.states || next.is_some_and(|next| states_are_intermediate(states, next, &found.states)));
-    let (logs, states): (Vec<usize>, Vec<usize>) = (logs.map(|found| found.0).collect(), states.map(|found| found.0).collect());
+    let logs = allowed_values(
+        trace,
+        progress,
+        |step| !matches!(step, Step::State(_) | Step::Replace(..)),
+        |log: &Log, step| log.after(step),
+    )
+    .filter(|(_, log, next)| {
+        *log == found.log || next.is_some_and(|next| log.is_intermediate(next, &found.log))
+    });
+    let states = allowed_values(
+        trace,
+        progress,
+        |step| matches!(step, Step::State(_) | Step::Replace(..) | Step::Install(_)),
+        states_after,
+    )
+    .filter(|(_, states, next)| {
+        *states == found.states
+            || next.is_some_and(|next| states_are_intermediate(states, next, &found.states))
+    });
+    let (logs, states): (Vec<usize>, Vec<usize>) =
+        (logs.map(|found| found.0).collect(), states.map(|found| found.0).collect());
     if logs.is_empty() {
-        return Err(format!("its log matches no prefix of the steps: floor {:?}, last {last:?}, vote {}", found.log.floor, found.log.vote));
+        return Err(format!(
+            "its log matches no prefix of the steps: floor {:?}, last {last:?}, vote {}",
+            found.log.floor, found.log.vote
+        ));
     }
     if states.is_empty() {
         return Err(format!("its state matches no prefix of the steps: {:?}", found.states));
@@ -123,8 +155,15 @@ fn allowed_values<'t, T: Clone + Default + 't>(
     concerns: impl Fn(&Step) -> bool + 't,
     after: impl Fn(&T, &Step) -> T + 't,
 ) -> impl Iterator<Item = (usize, T, Option<&'t Step>)> + 't {
-    let steps: Vec<(usize, &Step)> = trace.steps[..progress.begun].iter().enumerate().filter(|(_, step)| concerns(step)).collect();
-    let must = steps.iter().rposition(|(number, _)| progress.acknowledged[*number]).map_or(0, |last| last + 1);
+    let steps: Vec<(usize, &Step)> = trace.steps[..progress.begun]
+        .iter()
+        .enumerate()
+        .filter(|(_, step)| concerns(step))
+        .collect();
+    let must = steps
+        .iter()
+        .rposition(|(number, _)| progress.acknowledged[*number])
+        .map_or(0, |last| last + 1);
     let (mut value, mut installs) = (T::default(), 0);
     (0..=steps.len()).filter_map(move |count| {
         if let Some((_, step)) = count.checked_sub(1).map(|last| steps[last]) {
@@ -133,25 +172,39 @@ fn allowed_values<'t, T: Clone + Default + 't>(
         }
         // A half-done step is allowed, except for the install of a snapshot, which is
         // a single rename.
-        let next = steps.get(count).map(|(_, step)| *step).filter(|step| !matches!(step, Step::Install(_)));
+        let next = steps
+            .get(count)
+            .map(|(_, step)| *step)
+            .filter(|step| !matches!(step, Step::Install(_)));
         (count >= must).then(|| (installs, value.clone(), next))
     })
 }
 
 /// Checks that the store still works: it accepts another entry, and has everything after reopening.
-fn check_still_writable(engine: Engine, directory: &Path, found: &RecoveredState) -> Result<(), String> {
+fn check_still_writable(
+    engine: Engine,
+    directory: &Path,
+    found: &RecoveredState,
+) -> Result<(), String> {
     let index = found.log.last().map_or(0, |last| last.index + 1);
     let position = LogPosition { term: 1 << 20, index };
     let (sender, receiver) = channel();
     let done: Completion = Box::new(move |result| drop(sender.send(result)));
     engine.append(vec![entry(position)], done);
-    receiver.recv().map_err(|error| error.to_string())?.map_err(|error| format!("it takes no entry: {error}"))?;
+    receiver
+        .recv()
+        .map_err(|error| error.to_string())?
+        .map_err(|error| format!("it takes no entry: {error}"))?;
     drop(engine);
     let (_engine, again) = open(directory).map_err(|reason| format!("opened again, {reason}"))?;
     let mut expected = found.log.clone();
     expected.terms.insert(index, position.term);
     if again.log != expected || again.states != found.states {
-        return Err(format!("opened again, it holds something else: {:?} and {:?}", again.log.last(), again.states));
+        return Err(format!(
+            "opened again, it holds something else: {:?} and {:?}",
+            again.log.last(),
+            again.states
+        ));
     }
     Ok(())
 }

@@ -41,7 +41,10 @@ pub type States = BTreeMap<u64, Span>;
 impl Log {
     /// Position of the last entry, or the floor.
     pub fn last(&self) -> Option<LogPosition> {
-        self.terms.last_key_value().map(|(index, term)| LogPosition { term: *term, index: *index }).or(self.floor)
+        self.terms
+            .last_key_value()
+            .map(|(index, term)| LogPosition { term: *term, index: *index })
+            .or(self.floor)
     }
 
     fn purge(&mut self, upto: LogPosition) {
@@ -53,7 +56,9 @@ impl Log {
     pub fn after(&self, step: &Step) -> Self {
         let mut log = self.clone();
         match step {
-            Step::Append(positions) => log.terms.extend(positions.iter().map(|at| (at.index, at.term))),
+            Step::Append(positions) => {
+                log.terms.extend(positions.iter().map(|at| (at.index, at.term)))
+            }
             Step::Truncate(from) => drop(log.terms.split_off(from)),
             Step::Purge(upto) | Step::Install(upto) => log.purge(*upto),
             Step::Vote(vote) => log.vote = *vote,
@@ -72,7 +77,9 @@ impl Log {
             return false;
         }
         let between = |less: &BTreeMap<u64, u64>, more: &BTreeMap<u64, u64>| {
-            less.len() <= found.terms.len() && found.terms.len() <= more.len() && more.iter().zip(&found.terms).all(|(a, b)| a == b)
+            less.len() <= found.terms.len()
+                && found.terms.len() <= more.len()
+                && more.iter().zip(&found.terms).all(|(a, b)| a == b)
         };
         match step {
             Step::Append(_) => between(&self.terms, &after.terms),

@@ -52,14 +52,21 @@ struct Tracer {
 /// Options that keep little in memory, and don't make the writer wait for more entries.
 pub fn options(directory: &Path) -> Options {
     let journal_dir = Some(directory.join(JOURNAL));
-    Options { journal_dir, cache_bytes: 16 << 20, tail_bytes_max: 50_000, coalesce: Duration::ZERO, ..Options::default() }
+    Options {
+        journal_dir,
+        cache_bytes: 16 << 20,
+        tail_bytes_max: 50_000,
+        coalesce: Duration::ZERO,
+        ..Options::default()
+    }
 }
 
 /// Runs random steps, and records them.
 pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
     let steps = shape.steps;
     record::start(directory);
-    let (engine, _) = Engine::open(directory, options(directory), &mut |_| Ok(())).expect("a new store");
+    let (engine, _) =
+        Engine::open(directory, options(directory), &mut |_| Ok(())).expect("a new store");
     if shape.journal {
         engine.enable_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
     }
@@ -162,7 +169,8 @@ impl Tracer {
         let most = if self.shape.bulk { 60 } else { [3, 3, 40][self.rng.below(3) as usize] };
         let count = 1 + self.rng.below(most);
         let first = self.next();
-        let positions: Vec<LogPosition> = (first..first + count).map(|index| LogPosition { term: self.term, index }).collect();
+        let positions: Vec<LogPosition> =
+            (first..first + count).map(|index| LogPosition { term: self.term, index }).collect();
         self.known.extend(positions.iter().map(|at| (at.index, at.term)));
         if let Some(applied) = self.applied() {
             self.engine().save_committed(applied);
@@ -174,7 +182,10 @@ impl Tracer {
 
     /// Truncates entries that aren't applied, and appends others at once, as a follower does.
     fn truncate(&mut self) {
-        let first = self.applied().map_or(0, |applied| applied.index + 1).max(self.log.floor.map_or(0, |floor| floor.index + 1));
+        let first = self
+            .applied()
+            .map_or(0, |applied| applied.index + 1)
+            .max(self.log.floor.map_or(0, |floor| floor.index + 1));
         if first >= self.next() {
             return;
         }
@@ -195,7 +206,9 @@ impl Tracer {
     fn purge(&mut self) {
         let Some(applied) = self.applied() else { return };
         let upto = applied.index.saturating_sub(self.rng.below(60));
-        if self.log.floor.is_some_and(|floor| floor.index >= upto) || !self.known.contains_key(&upto) {
+        if self.log.floor.is_some_and(|floor| floor.index >= upto)
+            || !self.known.contains_key(&upto)
+        {
             return;
         }
         let upto = self.position(upto);
@@ -209,7 +222,8 @@ impl Tracer {
             return;
         }
         let last = (first + self.rng.below(12)).min(self.next() - 1);
-        let span = Span { first: self.position(first), last: self.position(last), ..Span::default() };
+        let span =
+            Span { first: self.position(first), last: self.position(last), ..Span::default() };
         self.begin_silent(Step::State(span));
         let id = self.engine().put_state(frame(span));
         self.ids.insert(first, id);
@@ -224,8 +238,15 @@ impl Tracer {
         }
         let start = self.rng.below((self.states.len() - count) as u64) as usize;
         let old: Vec<Span> = self.states.values().skip(start).take(count).copied().collect();
-        let ids: Vec<FrameId> = old.iter().map(|span| self.ids.remove(&span.first.index).expect("it has an id")).collect();
-        let new = (self.rng.below(5) > 0).then(|| Span { first: old[0].first, last: old[count - 1].last, ..Span::default() });
+        let ids: Vec<FrameId> = old
+            .iter()
+            .map(|span| self.ids.remove(&span.first.index).expect("it has an id"))
+            .collect();
+        let new = (self.rng.below(5) > 0).then(|| Span {
+            first: old[0].first,
+            last: old[count - 1].last,
+            ..Span::default()
+        });
         self.begin_silent(Step::Replace(new, old));
         let id = self.engine().replace_state(new.map(frame), ids);
         self.ids.extend(new.zip(id).map(|(span, id)| (span.first.index, id)));
@@ -233,7 +254,11 @@ impl Tracer {
 
     fn install(&mut self) {
         let first = self.applied().map_or(0, |applied| applied.index + 1);
-        let Some(last) = self.next().checked_sub(1 + self.rng.below(8)).filter(|last| *last >= first) else { return };
+        let Some(last) =
+            self.next().checked_sub(1 + self.rng.below(8)).filter(|last| *last >= first)
+        else {
+            return;
+        };
         let at = self.position(last);
         let mut incoming = self.engine().begin_install().expect("a partial store");
         let id = incoming.put_state(frame(installed(at))).expect("written");
@@ -264,7 +289,9 @@ impl Tracer {
         });
         self.engine = Some(opened.expect("a whole store").0);
         if self.shape.journal {
-            self.engine().enable_journal(&directory.join(JOURNAL), self.steps.len() as u64).expect("a journal");
+            self.engine()
+                .enable_journal(&directory.join(JOURNAL), self.steps.len() as u64)
+                .expect("a journal");
         }
         self.ids = ids;
     }

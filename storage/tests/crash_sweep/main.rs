@@ -9,18 +9,18 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod corruption;
 mod disk;
 mod engine_checker;
 mod engine_model;
 mod engine_trace;
-mod corruption;
 mod member_trace;
 mod record;
 mod rng;
 
 use disk::{Disk, LOSSES, Loss};
 use engine_checker::Progress;
-use engine_trace::{TraceOptions, Trace};
+use engine_trace::{Trace, TraceOptions};
 use rng::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -40,7 +40,9 @@ fn full() -> bool {
 /// The shard of a full sweep to run, and the number of shards: `RUSD_PART=3/20`.
 fn part() -> (u64, u64) {
     let part = std::env::var("RUSD_PART").unwrap_or_default();
-    part.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?))).unwrap_or(WHOLE)
+    part.split_once('/')
+        .and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?)))
+        .unwrap_or(WHOLE)
 }
 
 /// The only shard of an unsharded sweep.
@@ -79,12 +81,23 @@ fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoin
 }
 
 /// Like `points`, for a given shard.
-fn points_of(part: (u64, u64), mut disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoint> {
+fn points_of(
+    part: (u64, u64),
+    mut disk: Disk,
+    ops: &[record::Op],
+    seed: u64,
+    some: u64,
+) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
         if !matches!(ops.get(at), Some(record::Op::Mark(_))) {
-            let losses = (0..).zip(LOSSES).filter(|(_, loss)| disk.has_pending() || *loss == Loss::Nothing);
-            all.extend(losses.map(|(number, loss)| CrashPoint { at, loss, seed: seed ^ (at as u64) << 4 ^ number }));
+            let losses =
+                (0..).zip(LOSSES).filter(|(_, loss)| disk.has_pending() || *loss == Loss::Nothing);
+            all.extend(losses.map(|(number, loss)| CrashPoint {
+                at,
+                loss,
+                seed: seed ^ (at as u64) << 4 ^ number,
+            }));
         }
         ops.get(at).into_iter().for_each(|op| disk.apply(op));
     }
@@ -111,11 +124,13 @@ where
         let image = place.path().join("member");
         disk.image(point.loss, &mut Rng::new(point.seed), &image);
         judged += 1;
-        let outcome = catch_unwind(AssertUnwindSafe(|| judge(&image, point, &ops[..made]))).unwrap_or_else(|_| Err("it panics".into()));
+        let outcome = catch_unwind(AssertUnwindSafe(|| judge(&image, point, &ops[..made])))
+            .unwrap_or_else(|_| Err("it panics".into()));
         if let Err(reason) = outcome {
             let kept = place.keep();
             panic!(
-                "cut before operation {} of {} ({:?}), {:?} lost: {reason}\nwhat is left of the image: {}",
+                "cut before operation {} of {} ({:?}), {:?} lost: {reason}\nwhat is left of the \
+                 image: {}",
                 point.at,
                 ops.len(),
                 ops.get(point.at).map(short),
@@ -138,8 +153,17 @@ fn check_recording(ops: &[record::Op], directory: &Path) {
     ops.iter().for_each(|op| disk.apply(op));
     let place = tempfile::tempdir().expect("a directory");
     disk.finished(place.path());
-    let same = std::process::Command::new("diff").arg("-r").arg(place.path()).arg(directory).output().expect("diff");
-    assert!(same.status.success(), "something was not recorded:\n{}", String::from_utf8_lossy(&same.stdout));
+    let same = std::process::Command::new("diff")
+        .arg("-r")
+        .arg(place.path())
+        .arg(directory)
+        .output()
+        .expect("diff");
+    assert!(
+        same.status.success(),
+        "something was not recorded:\n{}",
+        String::from_utf8_lossy(&same.stdout)
+    );
 }
 
 fn engine_trace(seed: u64, shape: TraceOptions) -> Trace {
@@ -189,7 +213,15 @@ fn the_recorder_sees_everything() {
 fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, TraceOptions { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: false });
+    let trace = engine_trace(
+        seed,
+        TraceOptions {
+            steps: if full() { 500 } else { 250 },
+            installs: true,
+            bulk: false,
+            journal: false,
+        },
+    );
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
 }
@@ -199,7 +231,15 @@ fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
 fn the_journal_keeps_what_it_promised_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, TraceOptions { steps: if full() { 500 } else { 250 }, installs: true, bulk: false, journal: true });
+    let trace = engine_trace(
+        seed,
+        TraceOptions {
+            steps: if full() { 500 } else { 250 },
+            installs: true,
+            bulk: false,
+            journal: true,
+        },
+    );
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
 }
@@ -210,7 +250,10 @@ fn the_journal_keeps_what_it_promised_at_every_cut() {
 fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, TraceOptions { steps: 1400, installs: false, bulk: true, journal: true });
+    let trace = engine_trace(
+        seed,
+        TraceOptions { steps: 1400, installs: false, bulk: true, journal: true },
+    );
     let mut points = points(Disk::default(), &trace.ops, seed, 8);
     // These images are large, so a full sweep takes only a quarter of the points.
     points.retain(|point| !full() || Rng::new(point.seed).below(4) == 0);
@@ -224,7 +267,10 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
 fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, TraceOptions { steps: 150, installs: true, bulk: false, journal: false });
+    let trace = engine_trace(
+        seed,
+        TraceOptions { steps: 150, installs: true, bulk: false, journal: false },
+    );
     let mut first = points(Disk::default(), &trace.ops, seed, 3);
     first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);
     let (mut progress, mut seen, mut judged) = (Progress::default(), 0, 0);
@@ -241,7 +287,9 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
         let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
         second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
         record::skip_syncs(true);
-        judged += sweep(before, &ops, &second, |image, _, _| engine_checker::check_image(image, &trace, &progress, true));
+        judged += sweep(before, &ops, &second, |image, _, _| {
+            engine_checker::check_image(image, &trace, &progress, true)
+        });
         record::skip_syncs(false);
         Ok(())
     });
@@ -257,20 +305,24 @@ fn a_member_keeps_what_it_acknowledged_at_every_cut() {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path().join("member");
     std::fs::create_dir(&directory).expect("creatable");
-    let trace = runtime.block_on(member_trace::trace(&directory, seed, if full() { 1000 } else { 400 }));
+    let trace =
+        runtime.block_on(member_trace::trace(&directory, seed, if full() { 1000 } else { 400 }));
     check_recording(&trace.ops, &directory);
     let points = points(Disk::default(), &trace.ops, seed, 40);
     record::skip_syncs(true);
     let (mut acknowledged, mut seen) = (None, 0);
     let judged = sweep(Disk::default(), &trace.ops, &points, |image, point, made| {
-        let marks = made[seen..].iter().filter_map(|op| if let record::Op::Mark(index) = op { Some(*index) } else { None });
+        let marks = made[seen..]
+            .iter()
+            .filter_map(|op| if let record::Op::Mark(index) = op { Some(*index) } else { None });
         acknowledged = acknowledged.max(marks.max());
         seen = made.len();
         runtime.block_on(member_trace::check_image(image, &trace, acknowledged, point.at % 3 == 0))
     });
     record::skip_syncs(false);
     println!(
-        "{} entries, {} compactions, {} installs ({} resumed), {} operations, {judged} images judged",
+        "{} entries, {} compactions, {} installs ({} resumed), {} operations, {judged} images \
+         judged",
         trace.states.len(),
         trace.compactions,
         trace.installs,
@@ -292,7 +344,9 @@ fn corrupt(bits: bool, some: u64) {
     for (at, file) in files.iter().enumerate() {
         let mut damages = corruption::damages(file, bits);
         choose(&mut damages, some, part(), &mut rng);
-        damages.into_iter().for_each(|damage| corruption::damage(&directory, &files, at, damage, &expected, &mut count));
+        damages.into_iter().for_each(|damage| {
+            corruption::damage(&directory, &files, at, damage, &expected, &mut count)
+        });
     }
     record::skip_syncs(false);
     println!("{count:?}");

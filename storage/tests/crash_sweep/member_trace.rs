@@ -49,10 +49,18 @@ impl ObservedState {
     pub fn of(state: &State) -> Result<Self, String> {
         let store = state.store();
         let (revision, compact_revision) = (store.revision(), store.compact_revision());
-        let all = |revision| Range { key: b"\0".as_slice().into(), range_end: b"\0".as_slice().into(), revision, ..Range::default() };
-        let keys = |revision| store.range(&all(revision)).map(|result| result.kvs).map_err(|error| error.to_string());
+        let all = |revision| Range {
+            key: b"\0".as_slice().into(),
+            range_end: b"\0".as_slice().into(),
+            revision,
+            ..Range::default()
+        };
+        let keys = |revision| {
+            store.range(&all(revision)).map(|result| result.kvs).map_err(|error| error.to_string())
+        };
         let from = compact_revision.max(0) + 1;
-        let history = store.history(from, revision, usize::MAX).map_err(|error| error.to_string())?.0;
+        let history =
+            store.history(from, revision, usize::MAX).map_err(|error| error.to_string())?.0;
         let old = if compact_revision > 0 { keys(compact_revision)? } else { Vec::new() };
         Ok(Self {
             revision,
@@ -60,7 +68,11 @@ impl ObservedState {
             hash: store.hash_kv(0).map_err(|error| error.to_string())?.0,
             keys: [keys(0)?, old],
             history: crc32c::crc32c(format!("{history:?}").as_bytes()),
-            leases: state.leases().iter().map(|lease| state.lease(lease.id, true).expect("listed")).collect(),
+            leases: state
+                .leases()
+                .iter()
+                .map(|lease| state.lease(lease.id, true).expect("listed"))
+                .collect(),
             alarms: state.alarms().len(),
         })
     }
@@ -68,9 +80,13 @@ impl ObservedState {
     /// A short summary that shows where the two differ.
     pub fn difference(&self, other: &Self) -> String {
         let short = |states: &Self| {
-            let keys: Vec<String> = states.keys[0].iter().map(|kv| format!("{:?}@{}", kv.key, kv.mod_revision)).collect();
+            let keys: Vec<String> = states.keys[0]
+                .iter()
+                .map(|kv| format!("{:?}@{}", kv.key, kv.mod_revision))
+                .collect();
             format!(
-                "revision {}, compacted {}, hash {:08x}, history {:08x}, leases {:?}, old keys {}, keys {}",
+                "revision {}, compacted {}, hash {:08x}, history {:08x}, leases {:?}, old keys \
+                 {}, keys {}",
                 states.revision,
                 states.compact_revision,
                 states.hash,
@@ -98,7 +114,14 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
     let source = tempfile::tempdir().expect("a directory");
     record::start(directory);
     let member = Member::open_with(directory, 20_000);
-    let mut tracer = Tracer { member, rng: Rng::new(seed), states: BTreeMap::new(), compactions: 0, installs: 0, resumed: 0 };
+    let mut tracer = Tracer {
+        member,
+        rng: Rng::new(seed),
+        states: BTreeMap::new(),
+        compactions: 0,
+        installs: 0,
+        resumed: 0,
+    };
     while tracer.member.next < entries {
         tracer.work().await;
         if tracer.rng.below(entries / 3) == 0 {
@@ -161,14 +184,22 @@ impl Tracer {
     async fn delete(&mut self) {
         let (from, upto) = (key(&mut self.rng), key(&mut self.rng));
         let range_end = if self.rng.below(3) == 0 { upto } else { String::new() };
-        self.apply(Kind::DeleteRange(DeleteRange { key: from.into(), range_end: range_end.into(), prev_kv: false })).await;
+        self.apply(Kind::DeleteRange(DeleteRange {
+            key: from.into(),
+            range_end: range_end.into(),
+            prev_kv: false,
+        }))
+        .await;
     }
 
     async fn txn(&mut self) {
         let operations = (0..3).map(|_| {
             let key = key(&mut self.rng);
             let operation = match self.rng.below(3) {
-                0 => operation::Operation::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() }),
+                0 => operation::Operation::DeleteRange(DeleteRange {
+                    key: key.into(),
+                    ..DeleteRange::default()
+                }),
                 _ => operation::Operation::Put(put(&key, "txn", 0)),
             };
             Operation { operation: Some(operation) }
@@ -183,8 +214,15 @@ impl Tracer {
             0 => self.apply(Kind::LeaseRevoke(LeaseRevoke { id })).await,
             // Enough changes to trigger a new image, which supersedes all earlier deltas.
             1 => {
-                let item = |n: i64| lease_checkpoint::Item { id: 1 + n % 3, remaining_ttl_secs: 1 + n % 59, granted: 0 };
-                self.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items: (0..30_100).map(item).collect() })).await;
+                let item = |n: i64| lease_checkpoint::Item {
+                    id: 1 + n % 3,
+                    remaining_ttl_secs: 1 + n % 59,
+                    granted: 0,
+                };
+                self.apply(Kind::LeaseCheckpoint(LeaseCheckpoint {
+                    items: (0..30_100).map(item).collect(),
+                }))
+                .await;
             }
             _ => self.apply(Kind::LeaseGrant(LeaseGrant { id, ttl_secs: 60 })).await,
         }
@@ -207,7 +245,12 @@ impl Tracer {
         let Some(applied) = self.member.opened.state.applied() else { return };
         let index = applied.index.saturating_sub(10);
         if self.member.opened.engine.log_bounds().0.is_some_and(|(first, _)| first < index) {
-            self.member.opened.log_store.purge(log_id(LogPosition { term: 1, index })).await.expect("purged");
+            self.member
+                .opened
+                .log_store
+                .purge(log_id(LogPosition { term: 1, index }))
+                .await
+                .expect("purged");
         }
     }
 
@@ -222,14 +265,17 @@ impl Tracer {
         self.advance_other(&mut other).await;
         let (_, mut first) = outgoing(&mut other).await;
         let first = chunks(&mut first);
-        let mut receiver = Receiver::begin(self.member.opened.engine.clone()).expect("a partial store");
+        let mut receiver =
+            Receiver::begin(self.member.opened.engine.clone()).expect("a partial store");
         feed(&mut receiver, &first[..self.rng.below(first.len() as u64) as usize]);
         let left = receiver.interrupted();
         self.advance_other(&mut other).await;
         let (meta, mut second) = outgoing(&mut other).await;
         let left = left.filter(|left| second.resume(&left.progress()));
         self.resumed += u64::from(left.is_some());
-        let mut receiver = left.unwrap_or_else(|| Receiver::begin(self.member.opened.engine.clone()).expect("a partial store"));
+        let mut receiver = left.unwrap_or_else(|| {
+            Receiver::begin(self.member.opened.engine.clone()).expect("a partial store")
+        });
         feed(&mut receiver, &chunks(&mut second));
         switch(&mut self.member, &meta, receiver).await;
         self.installs += 1;
@@ -249,7 +295,12 @@ impl Tracer {
 
 /// Opens an image, applies the entries that its log has beyond its state, and compares the result.
 /// If `deep`, it also compacts, restarts, and compares again.
-pub async fn check_image(directory: &Path, trace: &Trace, acknowledged: Option<u64>, deep: bool) -> Result<(), String> {
+pub async fn check_image(
+    directory: &Path,
+    trace: &Trace,
+    acknowledged: Option<u64>,
+    deep: bool,
+) -> Result<(), String> {
     let mut member = Member::try_open(directory, 20_000)?.replayed().await?;
     let last = compare(&member, trace, acknowledged)?;
     if deep {
@@ -264,13 +315,23 @@ pub async fn check_image(directory: &Path, trace: &Trace, acknowledged: Option<u
     Ok(())
 }
 
-fn compare(member: &Member, trace: &Trace, acknowledged: Option<u64>) -> Result<Option<u64>, String> {
+fn compare(
+    member: &Member,
+    trace: &Trace,
+    acknowledged: Option<u64>,
+) -> Result<Option<u64>, String> {
     let applied = member.opened.state.applied().map(|at| at.index);
     if applied < acknowledged {
         return Err(format!("it reaches entry {applied:?}, {acknowledged:?} was acknowledged"));
     }
     member.self_check().map_err(|error| error.to_string())?;
-    let Some(expected) = applied.and_then(|applied| trace.states.get(&applied)) else { return Ok(applied) };
+    let Some(expected) = applied.and_then(|applied| trace.states.get(&applied)) else {
+        return Ok(applied);
+    };
     let found = ObservedState::of(&member.opened.state)?;
-    if found == *expected { Ok(applied) } else { Err(format!("at entry {applied:?}:\n{}", expected.difference(&found))) }
+    if found == *expected {
+        Ok(applied)
+    } else {
+        Err(format!("at entry {applied:?}:\n{}", expected.difference(&found)))
+    }
 }

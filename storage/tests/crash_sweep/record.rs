@@ -130,7 +130,12 @@ fn system(number: libc::c_long, arguments: [i64; 4]) -> i64 {
 /// # Safety
 /// As open(2).
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn openat64(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+pub unsafe extern "C" fn openat64(
+    at: c_int,
+    path: *const c_char,
+    flags: c_int,
+    mode: mode_t,
+) -> c_int {
     let op = |root: &Path| {
         let Some(name) = (unsafe { of_name(root, at, path) }) else { return Vec::new() };
         match std::fs::metadata(root.join(&name)) {
@@ -139,7 +144,8 @@ pub unsafe extern "C" fn openat64(at: c_int, path: *const c_char, flags: c_int, 
             _ => Vec::new(),
         }
     };
-    call(op, || system(libc::SYS_openat, [at.into(), path as i64, flags.into(), mode.into()])) as c_int
+    call(op, || system(libc::SYS_openat, [at.into(), path as i64, flags.into(), mode.into()]))
+        as c_int
 }
 
 /// # Safety
@@ -149,7 +155,13 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
     unsafe { openat64(libc::AT_FDCWD, path, flags, mode) }
 }
 
-fn written(root: &Path, fd: c_int, buffer: *const c_void, count: size_t, at: impl FnOnce() -> i64) -> Vec<Op> {
+fn written(
+    root: &Path,
+    fd: c_int,
+    buffer: *const c_void,
+    count: size_t,
+    at: impl FnOnce() -> i64,
+) -> Vec<Op> {
     let Some(path) = of_descriptor(root, fd) else { return Vec::new() };
     // SAFETY: the caller of write(2) guarantees a readable buffer of this length.
     let bytes = unsafe { std::slice::from_raw_parts(buffer.cast::<u8>(), count) };
@@ -168,7 +180,12 @@ pub unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, count: size_t) 
 /// # Safety
 /// As pwrite(2).
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn pwrite64(fd: c_int, buffer: *const c_void, count: size_t, at: off64_t) -> ssize_t {
+pub unsafe extern "C" fn pwrite64(
+    fd: c_int,
+    buffer: *const c_void,
+    count: size_t,
+    at: off64_t,
+) -> ssize_t {
     let made = || system(libc::SYS_pwrite64, [fd.into(), buffer as i64, count as i64, at]);
     call(|root| written(root, fd, buffer, count, || at), made) as ssize_t
 }
@@ -201,7 +218,12 @@ pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 /// # Safety
 /// As `sync_file_range(2)`.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn sync_file_range(fd: c_int, at: off64_t, count: off64_t, flags: c_uint) -> c_int {
+pub unsafe extern "C" fn sync_file_range(
+    fd: c_int,
+    at: off64_t,
+    count: off64_t,
+    flags: c_uint,
+) -> c_int {
     if UNSYNCED.load(Ordering::SeqCst) {
         return 0;
     }
@@ -212,7 +234,12 @@ pub unsafe extern "C" fn sync_file_range(fd: c_int, at: off64_t, count: off64_t,
 /// As ftruncate(2).
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate64(fd: c_int, len: off64_t) -> c_int {
-    let op = |root: &Path| of_descriptor(root, fd).map(|path| Op::SetLen(path, len.unsigned_abs())).into_iter().collect();
+    let op = |root: &Path| {
+        of_descriptor(root, fd)
+            .map(|path| Op::SetLen(path, len.unsigned_abs()))
+            .into_iter()
+            .collect()
+    };
     call(op, || system(libc::SYS_ftruncate, [fd.into(), len, 0, 0])) as c_int
 }
 
@@ -221,7 +248,8 @@ pub unsafe extern "C" fn ftruncate64(fd: c_int, len: off64_t) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let op = |root: &Path| {
-        let names = unsafe { (of_name(root, libc::AT_FDCWD, from), of_name(root, libc::AT_FDCWD, to)) };
+        let names =
+            unsafe { (of_name(root, libc::AT_FDCWD, from), of_name(root, libc::AT_FDCWD, to)) };
         if let (Some(from), Some(to)) = names { vec![Op::Rename(from, to)] } else { Vec::new() }
     };
     let cwd = i64::from(libc::AT_FDCWD);
@@ -254,8 +282,11 @@ pub unsafe extern "C" fn rmdir(path: *const c_char) -> c_int {
 /// As mkdir(2).
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
-    let op = |root: &Path| unsafe { of_name(root, libc::AT_FDCWD, path) }.map(Op::Mkdir).into_iter().collect();
-    call(op, || system(libc::SYS_mkdirat, [libc::AT_FDCWD.into(), path as i64, mode.into(), 0])) as c_int
+    let op = |root: &Path| {
+        unsafe { of_name(root, libc::AT_FDCWD, path) }.map(Op::Mkdir).into_iter().collect()
+    };
+    call(op, || system(libc::SYS_mkdirat, [libc::AT_FDCWD.into(), path as i64, mode.into(), 0]))
+        as c_int
 }
 
 /// Whether the recorder sees what the standard library does. If it saw nothing, a sweep would pass

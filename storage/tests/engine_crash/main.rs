@@ -48,11 +48,24 @@ impl Reported {
     /// Checks that nothing acknowledged is missing. The next round starts from what survived.
     fn compare(&mut self, survivors: &Survivors, round: u64) {
         let from = survivors.first;
-        assert!(from <= self.floor + 1, "round {round}: purged before {from}, asked for {}", self.floor);
+        assert!(
+            from <= self.floor + 1,
+            "round {round}: purged before {from}, asked for {}",
+            self.floor
+        );
         for (index, term) in self.acked.range(from..) {
-            assert_eq!(survivors.terms.get(index), Some(term), "round {round}: acknowledged entry {index} of term {term}");
+            assert_eq!(
+                survivors.terms.get(index),
+                Some(term),
+                "round {round}: acknowledged entry {index} of term {term}"
+            );
         }
-        assert!(survivors.vote >= self.vote, "round {round}: vote {} was acknowledged, {} is there", self.vote, survivors.vote);
+        assert!(
+            survivors.vote >= self.vote,
+            "round {round}: vote {} was acknowledged, {} is there",
+            self.vote,
+            survivors.vote
+        );
         self.acked = survivors.terms.clone();
         self.vote = survivors.vote;
         self.floor = self.floor.max(from.saturating_sub(1));
@@ -78,7 +91,9 @@ impl ChildProcess {
             .expect("a child");
         let out = BufReader::new(child.stdout.take().expect("piped"));
         let (sender, lines) = channel();
-        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        std::thread::spawn(move || {
+            out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
         let work = Self { child, lines };
         while work.lines.recv().is_ok_and(|line| !line.ends_with("opening")) {}
         work
@@ -123,7 +138,11 @@ fn seed() -> u64 {
 
 /// When to kill the child: mostly while it works, and often while it opens the store.
 fn kill_point(rng: &mut Rng) -> (u64, Duration) {
-    if rng.below(3) == 0 { (u64::MAX, Duration::from_micros(rng.below(30_000))) } else { (rng.below(150), Duration::from_secs(5)) }
+    if rng.below(3) == 0 {
+        (u64::MAX, Duration::from_micros(rng.below(30_000)))
+    } else {
+        (rng.below(150), Duration::from_secs(5))
+    }
 }
 
 #[test]
@@ -156,7 +175,11 @@ fn a_kill_at_any_step_of_an_install_leaves_the_old_or_the_new_store() {
         work.kill(&mut reported, false);
         let survivors = workload::survivors(&path);
         reported.compare(&survivors, 0);
-        assert_eq!(survivors.installed, ["pointed", "done"].contains(&step), "killed after {step:?}");
+        assert_eq!(
+            survivors.installed,
+            ["pointed", "done"].contains(&step),
+            "killed after {step:?}"
+        );
         assert_eq!(workload::databases(&path), 1, "the other one is removed");
     }
 }
@@ -184,5 +207,9 @@ fn a_kill_at_any_step_of_a_move_leaves_the_same_store() {
 #[ignore = "run by the other tests"]
 fn child() {
     let Some(directory) = std::env::var_os("RUSD_CHILD_DIRECTORY") else { return };
-    workload::work(Path::new(&directory), number("RUSD_CHILD_SEED", 1), &std::env::var("RUSD_CHILD_DIE_AT").unwrap_or_default());
+    workload::work(
+        Path::new(&directory),
+        number("RUSD_CHILD_SEED", 1),
+        &std::env::var("RUSD_CHILD_DIE_AT").unwrap_or_default(),
+    );
 }

@@ -7,7 +7,7 @@
 use super::rng::Rng;
 use super::skipped::skipped;
 use super::workload;
-use super::{SERIAL, Reported, ChildProcess, kill_point, number, seed};
+use super::{ChildProcess, Reported, SERIAL, kill_point, number, seed};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
@@ -25,8 +25,16 @@ struct Disk {
 
 fn run(command: &str, arguments: &[&Path]) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
-    let output = Command::new(words[0]).args(&words[1..]).args(arguments).output().map_err(|error| format!("{command}: {error}"))?;
-    if output.status.success() { Ok(()) } else { Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr))) }
+    let output = Command::new(words[0])
+        .args(&words[1..])
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("{command}: {error}"))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr)))
+    }
 }
 
 impl Disk {
@@ -50,10 +58,15 @@ impl Disk {
     #[allow(unsafe_code)]
     fn cut(&self) {
         let device = |path: &Path| std::fs::metadata(path).expect("a directory").dev();
-        assert_ne!(device(&self.mount), device(self.image.parent().expect("a directory")), "this would be the machine's own disk");
+        assert_ne!(
+            device(&self.mount),
+            device(self.image.parent().expect("a directory")),
+            "this would be the machine's own disk"
+        );
         let file = File::open(&self.mount).expect("the mount point");
         // SAFETY: the ioctl reads a u32, on a descriptor that is open.
-        let result = unsafe { libc::ioctl(file.as_raw_fd(), EXT4_IOC_SHUTDOWN, &raw const NOLOGFLUSH) };
+        let result =
+            unsafe { libc::ioctl(file.as_raw_fd(), EXT4_IOC_SHUTDOWN, &raw const NOLOGFLUSH) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 }
@@ -70,7 +83,12 @@ fn a_power_cut_takes_nothing_that_was_acknowledged() {
     let directory = tempfile::tempdir().expect("a directory");
     let disk = match Disk::new(directory.path()) {
         Ok(disk) => disk,
-        Err(reason) => return skipped("power cuts under the engine", &format!("they need root and a loop device: {reason}")),
+        Err(reason) => {
+            return skipped(
+                "power cuts under the engine",
+                &format!("they need root and a loop device: {reason}"),
+            );
+        }
     };
     let member = disk.mount.join("member");
     let mut rng = Rng::new(seed());

@@ -7,7 +7,9 @@
 use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, Faults, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Completion, Engine, Faults, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;
@@ -32,13 +34,19 @@ fn entry(term: u64, index: u64) -> LogEntry {
 fn frame(first: LogPosition, last: LogPosition) -> StateFrame {
     let mut bytes = vec![0; (last.index - first.index + 1) as usize * 300 % 150_000];
     bytes.fill((first.index ^ last.index ^ last.term) as u8);
-    StateFrame { span: Span { first, last, first_revision: 0, last_revision: 0 }, body: bytes.into() }
+    StateFrame {
+        span: Span { first, last, first_revision: 0, last_revision: 0 },
+        body: bytes.into(),
+    }
 }
 
 fn wait(start: impl FnOnce(Completion)) {
     let (sender, receiver) = mpsc::channel();
     start(Box::new(move |result| drop(sender.send(result))));
-    receiver.recv().expect("a completion is always called").expect("a healthy disk, until it is gone");
+    receiver
+        .recv()
+        .expect("a completion is always called")
+        .expect("a healthy disk, until it is gone");
 }
 
 fn report(line: &str) {
@@ -76,7 +84,11 @@ struct Worker {
 pub fn work(directory: &Path, seed: u64, die_at: &str) {
     report("opening");
     // The tail in memory is small, so that entries are read from frames, too.
-    let options = Options { tail_bytes_max: 50_000, faults: Some(Arc::new(DieAt(die_at.into()))), ..Options::default() };
+    let options = Options {
+        tail_bytes_max: 50_000,
+        faults: Some(Arc::new(DieAt(die_at.into()))),
+        ..Options::default()
+    };
     let mut states = Vec::new();
     let (engine, recovered) = Engine::open(directory, options, &mut |shown| {
         match shown {
@@ -90,7 +102,9 @@ pub fn work(directory: &Path, seed: u64, die_at: &str) {
     states.sort_by_key(|(_, span)| span.first.index);
     let oldest = recovered.purged.map_or(0, |floor| floor.index + 1);
     let log = engine.read_log(oldest, u64::MAX, usize::MAX).expect("a readable log");
-    let vote = recovered.vote.map_or(0, |vote| u64::from_le_bytes(vote[..].try_into().expect("eight bytes")));
+    let vote = recovered
+        .vote
+        .map_or(0, |vote| u64::from_le_bytes(vote[..].try_into().expect("eight bytes")));
     let mut worker = Worker {
         engine,
         rng: Rng::new(seed),
@@ -141,7 +155,8 @@ impl Worker {
     fn append(&mut self) {
         let most = [4, 64][self.rng.below(2) as usize];
         let count = 1 + self.rng.below(most);
-        let entries: Vec<LogEntry> = (self.next..self.next + count).map(|index| entry(self.term, index)).collect();
+        let entries: Vec<LogEntry> =
+            (self.next..self.next + count).map(|index| entry(self.term, index)).collect();
         self.terms.extend(entries.iter().map(|entry| (entry.position.index, self.term)));
         let first = self.next;
         self.next += count;
@@ -264,28 +279,60 @@ pub fn survivors(directory: &Path) -> Survivors {
         assert!(*found == entry(found.position.term, index), "contents of entry {index}");
     }
     let last = recovered.last.map(|last| last.index);
-    assert_eq!(last, log.last().map(|entry| entry.position.index).or(recovered.purged.map(|floor| floor.index)));
-    assert!(recovered.committed.map(|at| at.index) <= last, "committed {:?} beyond {last:?}", recovered.committed);
-    let terms: BTreeMap<u64, u64> = log.iter().map(|entry| (entry.position.index, entry.position.term)).collect();
+    assert_eq!(
+        last,
+        log.last().map(|entry| entry.position.index).or(recovered.purged.map(|floor| floor.index))
+    );
+    assert!(
+        recovered.committed.map(|at| at.index) <= last,
+        "committed {:?} beyond {last:?}",
+        recovered.committed
+    );
+    let terms: BTreeMap<u64, u64> =
+        log.iter().map(|entry| (entry.position.index, entry.position.term)).collect();
     check_state(&mut states, &terms, last, recovered.purged);
-    let vote = recovered.vote.map_or(0, |vote| u64::from_le_bytes(vote[..].try_into().expect("eight bytes")));
-    let installed = states.len() == 1 && states[0].span.first.index == states[0].span.last.index && states[0].span.first.index > 0;
+    let vote = recovered
+        .vote
+        .map_or(0, |vote| u64::from_le_bytes(vote[..].try_into().expect("eight bytes")));
+    let installed = states.len() == 1
+        && states[0].span.first.index == states[0].span.last.index
+        && states[0].span.first.index > 0;
     Survivors { terms, first, vote, installed }
 }
 
-fn check_state(states: &mut [StateFrame], terms: &BTreeMap<u64, u64>, last: Option<u64>, floor: Option<LogPosition>) {
+fn check_state(
+    states: &mut [StateFrame],
+    terms: &BTreeMap<u64, u64>,
+    last: Option<u64>,
+    floor: Option<LogPosition>,
+) {
     states.sort_by_key(|frame| frame.span.first.index);
     for pair in states.windows(2) {
-        assert_eq!(pair[0].span.last.index + 1, pair[1].span.first.index, "gap or overlap in the state");
+        assert_eq!(
+            pair[0].span.last.index + 1,
+            pair[1].span.first.index,
+            "gap or overlap in the state"
+        );
     }
     for found in states.iter() {
-        assert!(found.body == frame(found.span.first, found.span.last).body, "contents of state frame {:?}", found.span);
+        assert!(
+            found.body == frame(found.span.first, found.span.last).body,
+            "contents of state frame {:?}",
+            found.span
+        );
         let term = terms.get(&found.span.last.index);
-        assert!(term.is_none_or(|term| *term == found.span.last.term), "state and log disagree at {:?}", found.span.last);
+        assert!(
+            term.is_none_or(|term| *term == found.span.last.term),
+            "state and log disagree at {:?}",
+            found.span.last
+        );
     }
     let applied = states.last().map(|frame| frame.span.last);
     assert!(applied.map(|at| at.index) <= last, "state {applied:?} ahead of log {last:?}");
-    assert!(floor.map(|at| at.index) <= applied.map(|at| at.index), "purged {floor:?} beyond the state {applied:?}");
+    assert!(
+        floor.map(|at| at.index) <= applied.map(|at| at.index),
+        "purged {floor:?} beyond the state {applied:?}"
+    );
 }
 
 /// Number of Db directories.

@@ -47,11 +47,19 @@ mod members {
         format!("http://127.0.0.1:{id}")
     }
     fn membership(voters: &[u64], nodes: &[u64]) -> Membership {
-        let nodes: BTreeMap<u64, Node> = nodes.iter().map(|id| (*id, Node { peer_urls: vec![url(*id)] })).collect();
-        Membership::new(vec![voters.iter().copied().collect::<BTreeSet<u64>>()], nodes).expect("every voter has a node")
+        let nodes: BTreeMap<u64, Node> =
+            nodes.iter().map(|id| (*id, Node { peer_urls: vec![url(*id)] })).collect();
+        Membership::new(vec![voters.iter().copied().collect::<BTreeSet<u64>>()], nodes)
+            .expect("every voter has a node")
     }
     fn record(id: u64) -> MemberRecord {
-        MemberRecord { id, peer_urls: vec![url(id)], is_learner: true, pending_voter: true, ..MemberRecord::default() }
+        MemberRecord {
+            id,
+            peer_urls: vec![url(id)],
+            is_learner: true,
+            pending_voter: true,
+            ..MemberRecord::default()
+        }
     }
     fn change(change: change_member::Change) -> Kind {
         Kind::ChangeMember(ChangeMember { change: Some(change) })
@@ -62,30 +70,58 @@ mod members {
     async fn a_member_and_its_record_come_and_go_in_one_entry() {
         let (directory, mut member) = member().await;
         let changed = member.opened.state.members_changed();
-        let founding = rusd_storage::raft::types::Payload { command: None, membership: Some(membership(&[1], &[1])) };
+        let founding = rusd_storage::raft::types::Payload {
+            command: None,
+            membership: Some(membership(&[1], &[1])),
+        };
         member.apply_payload(founding).await.expect("the node is well");
-        assert_eq!(member.opened.state.members(), [MemberRecord { id: 1, peer_urls: vec![url(1)], ..MemberRecord::default() }]);
+        assert_eq!(
+            member.opened.state.members(),
+            [MemberRecord { id: 1, peer_urls: vec![url(1)], ..MemberRecord::default() }]
+        );
         assert!(changed.has_changed().expect("the state lives"));
 
-        let added = member.apply_with(change(Change::Add(record(2))), membership(&[1], &[1, 2])).await;
+        let added =
+            member.apply_with(change(Change::Add(record(2))), membership(&[1], &[1, 2])).await;
         let Ok(Response::Members { members, .. }) = added else { panic!("{added:?}") };
-        assert_eq!(members[1], record(2), "the record proposed, not one made up from the membership");
-        let again = member.apply_with(change(Change::Add(record(2))), membership(&[1], &[1, 2])).await;
+        assert_eq!(
+            members[1],
+            record(2),
+            "the record proposed, not one made up from the membership"
+        );
+        let again =
+            member.apply_with(change(Change::Add(record(2))), membership(&[1], &[1, 2])).await;
         assert_eq!(again, Err(Rejection::MemberExists));
 
-        member.apply_with(change(Change::Promote(2)), membership(&[1, 2], &[1, 2])).await.expect("a learner");
+        member
+            .apply_with(change(Change::Promote(2)), membership(&[1, 2], &[1, 2]))
+            .await
+            .expect("a learner");
         assert!(!member.opened.state.members()[1].is_learner);
         let name = PublishMember { id: 2, name: "two".into(), ..PublishMember::default() };
         member.apply(Kind::PublishMember(name)).await.expect("a member");
-        member.apply(Kind::SetClusterVersion(SetClusterVersion { version: "3.7.0".into() })).await.expect("a version");
-        member.apply_with(change(Change::Remove(1)), membership(&[2], &[2])).await.expect("a member");
-        assert_eq!(member.apply_with(change(Change::Add(record(1))), membership(&[2], &[2])).await, Err(Rejection::MemberExists));
+        member
+            .apply(Kind::SetClusterVersion(SetClusterVersion { version: "3.7.0".into() }))
+            .await
+            .expect("a version");
+        member
+            .apply_with(change(Change::Remove(1)), membership(&[2], &[2]))
+            .await
+            .expect("a member");
+        assert_eq!(
+            member.apply_with(change(Change::Add(record(1))), membership(&[2], &[2])).await,
+            Err(Rejection::MemberExists)
+        );
 
         let last = LogPosition { term: 1, index: member.next - 1 };
         assert_eq!(member.opened.state.membership_position(), Some(last));
         let observed = |member: &Member| {
             let state = &member.opened.state;
-            (state.members().iter().map(|one| (one.id, one.name.clone())).collect::<Vec<_>>(), state.cluster_version(), state.is_removed(1))
+            (
+                state.members().iter().map(|one| (one.id, one.name.clone())).collect::<Vec<_>>(),
+                state.cluster_version(),
+                state.is_removed(1),
+            )
         };
         for settled in [false, true] {
             if settled {
@@ -110,12 +146,20 @@ async fn a_proposal_counts_in_the_term_it_was_made_for_and_in_no_other() {
     for (term, value) in [(1, Some("1")), (2, Some("1")), (7, Some("1")), (0, Some("0"))] {
         let command = Some(Kind::Put(put("k", &term.to_string(), 0)));
         let proposal = Proposal { origin: 1, sequence: term, term, command, ..Proposal::default() };
-        let payload = Payload { command: Some(Command::logged(proposal.encode_to_vec().into())), membership: None };
+        let payload = Payload {
+            command: Some(Command::logged(proposal.encode_to_vec().into())),
+            membership: None,
+        };
         member.apply_payload(payload).await.expect("an entry of term 1");
         assert_eq!(member.value("k").as_deref(), value, "meant for term {term}");
     }
-    let observed: Vec<u64> = member.answers.results.lock().iter().map(|(sequence, _)| *sequence).collect();
-    assert_eq!((observed, member.revision()), (vec![1, 0], 3), "an ignored proposal reports no result");
+    let observed: Vec<u64> =
+        member.answers.results.lock().iter().map(|(sequence, _)| *sequence).collect();
+    assert_eq!(
+        (observed, member.revision()),
+        (vec![1, 0], 3),
+        "an ignored proposal reports no result"
+    );
 }
 
 #[tokio::test]
@@ -130,7 +174,8 @@ async fn a_command_of_a_newer_version_stops_the_member() {
         Command::logged(bytes("")),
     ] {
         let payload = Payload { command: Some(unknown), membership: None };
-        let error = member.apply_payload(payload).await.expect_err("skipping it would diverge").to_string();
+        let error =
+            member.apply_payload(payload).await.expect_err("skipping it would diverge").to_string();
         assert!(error.contains("unknown to this version"), "{error}");
         let directory = tempfile::tempdir().expect("a temporary directory");
         member = Member::open(directory.path());
@@ -143,12 +188,19 @@ async fn a_command_of_a_newer_version_stops_the_member() {
 async fn many_deletes_and_many_puts_that_keep_their_leases_are_applied_in_time() {
     let (_directory, mut member) = member().await;
     member.put("k", "1").await.expect("a put");
-    let delete =
-        |key: u32| operation::Operation::DeleteRange(DeleteRange { key: bytes(&format!("deleted{key}")), ..DeleteRange::default() });
+    let delete = |key: u32| {
+        operation::Operation::DeleteRange(DeleteRange {
+            key: bytes(&format!("deleted{key}")),
+            ..DeleteRange::default()
+        })
+    };
     let keep = operation::Operation::Put(Put { ignore_lease: true, ..put("k", "2", 0) });
     let operations = (0..60_000).map(delete).chain(std::iter::repeat_n(keep, 60_000));
     let success = operations.map(|operation| Operation { operation: Some(operation) }).collect();
-    member.apply(Kind::Txn(Txn { success, ..Txn::default() })).await.expect("nothing of it is deleted");
+    member
+        .apply(Kind::Txn(Txn { success, ..Txn::default() }))
+        .await
+        .expect("nothing of it is deleted");
     assert_eq!(member.value("k").as_deref(), Some("2"));
 }
 
@@ -161,7 +213,10 @@ async fn no_lease_has_more_time_than_there_can_be() {
     for (said, kept) in [(i64::MAX, 9_000_000_000), (i64::MIN, 0), (30, 30)] {
         let items = vec![lease_checkpoint::Item { id: 7, remaining_ttl_secs: said, granted: 0 }];
         member.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items })).await.expect("it is noted");
-        assert_eq!(member.opened.state.lease(7, false).expect("it lives").0.remaining_ttl_secs, kept);
+        assert_eq!(
+            member.opened.state.lease(7, false).expect("it lives").0.remaining_ttl_secs,
+            kept
+        );
     }
 }
 
@@ -172,7 +227,8 @@ async fn a_lease_that_expires_is_no_other_one_with_its_id() {
     let (directory, mut member) = member().await;
     let grant = || Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 });
     let expire = |granted| Kind::LeaseExpire(LeaseExpire { id: 7, granted });
-    let granted = |member: &Member| member.opened.state.lease(7, false).map(|(lease, _)| lease.granted);
+    let granted =
+        |member: &Member| member.opened.state.lease(7, false).map(|(lease, _)| lease.granted);
     member.apply(grant()).await.expect("a lease");
     let first = granted(&member).expect("it lives");
     assert_eq!(member.opened.state.oldest_reader(), FIRST_PROTOCOL);
@@ -181,7 +237,10 @@ async fn a_lease_that_expires_is_no_other_one_with_its_id() {
     member.apply(Kind::Put(put("k", "v", 7))).await.expect("a put");
     let second = granted(&member).expect("it lives");
     let mut member = member.restart(directory.path()).await;
-    assert_eq!((granted(&member), member.opened.state.oldest_reader()), (Some(second), LEASE_GRANTS_SINCE));
+    assert_eq!(
+        (granted(&member), member.opened.state.oldest_reader()),
+        (Some(second), LEASE_GRANTS_SINCE)
+    );
     assert_eq!(member.apply(expire(first)).await, Err(Rejection::LeaseNotFound));
     assert_eq!(member.value("k").as_deref(), Some("v"));
     member.apply(expire(second)).await.expect("it is meant");

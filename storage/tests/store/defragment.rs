@@ -1,7 +1,7 @@
 //! Defragmentation at startup: an oversized file is rewritten, with the same content.
 
 use crate::common::moving::{VisibleState, visible};
-use crate::common::{ResultCollector, Member, copies, put};
+use crate::common::{Member, ResultCollector, copies, put};
 use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::engine::{self, Faults};
@@ -16,7 +16,8 @@ async fn restart(member: Member, directory: &Path, threshold: u64) -> Member {
     member.opened.engine.close().expect("closes");
     drop(member);
     let answers = Arc::new(ResultCollector::default());
-    let options = Options { memory_bytes: MIB, defragment_from_bytes: Some(threshold), ..Options::default() };
+    let options =
+        Options { memory_bytes: MIB, defragment_from_bytes: Some(threshold), ..Options::default() };
     let opened = open(directory, options, answers.clone()).expect("the store opens");
     let next = opened.state.applied().expect("something was applied").index + 1;
     Member { opened, answers, next }.replayed().await.expect("the log applies")
@@ -31,7 +32,10 @@ pub async fn grown(directory: &Path) -> (Member, VisibleState) {
         for key in 0..40 {
             let lease = if key % 7 == 0 { 7 } else { 0 };
             let value = format!("{round} {}", "x".repeat(50_000));
-            member.apply(Kind::Put(put(&format!("key{key:02}"), &value, lease))).await.expect("a put");
+            member
+                .apply(Kind::Put(put(&format!("key{key:02}"), &value, lease)))
+                .await
+                .expect("a put");
         }
         member.settle().await;
     }
@@ -56,7 +60,10 @@ async fn a_file_that_is_mostly_unused_is_rewritten() {
     let (member, expected) = grown(directory.path()).await;
     let before = file_bytes(&member);
     let unchanged = restart(member, directory.path(), 1 << 40).await;
-    assert!(visible(&unchanged) == expected && file_bytes(&unchanged) >= before, "below the threshold nothing is done");
+    assert!(
+        visible(&unchanged) == expected && file_bytes(&unchanged) >= before,
+        "below the threshold nothing is done"
+    );
     let vote = unchanged.opened.has_vote;
     let member = restart(unchanged, directory.path(), 10 * MIB).await;
     let after = file_bytes(&member);
@@ -70,7 +77,8 @@ async fn a_file_that_is_mostly_unused_is_rewritten() {
     let member = member.restart(directory.path()).await;
     assert_eq!(member.value("after").as_deref(), Some("1"));
     let directories = std::fs::read_dir(directory.path()).expect("a directory");
-    let names = directories.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
+    let names = directories
+        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
     assert_eq!(names.filter(|name| name.starts_with("db-")).count(), 1);
 }
 
@@ -93,9 +101,14 @@ async fn an_interrupted_defragmentation_leaves_the_old_store_or_the_new_one() {
     for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
         let copy = copies::copy(directory.path()).expect("it can be copied");
         let step = format!("switch: {step}").leak();
-        let engine = engine::Options { faults: Some(Arc::new(CrashAt(step))), ..engine::Options::default() };
-        let options = Options { engine, defragment_from_bytes: Some(10 * MIB), ..Options::default() };
-        assert!(open(copy.path(), options, Arc::new(ResultCollector::default())).is_err(), "{step}");
+        let engine =
+            engine::Options { faults: Some(Arc::new(CrashAt(step))), ..engine::Options::default() };
+        let options =
+            Options { engine, defragment_from_bytes: Some(10 * MIB), ..Options::default() };
+        assert!(
+            open(copy.path(), options, Arc::new(ResultCollector::default())).is_err(),
+            "{step}"
+        );
         let member = Member::open(copy.path()).replayed().await.expect("the log applies");
         assert!(visible(&member) == expected, "{step}");
     }
@@ -105,9 +118,11 @@ async fn an_interrupted_defragmentation_leaves_the_old_store_or_the_new_one() {
 async fn a_new_store_has_nothing_to_reclaim() {
     let directory = tempfile::tempdir().expect("a directory");
     let options = || Options { defragment_from_bytes: Some(1), ..Options::default() };
-    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default())).expect("a new store");
+    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default()))
+        .expect("a new store");
     opened.engine.close().expect("closes");
     drop(opened);
-    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default())).expect("the store opens");
+    let opened = open(directory.path(), options(), Arc::new(ResultCollector::default()))
+        .expect("the store opens");
     assert_eq!(opened.state.applied(), None);
 }

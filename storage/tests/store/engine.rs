@@ -3,7 +3,9 @@
 use crate::common::copies::SyncCopies;
 use bytes::Bytes;
 use proptest::prelude::*;
-use rusd_storage::engine::{Engine, Faults, FrameId, LogEntry, Options, Recovered, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Engine, Faults, FrameId, LogEntry, Options, Recovered, RecoveryEvent, Span, StateFrame,
+};
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +21,10 @@ fn entry(term: u64, index: u64, len: usize) -> LogEntry {
     LogEntry { position: position(term, index), body: body.into() }
 }
 
-fn open(path: &Path, options: Options) -> Result<(Engine, Recovered, BTreeMap<u64, Bytes>), StorageError> {
+fn open(
+    path: &Path,
+    options: Options,
+) -> Result<(Engine, Recovered, BTreeMap<u64, Bytes>), StorageError> {
     let mut frames = BTreeMap::new();
     let (engine, recovered) = Engine::open(path, options, &mut |shown| {
         match shown {
@@ -39,7 +44,12 @@ fn wait(start: impl FnOnce(rusd_storage::engine::Completion)) -> Result<(), Stor
 }
 
 fn state_frame(index: u64, len: usize) -> StateFrame {
-    let span = Span { first: position(1, index), last: position(1, index), first_revision: 0, last_revision: 0 };
+    let span = Span {
+        first: position(1, index),
+        last: position(1, index),
+        first_revision: 0,
+        last_revision: 0,
+    };
     StateFrame { span, body: vec![index as u8; len].into() }
 }
 
@@ -81,7 +91,10 @@ struct Model {
 fn check(engine: &Engine, model: &Model) {
     let (bounds, floor) = engine.log_bounds();
     assert_eq!(floor, model.floor);
-    assert_eq!(bounds.map(|bounds| bounds.1), model.entries.values().last().map(|entry| entry.position));
+    assert_eq!(
+        bounds.map(|bounds| bounds.1),
+        model.entries.values().last().map(|entry| entry.position)
+    );
     let oldest = bounds.map_or(0, |(oldest, _)| oldest);
     let read = engine.read_log(oldest, u64::MAX, usize::MAX).expect("readable");
     assert!(read.iter().eq(model.entries.values()), "log differs");
@@ -97,9 +110,15 @@ fn run(steps: Vec<Step>, options: &Options) {
     for step in steps {
         match step {
             Step::Append(lens) => {
-                let entries: Vec<LogEntry> = lens.iter().zip(model.next..).map(|(len, index)| entry(model.term, index, *len)).collect();
+                let entries: Vec<LogEntry> = lens
+                    .iter()
+                    .zip(model.next..)
+                    .map(|(len, index)| entry(model.term, index, *len))
+                    .collect();
                 model.next += entries.len() as u64;
-                model.entries.extend(entries.iter().map(|entry| (entry.position.index, entry.clone())));
+                model
+                    .entries
+                    .extend(entries.iter().map(|entry| (entry.position.index, entry.clone())));
                 wait(|done| engine.append(entries, done)).expect("appended");
             }
             Step::Truncate(back) => {
@@ -111,7 +130,11 @@ fn run(steps: Vec<Step>, options: &Options) {
                 wait(|done| engine.truncate(from, done)).expect("truncated");
             }
             Step::Purge(keep) => {
-                let Some(last) = model.next.checked_sub(keep + 1).and_then(|index| model.entries.get(&index)).map(|entry| entry.position)
+                let Some(last) = model
+                    .next
+                    .checked_sub(keep + 1)
+                    .and_then(|index| model.entries.get(&index))
+                    .map(|entry| entry.position)
                 else {
                     continue;
                 };
@@ -134,16 +157,22 @@ fn run(steps: Vec<Step>, options: &Options) {
                 old.iter().for_each(|id| drop(model.states.remove(id)));
                 model.made += 1;
                 let frame = state_frame(model.made, 100);
-                let id = engine.replace_state(Some(frame.clone()), old.into_iter().map(FrameId).collect()).expect("a new frame");
+                let id = engine
+                    .replace_state(Some(frame.clone()), old.into_iter().map(FrameId).collect())
+                    .expect("a new frame");
                 model.states.insert(id.0, frame.body);
             }
             Step::Reopen => {
                 wait(|done| engine.sync(done)).expect("synced");
                 drop(engine);
-                let (again, recovered, states) = open(directory.path(), options.clone()).expect("reopened");
+                let (again, recovered, states) =
+                    open(directory.path(), options.clone()).expect("reopened");
                 assert_eq!(states, model.states);
                 assert_eq!((recovered.vote, recovered.purged), (model.vote.clone(), model.floor));
-                assert_eq!(recovered.last, model.entries.values().last().map(|entry| entry.position).or(model.floor));
+                assert_eq!(
+                    recovered.last,
+                    model.entries.values().last().map(|entry| entry.position).or(model.floor)
+                );
                 engine = again;
             }
         }
@@ -174,7 +203,11 @@ struct Broken(AtomicBool);
 
 impl Faults for Broken {
     fn before_sync(&self) -> std::io::Result<()> {
-        if self.0.load(Ordering::SeqCst) { Err(std::io::Error::other("no space left on the test device")) } else { Ok(()) }
+        if self.0.load(Ordering::SeqCst) {
+            Err(std::io::Error::other("no space left on the test device"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -186,12 +219,14 @@ fn a_failed_sync_ends_service_and_acknowledges_nothing() {
     let (engine, ..) = open(directory.path(), options).expect("a new store");
     wait(|done| engine.append(vec![entry(1, 0, 100)], done)).expect("a healthy disk");
     broken.0.store(true, Ordering::SeqCst);
-    wait(|done| engine.append(vec![entry(1, 1, 100)], done)).expect_err("a failed sync is no acknowledgement");
+    wait(|done| engine.append(vec![entry(1, 1, 100)], done))
+        .expect_err("a failed sync is no acknowledgement");
     broken.0.store(false, Ordering::SeqCst);
     wait(|done| engine.append(vec![entry(1, 2, 100)], done)).expect_err("nor does it come back");
     assert!(engine.failure().borrow().is_some());
     drop(engine);
-    let (engine, ..) = open(directory.path(), Options::default()).expect("the store opens on a healthy disk");
+    let (engine, ..) =
+        open(directory.path(), Options::default()).expect("the store opens on a healthy disk");
     assert_eq!(engine.read_log(0, 1, usize::MAX).expect("readable"), [entry(1, 0, 100)]);
 }
 
@@ -219,8 +254,11 @@ fn a_failed_sync_of_a_partial_store_is_never_forgotten() {
 fn runs_are_shown_once_however_little_memory_they_may_take() {
     let directory = tempfile::tempdir().expect("a directory");
     let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.append((0..41).map(|index| entry(1, index, 10)).collect(), done)).expect("appended");
-    let mut ids: Vec<FrameId> = (0..40).map(|index| engine.put_state(state_frame(index, 70_000 * (index as usize % 4)))).collect();
+    wait(|done| engine.append((0..41).map(|index| entry(1, index, 10)).collect(), done))
+        .expect("appended");
+    let mut ids: Vec<FrameId> = (0..40)
+        .map(|index| engine.put_state(state_frame(index, 70_000 * (index as usize % 4))))
+        .collect();
     // The parts of the next frames are scattered over the slots that are freed here.
     let gone: Vec<FrameId> = ids.iter().copied().step_by(3).collect();
     engine.replace_state(None, gone.clone());
@@ -231,12 +269,16 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
     drop(engine);
     for run_bytes_max in [0, 100_000, 400_000, usize::MAX] {
         let mut shown = Vec::new();
-        let opened = Engine::open(directory.path(), Options { run_bytes_max, ..Options::default() }, &mut |frame| {
-            let RecoveryEvent::Frame(id, frame) = frame else { panic!("nothing is void") };
-            assert!(frame.body.iter().all(|byte| u64::from(*byte) == frame.span.first.index));
-            shown.push((id, frame.body.len()));
-            Ok(())
-        });
+        let opened = Engine::open(
+            directory.path(),
+            Options { run_bytes_max, ..Options::default() },
+            &mut |frame| {
+                let RecoveryEvent::Frame(id, frame) = frame else { panic!("nothing is void") };
+                assert!(frame.body.iter().all(|byte| u64::from(*byte) == frame.span.first.index));
+                shown.push((id, frame.body.len()));
+                Ok(())
+            },
+        );
         opened.expect("a whole store");
         shown.sort_unstable_by_key(|(id, _)| id.0);
         assert_eq!(shown.iter().map(|(id, _)| *id).collect::<Vec<_>>(), ids, "{run_bytes_max}");
@@ -251,14 +293,19 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
 fn frames_that_a_newer_one_replaces_do_not_count() {
     let directory = tempfile::tempdir().expect("a directory");
     let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.append((0..301).map(|index| entry(1, index, 10)).collect(), done)).expect("appended");
-    let old: Vec<FrameId> = (0..300).map(|index| engine.put_state(state_frame(index, 200))).collect();
+    wait(|done| engine.append((0..301).map(|index| entry(1, index, 10)).collect(), done))
+        .expect("appended");
+    let old: Vec<FrameId> =
+        (0..300).map(|index| engine.put_state(state_frame(index, 200))).collect();
     wait(|done| engine.sync(done)).expect("synced");
     drop(engine);
     let copies = Arc::new(SyncCopies::of(directory.path()));
-    let (engine, ..) = open(directory.path(), Options { faults: Some(copies.clone()), ..Options::default() }).expect("a whole store");
+    let (engine, ..) =
+        open(directory.path(), Options { faults: Some(copies.clone()), ..Options::default() })
+            .expect("a whole store");
     drop(copies.take());
-    let new = engine.replace_state(Some(state_frame(300, 80_000)), old.clone()).expect("a new frame");
+    let new =
+        engine.replace_state(Some(state_frame(300, 80_000)), old.clone()).expect("a new frame");
     wait(|done| engine.sync(done)).expect("synced");
     let taken = copies.take();
     drop(engine);
@@ -289,7 +336,8 @@ fn frames_that_a_newer_one_replaces_do_not_count() {
 fn purge_never_passes_the_state() {
     let directory = tempfile::tempdir().expect("a directory");
     let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done)).expect("appended");
+    wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done))
+        .expect("appended");
     engine.put_state(state_frame(5, 10));
     wait(|done| engine.purge(position(1, 5), done)).expect("covered by the state");
     wait(|done| engine.purge(position(1, 6), done)).expect_err("not covered");
@@ -300,8 +348,10 @@ fn purge_never_passes_the_state() {
 fn reading_purged_entries_returns_nothing() {
     for tail_bytes_max in [0, usize::MAX] {
         let directory = tempfile::tempdir().expect("a directory");
-        let (engine, ..) = open(directory.path(), Options { tail_bytes_max, ..Options::default() }).expect("a new store");
-        wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done)).expect("appended");
+        let (engine, ..) = open(directory.path(), Options { tail_bytes_max, ..Options::default() })
+            .expect("a new store");
+        wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done))
+            .expect("appended");
         engine.put_state(state_frame(5, 10));
         wait(|done| engine.purge(position(1, 5), done)).expect("covered by the state");
         let read = |first| engine.read_log(first, 10, usize::MAX).expect("readable");
@@ -316,7 +366,8 @@ fn a_switch_keeps_vote_and_later_entries() {
     let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
     wait(|done| engine.save_vote(Bytes::from_static(b"vote"), done)).expect("saved");
     let old = engine.put_state(state_frame(3, 10));
-    wait(|done| engine.append((0..20).map(|index| entry(1, index, 50)).collect(), done)).expect("appended");
+    wait(|done| engine.append((0..20).map(|index| entry(1, index, 50)).collect(), done))
+        .expect("appended");
     let mut incoming = engine.begin_install().expect("a partial store");
     let new = incoming.put_state(state_frame(12, 200_000)).expect("written");
     incoming.finish().expect("durable");
@@ -330,7 +381,10 @@ fn a_switch_keeps_vote_and_later_entries() {
     drop(engine);
     let (engine, recovered, states) = open(directory.path(), Options::default()).expect("reopened");
     assert_eq!(engine.read_log(13, 100, usize::MAX).expect("readable"), expected);
-    assert_eq!((recovered.vote, recovered.purged), (Some(Bytes::from_static(b"vote")), Some(position(1, 12))));
+    assert_eq!(
+        (recovered.vote, recovered.purged),
+        (Some(Bytes::from_static(b"vote")), Some(position(1, 12)))
+    );
     assert_eq!(states.keys().copied().collect::<Vec<_>>(), [new.0]);
 }
 

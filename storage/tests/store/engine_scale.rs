@@ -4,7 +4,9 @@
 
 use bytes::Bytes;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc;
@@ -13,7 +15,8 @@ struct Rng(u64);
 
 impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
     }
 }
@@ -36,7 +39,9 @@ fn open(path: &Path, options: Options) -> (Engine, BTreeMap<u64, Bytes>) {
     let mut frames = BTreeMap::new();
     let opened = Engine::open(path, options, &mut |shown| {
         match shown {
-            RecoveryEvent::Frame(id, frame) => assert!(frames.insert(id.0, frame.body).is_none(), "frame {} is shown twice", id.0),
+            RecoveryEvent::Frame(id, frame) => {
+                assert!(frames.insert(id.0, frame.body).is_none(), "frame {} is shown twice", id.0)
+            }
             RecoveryEvent::Reset => frames.clear(),
         }
         Ok(())
@@ -54,29 +59,48 @@ impl Bench {
     fn frame(&mut self, len: u64) -> StateFrame {
         self.made += 1;
         let at = LogPosition { term: 1, index: self.made };
-        StateFrame { span: Span { first: at, last: at, ..Span::default() }, body: vec![self.made as u8; len as usize].into() }
+        StateFrame {
+            span: Span { first: at, last: at, ..Span::default() },
+            body: vec![self.made as u8; len as usize].into(),
+        }
     }
 
     fn append(&mut self, count: u64) {
         let entry = |index: u64, rng: &mut Rng| {
-            let len = if index.is_multiple_of(701) { 70_000 + rng.below(300_000) } else { rng.below(150) };
-            LogEntry { position: LogPosition { term: self.term, index }, body: vec![(index ^ self.term << 5) as u8; len as usize].into() }
+            let len = if index.is_multiple_of(701) {
+                70_000 + rng.below(300_000)
+            } else {
+                rng.below(150)
+            };
+            LogEntry {
+                position: LogPosition { term: self.term, index },
+                body: vec![(index ^ self.term << 5) as u8; len as usize].into(),
+            }
         };
-        let new: Vec<LogEntry> = (self.next..self.next + count).map(|index| entry(index, &mut self.rng)).collect();
+        let new: Vec<LogEntry> =
+            (self.next..self.next + count).map(|index| entry(index, &mut self.rng)).collect();
         self.next += count;
         self.log.extend(new.iter().map(|entry| (entry.position.index, entry.clone())));
         self.engine.append(new, Box::new(|result| result.expect("the disk is well")));
     }
 
     fn truncate(&mut self, count: u64) {
-        let from = self.next.saturating_sub(count).max(self.floor.map_or(0, |floor| floor.index + 1));
+        let from =
+            self.next.saturating_sub(count).max(self.floor.map_or(0, |floor| floor.index + 1));
         self.log.split_off(&from);
         (self.next, self.term) = (from, self.term + 1);
         self.engine.truncate(from, Box::new(|result| result.expect("the disk is well")));
     }
 
     fn purge(&mut self, keep: u64) {
-        let Some(last) = self.next.checked_sub(keep + 1).and_then(|index| self.log.get(&index)).map(|entry| entry.position) else { return };
+        let Some(last) = self
+            .next
+            .checked_sub(keep + 1)
+            .and_then(|index| self.log.get(&index))
+            .map(|entry| entry.position)
+        else {
+            return;
+        };
         self.log = self.log.split_off(&(last.index + 1));
         self.floor = Some(last);
         self.engine.purge(last, Box::new(|result| result.expect("the disk is well")));
@@ -107,19 +131,31 @@ impl Bench {
 
     fn check(&mut self, when: &str) {
         let (bounds, floor) = self.engine.log_bounds();
-        assert_eq!((floor, bounds.map(|bounds| bounds.1)), (self.floor, self.log.values().last().map(|entry| entry.position)), "{when}");
+        assert_eq!(
+            (floor, bounds.map(|bounds| bounds.1)),
+            (self.floor, self.log.values().last().map(|entry| entry.position)),
+            "{when}"
+        );
         let oldest = bounds.map_or(0, |(oldest, _)| oldest);
         let from = self.next.saturating_sub(self.rng.below(9000)).max(oldest);
         let read = self.engine.read_log(from, u64::MAX, usize::MAX).expect("readable");
-        assert!(read.iter().eq(self.log.range(from..).map(|(_, entry)| entry)), "the log from {from}, {when}");
+        assert!(
+            read.iter().eq(self.log.range(from..).map(|(_, entry)| entry)),
+            "the log from {from}, {when}"
+        );
         for (id, body) in self.states.iter().skip(self.rng.below(50) as usize).step_by(50) {
-            assert_eq!(self.engine.read_state(FrameId(*id)).expect("readable").as_ref(), Some(body), "frame {id}, {when}");
+            assert_eq!(
+                self.engine.read_state(FrameId(*id)).expect("readable").as_ref(),
+                Some(body),
+                "frame {id}, {when}"
+            );
         }
     }
 
     fn reopen(self, path: &Path) -> Self {
         wait(|done| self.engine.sync(done));
-        let expected = self.states.values().map(|body| body.len() as u64).sum::<u64>() + self.engine.log_bytes();
+        let expected = self.states.values().map(|body| body.len() as u64).sum::<u64>()
+            + self.engine.log_bytes();
         assert_eq!(self.engine.usage().frame_bytes, expected, "bytes in use");
         let Self { engine, options, .. } = self;
         drop(engine);
@@ -132,13 +168,31 @@ impl Bench {
 
 #[test]
 fn thousands_of_frames_and_entries_are_what_they_were() {
-    let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = std::env::var("RUSD_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
     let directory = tempfile::tempdir().expect("a directory");
-    let options = Options { tail_bytes_max: 100_000, any_order: true, run_bytes_max: 1 << 20, ..Options::default() };
+    let options = Options {
+        tail_bytes_max: 100_000,
+        any_order: true,
+        run_bytes_max: 1 << 20,
+        ..Options::default()
+    };
     let (engine, _) = open(directory.path(), options.clone());
     let (log, states) = (BTreeMap::new(), BTreeMap::new());
-    let mut bench = Bench { engine, options, log, states, next: 0, term: 1, floor: None, made: 0, rng: Rng(seed) };
+    let mut bench = Bench {
+        engine,
+        options,
+        log,
+        states,
+        next: 0,
+        term: 1,
+        floor: None,
+        made: 0,
+        rng: Rng(seed),
+    };
     for round in 0..3 {
         let when = |what: &str| format!("{what} in round {round}");
         bench.append(6000);

@@ -32,10 +32,17 @@ fn merged(frames: &Frames) -> StateFrame {
     let span = Span {
         first: spans().map(|span| span.first).min().expect("there are some"),
         last: spans().map(|span| span.last).max().expect("there are some"),
-        first_revision: spans().map(|span| span.first_revision).filter(|revision| *revision > 0).min().unwrap_or_default(),
+        first_revision: spans()
+            .map(|span| span.first_revision)
+            .filter(|revision| *revision > 0)
+            .min()
+            .unwrap_or_default(),
         last_revision: spans().map(|span| span.last_revision).max().unwrap_or_default(),
     };
-    StateFrame { span, body: frames.iter().map(|(_, frame)| &frame.body[..]).collect::<Vec<_>>().concat().into() }
+    StateFrame {
+        span,
+        body: frames.iter().map(|(_, frame)| &frame.body[..]).collect::<Vec<_>>().concat().into(),
+    }
 }
 
 #[tokio::test]
@@ -68,7 +75,8 @@ async fn frames_beside_the_one_that_replaces_them_leave_no_trace() {
         let second = copies::copy(copy.path()).expect("it can be copied");
         both += open(second.path(), None).2;
         let answers = Arc::new(crate::common::ResultCollector::default());
-        let opened = raft::open(copy.path(), raft::Options::default(), answers.clone()).expect("the store opens");
+        let opened = raft::open(copy.path(), raft::Options::default(), answers.clone())
+            .expect("the store opens");
         let next = opened.state.applied().expect("something was applied").index + 1;
         let member = Member { opened, answers, next }.replayed().await.expect("the log applies");
         assert!(visible(&member) == expected);

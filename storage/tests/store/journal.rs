@@ -18,7 +18,10 @@ fn wait(start: impl FnOnce(Completion)) {
     receiver.recv().expect("a completion is always called").expect("a healthy disk");
 }
 
-fn open(directory: &Path, journal_dir: Option<PathBuf>) -> Result<(Engine, Recovered), StorageError> {
+fn open(
+    directory: &Path,
+    journal_dir: Option<PathBuf>,
+) -> Result<(Engine, Recovered), StorageError> {
     Engine::open(directory, Options { journal_dir, ..Options::default() }, &mut |_| Ok(()))
 }
 
@@ -29,12 +32,16 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 fn check(engine: &Engine, recovered: &Recovered, upto: u64) {
     assert_eq!(recovered.vote.as_deref(), Some(&b"second"[..]));
     assert_eq!(recovered.last, Some(entry(upto).position));
-    assert_eq!(engine.read_log(0, upto + 1, usize::MAX).expect("readable"), (0..=upto).map(entry).collect::<Vec<_>>());
+    assert_eq!(
+        engine.read_log(0, upto + 1, usize::MAX).expect("readable"),
+        (0..=upto).map(entry).collect::<Vec<_>>()
+    );
 }
 
 /// A killed store: its database file lacks writes that are durable in the journal.
 fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
-    let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
+    let (directory, disk) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
     wait(|done| engine.append((0..10).map(entry).collect(), done));
     let format = || std::fs::read_to_string(directory.path().join("FORMAT")).expect("it reads");
@@ -51,7 +58,11 @@ fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
     }
     let left = (copy(directory.path()).expect("copied"), copy(disk.path()).expect("copied"));
     engine.close().expect("a healthy disk");
-    assert_eq!((files(disk.path()), format()), (Vec::<PathBuf>::new(), before), "a clean shutdown removes the journal");
+    assert_eq!(
+        (files(disk.path()), format()),
+        (Vec::<PathBuf>::new(), before),
+        "a clean shutdown removes the journal"
+    );
     drop(engine);
     let (engine, recovered) = open(directory.path(), None).expect("an orderly end");
     check(&engine, &recovered, 49);
@@ -61,9 +72,14 @@ fn killed() -> (tempfile::TempDir, tempfile::TempDir) {
 #[test]
 fn acknowledged_writes_survive_a_kill() {
     let (directory, disk) = killed();
-    let error = open(directory.path(), None).err().expect("the newest writes are missing").to_string();
-    assert!(error.contains("--wal-dir") && error.contains("rusd-0000000000000007.journal"), "{error}");
-    let (engine, recovered) = open(directory.path(), Some(disk.path().into())).expect("the file was moved");
+    let error =
+        open(directory.path(), None).err().expect("the newest writes are missing").to_string();
+    assert!(
+        error.contains("--wal-dir") && error.contains("rusd-0000000000000007.journal"),
+        "{error}"
+    );
+    let (engine, recovered) =
+        open(directory.path(), Some(disk.path().into())).expect("the file was moved");
     check(&engine, &recovered, 49);
     drop(engine);
     assert_eq!(files(disk.path()), Vec::<PathBuf>::new());
@@ -83,14 +99,18 @@ fn a_journal_that_lost_something_is_refused() {
         let mut spoiled = whole.clone();
         spoiled[at] ^= 1;
         std::fs::write(path, spoiled).expect("it writes");
-        let error = open(directory.path(), Some(disk.path().into())).err().expect("something is missing").to_string();
+        let error = open(directory.path(), Some(disk.path().into()))
+            .err()
+            .expect("something is missing")
+            .to_string();
         assert!(error.contains("there were more"), "byte {at}: {error}");
     };
     // A power cut may lose this file. The later records carry the same information.
     let _ = std::fs::remove_file(directory.path().join("db-1/SYNCED"));
     [0, 4, 48, last * (records - 3) + 9].into_iter().for_each(refuses);
     std::fs::write(path, whole).expect("it writes");
-    let (engine, recovered) = open(directory.path(), Some(disk.path().into())).expect("nothing was changed");
+    let (engine, recovered) =
+        open(directory.path(), Some(disk.path().into())).expect("nothing was changed");
     check(&engine, &recovered, 49);
 }
 
@@ -103,17 +123,25 @@ fn a_journal_that_was_cut_is_refused() {
     let whole = std::fs::read(path).expect("it reads");
     for bytes in [0, 100, 512, whole.len() - 1] {
         std::fs::write(path, &whole[..bytes]).expect("it writes");
-        assert!(matches!(open(directory.path(), Some(disk.path().into())), Err(StorageError::JournalLost { .. })), "{bytes} bytes");
+        assert!(
+            matches!(
+                open(directory.path(), Some(disk.path().into())),
+                Err(StorageError::JournalLost { .. })
+            ),
+            "{bytes} bytes"
+        );
     }
     std::fs::write(path, whole).expect("it writes");
-    let (engine, recovered) = open(directory.path(), Some(disk.path().into())).expect("nothing was changed");
+    let (engine, recovered) =
+        open(directory.path(), Some(disk.path().into())).expect("nothing was changed");
     check(&engine, &recovered, 49);
 }
 
 /// A power cut lost the newest version of `SYNCED`, and the journal is older still.
 #[test]
 fn a_journal_from_before_the_last_checkpoint_is_refused() {
-    let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
+    let (directory, disk) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
     engine.enable_journal(disk.path(), 7).expect("a journal");
     let (mut journals, mut synced) = (Vec::new(), Vec::new());
@@ -129,7 +157,10 @@ fn a_journal_from_before_the_last_checkpoint_is_refused() {
     engine.close().expect("a healthy disk");
     std::fs::write(left.path().join("db-1/SYNCED"), synced).expect("it writes");
     for journal in &journals[..2] {
-        let error = open(left.path(), Some(journal.path().into())).err().expect("an entry is missing").to_string();
+        let error = open(left.path(), Some(journal.path().into()))
+            .err()
+            .expect("an entry is missing")
+            .to_string();
         assert!(error.contains("it is an older copy"), "{error}");
     }
 }
@@ -156,17 +187,26 @@ fn a_journal_leaves_no_trace_that_earlier_releases_miss() {
 #[test]
 fn without_its_journal_a_store_has_the_rest() {
     let forced = |directory: &Path, disk: &Path| {
-        let options = Options { journal_dir: Some(disk.into()), without_journal: true, ..Options::default() };
+        let options =
+            Options { journal_dir: Some(disk.into()), without_journal: true, ..Options::default() };
         Engine::open(directory, options, &mut |_| Ok(())).expect("the store itself is whole")
     };
-    for spoil in [|path: &Path| std::fs::remove_file(path), |path: &Path| std::fs::write(path, [0; 100])] {
+    for spoil in
+        [|path: &Path| std::fs::remove_file(path), |path: &Path| std::fs::write(path, [0; 100])]
+    {
         let (directory, disk) = killed();
         spoil(&files(disk.path())[0]).expect("it is there");
-        assert!(matches!(open(directory.path(), Some(disk.path().into())), Err(StorageError::JournalLost { .. })));
+        assert!(matches!(
+            open(directory.path(), Some(disk.path().into())),
+            Err(StorageError::JournalLost { .. })
+        ));
         let (engine, recovered) = forced(directory.path(), disk.path());
         let last = recovered.last.expect("entries").index;
         assert!((30..50).contains(&last), "it was synced after entry 30: {last}");
-        assert_eq!(engine.read_log(0, last + 1, usize::MAX).expect("readable"), (0..=last).map(entry).collect::<Vec<_>>());
+        assert_eq!(
+            engine.read_log(0, last + 1, usize::MAX).expect("readable"),
+            (0..=last).map(entry).collect::<Vec<_>>()
+        );
         drop(engine);
         open(directory.path(), None).expect("the journal is no longer required");
     }
@@ -175,7 +215,8 @@ fn without_its_journal_a_store_has_the_rest() {
 /// The data dir's disk was rolled back, and the journal's wasn't.
 #[test]
 fn a_journal_that_goes_on_from_later_data_is_noticed() {
-    let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
+    let (directory, disk) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let (engine, _) = open(directory.path(), None).expect("a new store");
     engine.enable_journal(disk.path(), 7).expect("a journal");
     wait(|done| engine.append((0..10).map(entry).collect(), done));
@@ -187,7 +228,10 @@ fn a_journal_that_goes_on_from_later_data_is_noticed() {
     engine.close().expect("a healthy disk");
     // It is written after a sync, and may have been lost with the disk.
     std::fs::remove_file(before.path().join("db-1/SYNCED")).expect("it was there");
-    let error = open(before.path(), Some(journal.path().into())).err().expect("ten entries are missing").to_string();
+    let error = open(before.path(), Some(journal.path().into()))
+        .err()
+        .expect("ten entries are missing")
+        .to_string();
     assert!(error.contains("0 records can be read, and there were more"), "{error}");
 }
 
@@ -197,16 +241,22 @@ struct FailingSyncs(AtomicBool);
 
 impl Faults for FailingSyncs {
     fn before_sync(&self) -> std::io::Result<()> {
-        if self.0.load(Ordering::SeqCst) { Err(std::io::Error::other("a fault of the test")) } else { Ok(()) }
+        if self.0.load(Ordering::SeqCst) {
+            Err(std::io::Error::other("a fault of the test"))
+        } else {
+            Ok(())
+        }
     }
 }
 
 #[test]
 fn acknowledged_writes_survive_a_failure_of_the_data_disk() {
-    let (directory, disk) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
+    let (directory, disk) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another disk"));
     let refuses = Arc::new(FailingSyncs::default());
     let options = Options { faults: Some(refuses.clone()), ..Options::default() };
-    let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
+    let (engine, _) =
+        Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
     engine.enable_journal(disk.path(), 7).expect("a journal");
     wait(|done| engine.save_vote(b"second".to_vec().into(), done));
     wait(|done| engine.append((0..10).map(entry).collect(), done));
@@ -224,16 +274,23 @@ fn acknowledged_writes_survive_a_failure_of_the_data_disk() {
 #[test]
 fn what_a_start_that_ended_early_has_left_is_removed() {
     let directory = tempfile::tempdir().expect("a directory");
-    let journals = || files(directory.path()).into_iter().filter(|path| path.extension().is_some_and(|end| end == "journal")).count();
+    let journals = || {
+        files(directory.path())
+            .into_iter()
+            .filter(|path| path.extension().is_some_and(|end| end == "journal"))
+            .count()
+    };
     drop(open(directory.path(), None).expect("a new store"));
-    std::fs::write(directory.path().join("rusd-0000000000000005.journal"), [0; 100]).expect("it writes");
+    std::fs::write(directory.path().join("rusd-0000000000000005.journal"), [0; 100])
+        .expect("it writes");
     let (engine, _) = open(directory.path(), None).expect("that file isn't required");
     assert_eq!(journals(), 0);
     engine.enable_journal(directory.path(), 5).expect("its name is free");
     wait(|done| engine.append((0..3).map(entry).collect(), done));
     let left = copy(directory.path()).expect("copied");
     drop(engine);
-    let (engine, recovered) = open(left.path(), None).expect("the file lies beside the Db, wherever that is now");
+    let (engine, recovered) =
+        open(left.path(), None).expect("the file lies beside the Db, wherever that is now");
     assert_eq!((journals(), recovered.last), (0, Some(entry(2).position)));
     assert_eq!(engine.read_log(0, 3, usize::MAX).expect("readable").len(), 3);
 }
@@ -244,11 +301,14 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
 fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let directory = tempfile::tempdir().expect("a directory");
     let options = Options { tail_bytes_max: 1000, ..Options::default() };
-    let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
+    let (engine, _) =
+        Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
     engine.enable_journal(directory.path(), 1).expect("a journal");
     let all = |upto: u64| (0..upto).map(entry).collect::<Vec<_>>();
     // More than the journal holds, including one piece that is larger than the whole journal.
-    for (index, bytes) in (0..4000).map(|index| (index, if index % 1000 == 999 { 3 << 20 } else { 0 })) {
+    for (index, bytes) in
+        (0..4000).map(|index| (index, if index % 1000 == 999 { 3 << 20 } else { 0 }))
+    {
         let body = if bytes > 0 { vec![7; bytes].into() } else { entry(index).body };
         wait(|done| engine.append(vec![LogEntry { position: entry(index).position, body }], done));
         if index % 500 == 250 {
@@ -264,7 +324,10 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
         assert_eq!(recovered.last, Some(entry(3999).position));
         let found = engine.read_log(0, 4000, usize::MAX).expect("readable");
         assert!(
-            found.iter().filter(|entry| entry.body.len() < 1 << 20).eq(all(4000).iter().filter(|entry| entry.position.index % 1000 != 999))
+            found
+                .iter()
+                .filter(|entry| entry.body.len() < 1 << 20)
+                .eq(all(4000).iter().filter(|entry| entry.position.index % 1000 != 999))
         );
     }
 }

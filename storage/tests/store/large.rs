@@ -13,18 +13,28 @@ const KEYS: u64 = 12_000;
 
 /// Some keys are plain numbers, and others share long prefixes.
 fn key(number: u64) -> String {
-    if number.is_multiple_of(3) { format!("{number:05}") } else { format!("/registry/pods/namespace-{}/pod-{number:05}", number % 7) }
+    if number.is_multiple_of(3) {
+        format!("{number:05}")
+    } else {
+        format!("/registry/pods/namespace-{}/pod-{number:05}", number % 7)
+    }
 }
 
 /// The expected value of each key.
 type Model = BTreeMap<Bytes, Bytes>;
 
-async fn write(member: &mut Member, model: &mut Model, numbers: impl Iterator<Item = u64>, in_one: usize) {
+async fn write(
+    member: &mut Member,
+    model: &mut Model,
+    numbers: impl Iterator<Item = u64>,
+    in_one: usize,
+) {
     let numbers: Vec<u64> = numbers.collect();
     for numbers in numbers.chunks(in_one) {
         let mut success = Vec::new();
         for number in numbers {
-            let value = format!("{number} at {}", member.revision()).repeat(1 + *number as usize % 5);
+            let value =
+                format!("{number} at {}", member.revision()).repeat(1 + *number as usize % 5);
             let put = put(&key(*number), &value, 0);
             model.insert(put.key.clone(), put.value.clone());
             success.push(Operation { operation: Some(operation::Operation::Put(put)) });
@@ -48,11 +58,15 @@ fn check(member: &Member, model: &Model, when: &str) {
 
 #[tokio::test]
 async fn thousands_of_keys_match_a_map() {
-    let seed = std::env::var("RUSD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = std::env::var("RUSD_SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
     let mut state = seed;
     let mut random = move |below: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % below
     };
     let mut directory = tempfile::tempdir().expect("a directory");
@@ -60,10 +74,17 @@ async fn thousands_of_keys_match_a_map() {
     let mut model = Model::new();
     for round in 0..3 {
         let from = random(KEYS);
-        write(&mut member, &mut model, (0..KEYS).map(|number| (from + number) * 7919 % KEYS), 1 + random(60) as usize).await;
+        write(
+            &mut member,
+            &mut model,
+            (0..KEYS).map(|number| (from + number) * 7919 % KEYS),
+            1 + random(60) as usize,
+        )
+        .await;
         check(&member, &model, &format!("round {round}: written"));
         // All keys are deleted in key order, except one in every `left`.
-        let (keys, left): (Vec<Bytes>, usize) = (model.keys().cloned().collect(), 20 + random(60) as usize);
+        let (keys, left): (Vec<Bytes>, usize) =
+            (model.keys().cloned().collect(), 20 + random(60) as usize);
         for keys in keys.chunks(left) {
             let name = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
             delete(&mut member, &mut model, &name(&keys[0]), &name(&keys[keys.len() - 1])).await;

@@ -14,7 +14,10 @@ async fn member(leases: i64) -> (TempDir, Member) {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = Member::open_with(directory.path(), 64 << 20);
     for number in 1..=leases {
-        member.apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 })).await.expect("a lease");
+        member
+            .apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 }))
+            .await
+            .expect("a lease");
     }
     (directory, member)
 }
@@ -22,7 +25,9 @@ async fn member(leases: i64) -> (TempDir, Member) {
 /// Checkpoints the remaining TTL of every lease, as a leader does periodically.
 async fn checkpoint(member: &mut Member, leases: i64, remaining_ttl_secs: i64) {
     for first in (1..=leases).step_by(1000) {
-        let items = (first..first + 1000).map(|number| lease_checkpoint::Item { id: id(number), remaining_ttl_secs, granted: 0 }).collect();
+        let items = (first..first + 1000)
+            .map(|number| lease_checkpoint::Item { id: id(number), remaining_ttl_secs, granted: 0 })
+            .collect();
         member.apply(Kind::LeaseCheckpoint(LeaseCheckpoint { items })).await.expect("a checkpoint");
     }
 }
@@ -63,7 +68,10 @@ async fn images_leave_the_disk_from_among_living_keys() {
     for round in 0..20 {
         for key in 0..20 {
             let lease = id(1 + round * 20 + key);
-            member.apply(Kind::Put(put(&format!("{round}/{key}"), &"v".repeat(100), lease))).await.expect("a put");
+            member
+                .apply(Kind::Put(put(&format!("{round}/{key}"), &"v".repeat(100), lease)))
+                .await
+                .expect("a put");
         }
         checkpoint(&mut member, LEASES, 300 + round).await;
     }
@@ -83,7 +91,10 @@ async fn what_a_lease_takes_does_not_grow_with_their_number() {
     let (directory, mut member) = member(10_000).await;
     let few = state_bytes(&mut member).await;
     for number in 10_001..=80_000 {
-        member.apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 })).await.expect("a lease");
+        member
+            .apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 }))
+            .await
+            .expect("a lease");
     }
     // GC hasn't run yet, so this is everything that was written.
     let many = state_bytes(&mut member).await;

@@ -17,15 +17,25 @@ fn key(number: usize) -> String {
 
 async fn limit(member: &mut Member, most: u64) {
     let limit = Limit { kind: limit::Kind::Size as i32, name: PREFIX.into(), most };
-    member.apply(Kind::ChangeLimits(ChangeLimits { set: vec![limit], removed: Vec::new() })).await.expect("there is room for one");
+    member
+        .apply(Kind::ChangeLimits(ChangeLimits { set: vec![limit], removed: Vec::new() }))
+        .await
+        .expect("there is room for one");
 }
 
 /// Sets the limit so that four bytes are left, and tries to put five, and then four.
 async fn check(member: &mut Member, when: &str) {
     let all = member.all();
-    let held = all.iter().filter(|kv| kv.key.starts_with(PREFIX.as_bytes())).map(|kv| (kv.key.len() + kv.value.len()) as u64);
+    let held = all
+        .iter()
+        .filter(|kv| kv.key.starts_with(PREFIX.as_bytes()))
+        .map(|kv| (kv.key.len() + kv.value.len()) as u64);
     limit(member, held.sum::<u64>() + 4).await;
-    assert_eq!(member.put("/a/x", "y").await.err(), Some(Rejection::PrefixFull(PREFIX.into())), "{when}");
+    assert_eq!(
+        member.put("/a/x", "y").await.err(),
+        Some(Rejection::PrefixFull(PREFIX.into())),
+        "{when}"
+    );
     member.put("/a/x", "").await.unwrap_or_else(|error| panic!("{when}: {error}"));
     member.delete("/a/x", "").await;
 }
@@ -38,7 +48,11 @@ async fn the_last_byte_counts_after_all_that_can_happen_to_keys() {
     for round in 0..3 {
         for numbers in (0..keys).collect::<Vec<_>>().chunks(100) {
             let put = |number: &usize| Operation {
-                operation: Some(operation::Operation::Put(put(&key(*number), &"x".repeat((number + 7 * round) % 90), 0))),
+                operation: Some(operation::Operation::Put(put(
+                    &key(*number),
+                    &"x".repeat((number + 7 * round) % 90),
+                    0,
+                ))),
             };
             let success = numbers.iter().map(put).collect();
             member.apply(Kind::Txn(Txn { success, ..Txn::default() })).await.expect("a txn");
@@ -61,10 +75,18 @@ async fn the_last_byte_counts_after_all_that_can_happen_to_keys() {
     let mut receiver = Member::open_with(other.path(), MEMORY_BYTES);
     let (meta, mut outgoing) = outgoing(&mut member).await;
     install(&mut receiver, &meta, chunks(&mut outgoing)).await;
-    assert_eq!(receiver.put("/a/x", "xyzzy").await.err(), Some(Rejection::PrefixFull(PREFIX.into())), "the limit came along");
+    assert_eq!(
+        receiver.put("/a/x", "xyzzy").await.err(),
+        Some(Rejection::PrefixFull(PREFIX.into())),
+        "the limit came along"
+    );
     check(&mut receiver, "moved").await;
     let mut receiver = receiver.restart_with(other.path(), MEMORY_BYTES).await;
-    assert_eq!(receiver.put("/a/x", "xyzzy").await.err(), Some(Rejection::PrefixFull(PREFIX.into())), "the limit stays");
+    assert_eq!(
+        receiver.put("/a/x", "xyzzy").await.err(),
+        Some(Rejection::PrefixFull(PREFIX.into())),
+        "the limit stays"
+    );
     check(&mut receiver, "moved, and opened again").await;
 }
 
@@ -76,7 +98,10 @@ async fn limits_outlive_the_command_that_set_them() {
     limit(&mut member, 4).await;
     for number in 0..10_100 {
         let version = format!("3.6.{number}");
-        member.apply(Kind::SetClusterVersion(SetClusterVersion { version })).await.expect("a version");
+        member
+            .apply(Kind::SetClusterVersion(SetClusterVersion { version }))
+            .await
+            .expect("a version");
     }
     member.settle().await;
     member.opened.state.request_full_gc();

@@ -19,24 +19,24 @@
 //! | `self_check` | the index checked against the disk |
 //! | `defragment`, `online_defrag` | defragmentation at startup and while in use |
 
-mod interrupted_replace;
 mod apply;
 mod auth;
 #[path = "../common/mod.rs"]
 mod common;
-mod divergence;
 mod defragment;
+mod divergence;
 mod engine;
 mod engine_scale;
 mod grants;
+mod interrupted_replace;
 mod journal;
 mod large;
-mod revision_exhaustion;
 mod leases;
 mod limits;
+mod online_defrag;
 mod raft;
 mod resume;
+mod revision_exhaustion;
 mod self_check;
-mod online_defrag;
 mod snapshot;
 mod untouched;

@@ -5,7 +5,9 @@ use crate::common::put;
 use crate::defragment::{file_bytes, grown};
 use rusd_storage::LogPosition;
 use rusd_storage::command::proposal::Command as Kind;
-use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+};
 use std::sync::{Arc, mpsc};
 
 #[tokio::test]
@@ -14,7 +16,10 @@ async fn a_move_keeps_everything_and_a_restart_finds_it() {
     let (member, expected) = grown(directory.path()).await;
     let before = file_bytes(&member);
     let engine = member.opened.engine.clone();
-    tokio::task::spawn_blocking(move || engine.relocate(&|_| ())).await.expect("it ends").expect("a healthy disk");
+    tokio::task::spawn_blocking(move || engine.relocate(&|_| ()))
+        .await
+        .expect("it ends")
+        .expect("a healthy disk");
     let (after, used) = (file_bytes(&member), member.opened.engine.usage().frame_bytes);
     println!("{before} bytes, then {after}, of which {used} count");
     assert!(after < used + used / 4 + (8 << 20), "{before} bytes, then {after}");
@@ -29,12 +34,21 @@ async fn writes_continue_during_a_move() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut member, _) = grown(directory.path()).await;
     let engine = member.opened.engine.clone();
-    let moves = tokio::task::spawn_blocking(move || (0..3).for_each(|_| engine.relocate(&|_| ()).expect("a healthy disk")));
+    let moves = tokio::task::spawn_blocking(move || {
+        (0..3).for_each(|_| engine.relocate(&|_| ()).expect("a healthy disk"))
+    });
     let mut round = 0;
     while !moves.is_finished() {
         round += 1;
         for key in 0..20 {
-            member.apply(Kind::Put(put(&format!("busy{key:02}"), &format!("{round} {}", "y".repeat(20_000)), 0))).await.expect("a put");
+            member
+                .apply(Kind::Put(put(
+                    &format!("busy{key:02}"),
+                    &format!("{round} {}", "y".repeat(20_000)),
+                    0,
+                )))
+                .await
+                .expect("a put");
         }
         member.settle().await;
         member.compact(member.revision() - 1).await;
@@ -69,10 +83,14 @@ fn a_move_that_fails_at_any_step_leaves_a_store_that_opens() {
     for step in ["move: begun", "move: synced", "move: pointed", "move: done"] {
         let directory = tempfile::tempdir().expect("a directory");
         let options = Options { faults: Some(Arc::new(FailsAt(step))), ..Options::default() };
-        let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
+        let (engine, _) =
+            Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
         let (position, body) = (LogPosition { term: 1, index: 0 }, vec![7; 100_000]);
         durable(|done| engine.append(vec![LogEntry { position, body: vec![1].into() }], done));
-        engine.put_state(StateFrame { span: Span { first: position, last: position, ..Span::default() }, body: body.clone().into() });
+        engine.put_state(StateFrame {
+            span: Span { first: position, last: position, ..Span::default() },
+            body: body.clone().into(),
+        });
         durable(|done| engine.sync(done));
         engine.relocate(&|_| ()).expect_err(step);
         engine.close().expect_err(step);
@@ -85,8 +103,13 @@ fn a_move_that_fails_at_any_step_leaves_a_store_that_opens() {
             }
             Ok(())
         };
-        let (engine, recovered) = Engine::open(directory.path(), Options::default(), &mut visit).expect(step);
-        assert_eq!((recovered.last, engine.read_log(0, 1, 1).expect(step).len()), (Some(position), 1), "{step}");
+        let (engine, recovered) =
+            Engine::open(directory.path(), Options::default(), &mut visit).expect(step);
+        assert_eq!(
+            (recovered.last, engine.read_log(0, 1, 1).expect(step).len()),
+            (Some(position), 1),
+            "{step}"
+        );
         assert!(found == [body], "{step}: {} frames", found.len());
     }
 }

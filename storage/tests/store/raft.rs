@@ -27,9 +27,13 @@ impl ResultSink for NullSink {
 
 /// Opens a store; a new one votes for the leader of term 1.
 fn opened(path: &Path) -> Result<OpenedStore, StorageError> {
-    let opened = open(path, Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(NullSink))?;
+    let opened =
+        open(path, Options { memory_bytes: 64 << 20, ..Options::default() }, Arc::new(NullSink))?;
     if !opened.has_vote {
-        opened.engine.save_vote(encode_vote(&Vote::new(1, 1)), Box::new(|result| result.expect("the disk is well")));
+        opened.engine.save_vote(
+            encode_vote(&Vote::new(1, 1)),
+            Box::new(|result| result.expect("the disk is well")),
+        );
     }
     Ok(opened)
 }
@@ -37,7 +41,9 @@ fn opened(path: &Path) -> Result<OpenedStore, StorageError> {
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().expect("a directory");
         let engine = engine::Options { any_order: true, ..engine::Options::default() };
         let options = Options { engine, memory_bytes: 64 << 20, ..Options::default() };
@@ -52,10 +58,14 @@ async fn openrafts_suite_passes() {
 }
 
 fn put(index: u64, key: &str, value: &str) -> Entry {
-    let put = Put { key: key.to_string().into(), value: value.to_string().into(), ..Put::default() };
+    let put =
+        Put { key: key.to_string().into(), value: value.to_string().into(), ..Put::default() };
     let proposal = Proposal { command: Some(Command::Put(put)), ..Proposal::default() };
     let command = rusd_storage::raft::types::Command::logged(proposal.encode_to_vec().into());
-    Entry::new(log_id(LogPosition { term: 1, index }), Payload { command: Some(command), membership: None })
+    Entry::new(
+        log_id(LogPosition { term: 1, index }),
+        Payload { command: Some(command), membership: None },
+    )
 }
 
 async fn apply(machine: &mut StateMachine, entries: Vec<Entry>) {
@@ -64,17 +74,28 @@ async fn apply(machine: &mut StateMachine, entries: Vec<Entry>) {
 }
 
 fn all(opened: &OpenedStore) -> rusd_storage::RangeResult {
-    let range = rusd_storage::command::Range { key: b"\0".as_slice().into(), range_end: b"\0".as_slice().into(), ..Default::default() };
+    let range = rusd_storage::command::Range {
+        key: b"\0".as_slice().into(),
+        range_end: b"\0".as_slice().into(),
+        ..Default::default()
+    };
     opened.state.store().range(&range).expect("readable")
 }
 
 #[tokio::test]
 async fn a_snapshot_carries_everything() {
-    let (from, to) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (from, to) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let mut sender = opened(from.path()).expect("a new store");
-    let entries = (1..2000).map(|index| put(index, &format!("key{}", index % 300), &format!("value{index}")));
+    let entries =
+        (1..2000).map(|index| put(index, &format!("key{}", index % 300), &format!("value{index}")));
     apply(&mut sender.state_machine, entries.collect()).await;
-    let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
+    let snapshot = sender
+        .state_machine
+        .get_current_snapshot()
+        .await
+        .expect("readable")
+        .expect("something was applied");
     let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
 
     let mut receiver = opened(to.path()).expect("a new store");
@@ -97,10 +118,17 @@ async fn a_snapshot_carries_everything() {
 
 #[tokio::test]
 async fn a_garbled_snapshot_is_refused() {
-    let (from, to) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (from, to) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let mut sender = opened(from.path()).expect("a new store");
-    apply(&mut sender.state_machine, (1..50).map(|index| put(index, "key", "value")).collect()).await;
-    let snapshot = sender.state_machine.get_current_snapshot().await.expect("readable").expect("something was applied");
+    apply(&mut sender.state_machine, (1..50).map(|index| put(index, "key", "value")).collect())
+        .await;
+    let snapshot = sender
+        .state_machine
+        .get_current_snapshot()
+        .await
+        .expect("readable")
+        .expect("something was applied");
     let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
     let receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
@@ -120,7 +148,8 @@ async fn a_garbled_snapshot_is_refused() {
 async fn what_was_not_framed_comes_back_from_the_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut before = opened(directory.path()).expect("a new store");
-    let entries: Vec<Entry> = (0..100).map(|index| put(index, &format!("key{index}"), "value")).collect();
+    let entries: Vec<Entry> =
+        (0..100).map(|index| put(index, &format!("key{index}"), "value")).collect();
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let records = entries.iter().map(rusd_storage::raft::log_store::encode).collect();
     before.engine.append(records, Box::new(move |result| drop(sender.send(result))));
@@ -140,7 +169,13 @@ async fn what_was_not_framed_comes_back_from_the_log() {
 async fn a_build_of_nothing_is_no_error() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut opened = opened(directory.path()).expect("a new store");
-    let snapshot = opened.state_machine.get_snapshot_builder().await.build_snapshot().await.expect("openraft would end at an error");
+    let snapshot = opened
+        .state_machine
+        .get_snapshot_builder()
+        .await
+        .build_snapshot()
+        .await
+        .expect("openraft would end at an error");
     assert_eq!(snapshot.meta.last_log_id, None);
 }
 
@@ -157,11 +192,16 @@ async fn append(store: &OpenedStore, entries: &[Entry]) {
 async fn force_new_cluster_keeps_the_whole_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut store = opened(directory.path()).expect("a new store");
-    let nodes: BTreeMap<u64, Node> = (1..=3).map(|id| (id, Node { peer_urls: vec![format!("http://m{id}")] })).collect();
+    let nodes: BTreeMap<u64, Node> =
+        (1..=3).map(|id| (id, Node { peer_urls: vec![format!("http://m{id}")] })).collect();
     let three = Membership::new(vec![BTreeSet::from([1, 2, 3])], nodes).expect("all have nodes");
     assert_eq!(store.newest_membership().expect("readable").voter_ids().count(), 0);
-    let first = Entry::new(log_id(LogPosition::default()), Payload { command: None, membership: Some(three) });
-    let tail: Vec<Entry> = (1..3000).map(|index| put(index, &format!("key{index}"), "value")).collect();
+    let first = Entry::new(
+        log_id(LogPosition::default()),
+        Payload { command: None, membership: Some(three) },
+    );
+    let tail: Vec<Entry> =
+        (1..3000).map(|index| put(index, &format!("key{index}"), "value")).collect();
     append(&store, std::slice::from_ref(&first)).await;
     append(&store, &tail).await;
     apply(&mut store.state_machine, vec![first]).await;
@@ -173,11 +213,18 @@ async fn force_new_cluster_keeps_the_whole_log() {
 
     let mut again = opened(directory.path()).expect("reopened");
     assert_eq!(again.newest_membership().expect("readable").voter_ids().collect::<Vec<_>>(), [3]);
-    assert_eq!(again.pending_single_member_index(3).expect("readable"), Some(3000), "a restart must wait for the entry");
+    assert_eq!(
+        again.pending_single_member_index(3).expect("readable"),
+        Some(3000),
+        "a restart must wait for the entry"
+    );
     let vote = again.log_store.vote_cell().get().expect("a vote");
     assert_eq!((vote.leader_id.term, vote.leader_id.voted_for, vote.committed), (8, 3, false));
     let applied = again.state.applied().map_or(0, |at| at.index + 1);
-    let rest = openraft::RaftLogReader::try_get_log_entries(&mut again.log_store.clone(), applied..).await.expect("readable");
+    let rest =
+        openraft::RaftLogReader::try_get_log_entries(&mut again.log_store.clone(), applied..)
+            .await
+            .expect("readable");
     apply(&mut again.state_machine, rest).await;
     assert_eq!((all(&again).kvs.len(), again.state.applied()), (2999, Some(forced)));
     assert_eq!(again.state.members().iter().map(|member| member.id).collect::<Vec<_>>(), [3]);

@@ -20,14 +20,30 @@ async fn write_history(member: &mut Member) {
     for round in 0..6 {
         for key in 0..25 {
             let lease = if key % 5 == 0 { LEASE } else { 0 };
-            member.apply(Kind::Put(put(&format!("key{key:02}"), &format!("{round} {}", "x".repeat(2000)), lease))).await.expect("a put");
+            member
+                .apply(Kind::Put(put(
+                    &format!("key{key:02}"),
+                    &format!("{round} {}", "x".repeat(2000)),
+                    lease,
+                )))
+                .await
+                .expect("a put");
         }
         member.delete("key03", "key05").await;
     }
     let operations = (0..600)
-        .map(|key| Operation { operation: Some(operation::Operation::Put(put(&format!("many{key:05}"), &"y".repeat(2000), 0))) })
+        .map(|key| Operation {
+            operation: Some(operation::Operation::Put(put(
+                &format!("many{key:05}"),
+                &"y".repeat(2000),
+                0,
+            ))),
+        })
         .collect();
-    member.apply(Kind::Txn(Txn { success: operations, ..Txn::default() })).await.expect("a large txn");
+    member
+        .apply(Kind::Txn(Txn { success: operations, ..Txn::default() }))
+        .await
+        .expect("a large txn");
     for key in 0..150 {
         member.put(&format!("late{key:03}"), &"z".repeat(2000)).await.expect("a put");
     }
@@ -80,7 +96,12 @@ fn interrupted_receiver(home: &TempMember, chunks: &[Bytes]) -> Option<Receiver>
 }
 
 /// Resumes or restarts the transfer. Returns whether it was resumed, and how many chunks it took.
-async fn complete(home: &mut TempMember, left: Option<Receiver>, meta: &SnapshotMeta, mut outgoing: Outgoing) -> (bool, usize) {
+async fn complete(
+    home: &mut TempMember,
+    left: Option<Receiver>,
+    meta: &SnapshotMeta,
+    mut outgoing: Outgoing,
+) -> (bool, usize) {
     let resumes = left.as_ref().is_some_and(|left| outgoing.resume(&left.progress()));
     let rest = chunks(&mut outgoing);
     if !resumes {
@@ -100,23 +121,39 @@ fn hashes(member: &Member) -> Vec<(u32, i64, i64)> {
     // The hash that a compaction leaves at its own revision is a different one, and not
     // every member has it.
     let from = store.compact_revision().max(0) + 1;
-    (from..=store.revision()).step_by(37).map(|revision| store.hash_kv(revision).expect("a hash")).collect()
+    (from..=store.revision())
+        .step_by(37)
+        .map(|revision| store.hash_kv(revision).expect("a hash"))
+        .collect()
 }
 
 /// Asserts that a member has the expected state. A failure shows only what differs.
 fn assert_same(member: &Member, expected: &(VisibleState, Vec<(u32, i64, i64)>), when: &str) {
     let (found, wanted) = (visible(member), &expected.0);
     assert_eq!(found.0.len(), wanted.0.len(), "keys, {when}");
-    let differing = found.1.iter().zip(&wanted.1).find(|(found, wanted)| found != wanted).map(|(found, _)| found.revision);
+    let differing = found
+        .1
+        .iter()
+        .zip(&wanted.1)
+        .find(|(found, wanted)| found != wanted)
+        .map(|(found, _)| found.revision);
     assert_eq!((found.1.len(), differing), (wanted.1.len(), None), "history, {when}");
-    assert_eq!((&found.2, found.3, found.4, found.5), (&wanted.2, wanted.3, wanted.4, wanted.5), "leases, alarms, hash, position, {when}");
+    assert_eq!(
+        (&found.2, found.3, found.4, found.5),
+        (&wanted.2, wanted.3, wanted.4, wanted.5),
+        "leases, alarms, hash, position, {when}"
+    );
     assert!(found == *wanted, "keys, {when}");
     assert_eq!(hashes(member), expected.1, "hashes, {when}");
 }
 
 fn db_directories(home: &TempMember) -> usize {
     let entries = std::fs::read_dir(home.path()).expect("a directory");
-    entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with("db-")).count()
+    entries
+        .filter(|entry| {
+            entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with("db-")
+        })
+        .count()
 }
 
 /// Interrupts a transfer after every chunk, and resumes it with a newer snapshot of `sender`.
@@ -197,7 +234,10 @@ async fn a_compaction_in_between_is_gone_on_from_only_above_it() {
     sender.compact(compacted).await;
     sender.run_gc();
     let resumed = break_everywhere(&first, &mut sender).await;
-    assert!(!resumed.is_empty() && resumed.iter().all(|revision| *revision >= compacted), "{resumed:?}");
+    assert!(
+        !resumed.is_empty() && resumed.iter().all(|revision| *revision >= compacted),
+        "{resumed:?}"
+    );
     sender.compact(sender.revision()).await;
     sender.run_gc();
     assert_eq!(break_everywhere(&first, &mut sender).await, []);
@@ -240,7 +280,8 @@ fn bodies(chunks: &[Bytes]) -> Vec<u8> {
 async fn a_transfer_may_break_again_and_again() {
     let (mut sender, _directory, first) = first_part(Some(60)).await;
     let mut home = TempMember::new();
-    let mut left = interrupted_receiver(&home, &first[..first.len() - 2]).expect("nearly all of it");
+    let mut left =
+        interrupted_receiver(&home, &first[..first.len() - 2]).expect("nearly all of it");
     for round in 0..3 {
         write_more(&mut sender).await;
         if round == 1 {

@@ -2,17 +2,25 @@
 //! rejected, and nothing is lost.
 
 use crate::common::moving::{chunks, directories, install, outgoing, visible};
-use crate::common::{ResultCollector, Member, bytes, put};
+use crate::common::{Member, ResultCollector, bytes, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::state::{Image, Lease};
 use rusd_storage::command::*;
-use rusd_storage::raft::{ImportEnd, Import, Options};
-use rusd_storage::{KeyValue, LogPosition, REVISION_MAX, Record, Rejection, Revision, StorageError};
+use rusd_storage::raft::{Import, ImportEnd, Options};
+use rusd_storage::{
+    KeyValue, LogPosition, REVISION_MAX, Record, Rejection, Revision, StorageError,
+};
 use std::path::Path;
 use std::sync::Arc;
 
 fn record(main: i64, sub: i64, key: &str) -> Record {
-    let kv = KeyValue { key: bytes(key), create_revision: main, mod_revision: main, version: 1, ..KeyValue::default() };
+    let kv = KeyValue {
+        key: bytes(key),
+        create_revision: main,
+        mod_revision: main,
+        version: 1,
+        ..KeyValue::default()
+    };
     Record { revision: Revision::new(main, sub), tombstone: false, kv }
 }
 
@@ -25,7 +33,11 @@ fn bumped_store(directory: &Path, newest: i64) -> Result<(), StorageError> {
     let image = Image { compact_revision: newest, leases: leases.into(), ..Image::default() };
     let at = LogPosition { term: 1, index: 1 << 32 };
     let end = ImportEnd { image, applied: at, floor: at, vote: (1, 1), committed: at };
-    let opened = import.finish(end, std::iter::empty::<Result<_, StorageError>>(), Arc::new(ResultCollector::default()))?;
+    let opened = import.finish(
+        end,
+        std::iter::empty::<Result<_, StorageError>>(),
+        Arc::new(ResultCollector::default()),
+    )?;
     opened.engine.close()
 }
 
@@ -35,13 +47,26 @@ fn names(member: &Member) -> Vec<String> {
 
 async fn refuses_writes(member: &mut Member) {
     let delete = DeleteRange { key: bytes("old"), ..DeleteRange::default() };
-    let operation = Operation { operation: Some(operation::Operation::Put(put("in a txn", "", 0))) };
+    let operation =
+        Operation { operation: Some(operation::Operation::Put(put("in a txn", "", 0))) };
     let txn = Txn { success: vec![operation], ..Txn::default() };
     let with_keys = LeaseRevoke { id: 7 };
-    for command in [Kind::Put(put("late", "", 0)), Kind::DeleteRange(delete), Kind::Txn(txn), Kind::LeaseRevoke(with_keys)] {
-        assert_eq!(member.apply(command.clone()).await, Err(Rejection::NoRevisionLeft), "{command:?}");
+    for command in [
+        Kind::Put(put("late", "", 0)),
+        Kind::DeleteRange(delete),
+        Kind::Txn(txn),
+        Kind::LeaseRevoke(with_keys),
+    ] {
+        assert_eq!(
+            member.apply(command.clone()).await,
+            Err(Rejection::NoRevisionLeft),
+            "{command:?}"
+        );
     }
-    assert_eq!((member.revision(), names(member)), (REVISION_MAX, vec!["last".into(), "leased".into(), "old".into()]));
+    assert_eq!(
+        (member.revision(), names(member)),
+        (REVISION_MAX, vec!["last".into(), "leased".into(), "old".into()])
+    );
 }
 
 #[tokio::test]
@@ -58,7 +83,8 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 9, ttl_secs: 60 })).await.expect("a lease");
     member.apply(Kind::LeaseRevoke(LeaseRevoke { id: 8 })).await.expect("it has no keys");
     let store = member.opened.state.store();
-    let (records, next) = store.remaining_history(REVISION_MAX - 1, i64::MAX, usize::MAX).expect("nothing is erased");
+    let (records, next) =
+        store.remaining_history(REVISION_MAX - 1, i64::MAX, usize::MAX).expect("nothing is erased");
     assert_eq!((records.len(), next), (2, i64::MAX));
     let hash = store.hash_kv(REVISION_MAX).expect("a hash");
     drop(store);
@@ -72,7 +98,11 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
     assert_eq!(visible(&receiver), visible(&member));
     drop(outgoing);
     let mut member = member.restart(directory.path()).await;
-    assert_eq!(member.opened.state.store().hash_kv(0).expect("a hash").0, hash.0, "nothing has changed since");
+    assert_eq!(
+        member.opened.state.store().hash_kv(0).expect("a hash").0,
+        hash.0,
+        "nothing has changed since"
+    );
     refuses_writes(&mut member).await;
 }
 
@@ -81,14 +111,19 @@ async fn the_last_revision_is_written_and_nothing_after_it() {
 async fn a_store_beyond_the_last_revision_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let error = bumped_store(directory.path(), i64::MAX).expect_err("beyond the last");
-    assert!(error.to_string().contains("it exceeds the maximum revision 9223372036854775806"), "{error}");
+    assert!(
+        error.to_string().contains("it exceeds the maximum revision 9223372036854775806"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
 async fn records_that_repeat_a_revision_are_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut import = Import::begin(directory.path(), Options::default()).expect("a store");
-    for (main, sub, fits) in [(2, 1, true), (2, 1, false), (2, 0, false), (2, 2, true), (1, 9, false), (3, 0, true)] {
+    for (main, sub, fits) in
+        [(2, 1, true), (2, 1, false), (2, 0, false), (2, 2, true), (1, 9, false), (3, 0, true)]
+    {
         assert_eq!(import.record(&record(main, sub, "k")).is_ok(), fits, "{main}.{sub}");
     }
 }

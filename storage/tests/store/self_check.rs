@@ -42,7 +42,9 @@ impl BackgroundCheck {
     /// Waits for some more passes, and ends the checks.
     fn end(self) {
         let enough = self.passes.load(Ordering::Relaxed) + 3;
-        while self.passes.load(Ordering::Relaxed) < enough && !self.threads.iter().any(std::thread::JoinHandle::is_finished) {
+        while self.passes.load(Ordering::Relaxed) < enough
+            && !self.threads.iter().any(std::thread::JoinHandle::is_finished)
+        {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         self.stop.store(true, Ordering::Relaxed);
@@ -53,17 +55,36 @@ impl BackgroundCheck {
 #[tokio::test]
 async fn concurrent_changes_are_not_reported_as_corruption() {
     let (from, to) = directories();
-    let (mut sender, mut receiver) = (Member::open(from.path()), Member::open_with(to.path(), 100_000));
+    let (mut sender, mut receiver) =
+        (Member::open(from.path()), Member::open_with(to.path(), 100_000));
     for round in 0..4 {
-        let checking = [BackgroundCheck::of(&sender.opened.state), BackgroundCheck::of(&receiver.opened.state)];
+        let checking = [
+            BackgroundCheck::of(&sender.opened.state),
+            BackgroundCheck::of(&receiver.opened.state),
+        ];
         for step in 0..40u64 {
-            let puts = (0..200).map(|key| put(&format!("key{:05}", (step * 200 + key) * 7919 % 6007), &"v".repeat(key as usize), 0));
-            let success = puts.map(|put| Operation { operation: Some(operation::Operation::Put(put)) }).collect();
+            let puts = (0..200).map(|key| {
+                put(
+                    &format!("key{:05}", (step * 200 + key) * 7919 % 6007),
+                    &"v".repeat(key as usize),
+                    0,
+                )
+            });
+            let success = puts
+                .map(|put| Operation { operation: Some(operation::Operation::Put(put)) })
+                .collect();
             sender.apply(Kind::Txn(Txn { success, ..Txn::default() })).await.expect("a txn");
             sender.put("one", &"w".repeat(80_000 * (step as usize % 3))).await.expect("a put");
             receiver.put(&format!("of the past {}", step % 7), "x").await.expect("a put");
             match step % 10 {
-                3 => sender.delete(&format!("key{:05}", step * 100), &format!("key{:05}", step * 100 + 1500)).await,
+                3 => {
+                    sender
+                        .delete(
+                            &format!("key{:05}", step * 100),
+                            &format!("key{:05}", step * 100 + 1500),
+                        )
+                        .await
+                }
                 7 => sender.compact(sender.revision() - 5).await,
                 9 => {
                     let (meta, mut outgoing) = outgoing(&mut sender).await;

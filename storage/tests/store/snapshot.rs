@@ -19,7 +19,11 @@ async fn all_parts_move_and_stay_after_a_restart() {
     }
     sender.delete("key1", "key12").await;
     sender.apply(Kind::Compact(Compact { revision: 700 })).await.expect("compacts");
-    let alarm = Alarm { action: alarm::Action::Activate as i32, member_id: 3, r#type: AlarmType::Corrupt as i32 };
+    let alarm = Alarm {
+        action: alarm::Action::Activate as i32,
+        member_id: 3,
+        r#type: AlarmType::Corrupt as i32,
+    };
     sender.apply(Kind::Alarm(alarm)).await.expect("an alarm");
 
     let mut receiver = Member::open(to.path());
@@ -97,7 +101,10 @@ async fn a_transfer_that_is_repeated_gets_the_same_point() {
     // A receiver of the old snapshot would next need log entries that are purged here.
     sender.put("a", "3").await.expect("a put");
     sender.settle().await;
-    sender.opened.engine.purge(sender.opened.state.applied().expect("applied"), Box::new(|result| result.expect("purged")));
+    sender.opened.engine.purge(
+        sender.opened.state.applied().expect("applied"),
+        Box::new(|result| result.expect("purged")),
+    );
     let (fourth_meta, _fourth) = outgoing(&mut sender).await;
     assert!(fourth_meta.last_log_id > third_meta.last_log_id);
     drop(third);
@@ -110,14 +117,27 @@ async fn frames_of_any_size_keep_their_place() {
     let (from, to) = directories();
     let mut sender = Member::open(from.path());
     let operations = (0..20_000)
-        .map(|key| Operation { operation: Some(operation::Operation::Put(put(&format!("key{key:05}"), &"x".repeat(60), 0))) })
+        .map(|key| Operation {
+            operation: Some(operation::Operation::Put(put(
+                &format!("key{key:05}"),
+                &"x".repeat(60),
+                0,
+            ))),
+        })
         .collect();
-    sender.apply(Kind::Txn(Txn { success: operations, ..Txn::default() })).await.expect("a large txn");
+    sender
+        .apply(Kind::Txn(Txn { success: operations, ..Txn::default() }))
+        .await
+        .expect("a large txn");
     sender.put("last", &"y".repeat(100_000)).await.expect("a put");
     let mut receiver = Member::open_with(to.path(), 0);
     let (meta, mut outgoing) = outgoing(&mut sender).await;
     install(&mut receiver, &meta, chunks(&mut outgoing)).await;
-    assert_eq!(visible(&receiver), visible(&sender), "nothing is resident at the receiver: all of it is found in frames");
+    assert_eq!(
+        visible(&receiver),
+        visible(&sender),
+        "nothing is resident at the receiver: all of it is found in frames"
+    );
     let mut receiver = receiver.restart(to.path()).await;
     for member in [&mut sender, &mut receiver] {
         member.put("last", "z").await.expect("a put");
@@ -158,14 +178,23 @@ async fn an_image_larger_than_a_message_goes_in_parts() {
     let mut sender = Member::open(from.path());
     // The URL is both in the membership and in the member's record.
     let node = Node { peer_urls: vec!["u".repeat(MESSAGE_BYTES_MAX / 2 + 1)] };
-    let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, node)])).expect("a voter with a node");
-    sender.apply_payload(Payload { command: None, membership: Some(membership) }).await.expect("the node is well");
+    let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, node)]))
+        .expect("a voter with a node");
+    sender
+        .apply_payload(Payload { command: None, membership: Some(membership) })
+        .await
+        .expect("the node is well");
     sender.put("a", "1").await.expect("a put");
     let mut receiver = Member::open(to.path());
     let (meta, mut outgoing) = outgoing(&mut sender).await;
     let chunks = chunks(&mut outgoing);
-    assert!(chunks.iter().all(|chunk| chunk.len() < MESSAGE_BYTES_MAX), "{:?}", chunks.iter().map(bytes::Bytes::len).collect::<Vec<_>>());
-    let mut taking = rusd_storage::transfer::Receiver::begin(receiver.opened.engine.clone()).expect("a partial store");
+    assert!(
+        chunks.iter().all(|chunk| chunk.len() < MESSAGE_BYTES_MAX),
+        "{:?}",
+        chunks.iter().map(bytes::Bytes::len).collect::<Vec<_>>()
+    );
+    let mut taking = rusd_storage::transfer::Receiver::begin(receiver.opened.engine.clone())
+        .expect("a partial store");
     chunks.into_iter().for_each(|chunk| taking.chunk(chunk).expect("a good chunk"));
     crate::common::moving::switch(&mut receiver, &meta, taking).await;
     assert_eq!(visible(&receiver), visible(&sender));

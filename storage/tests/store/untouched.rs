@@ -18,13 +18,22 @@ fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {
 }
 
 fn open(directory: &Path, read_only: bool) -> Result<Engine, StorageError> {
-    Engine::open(directory, Options { read_only, ..Options::default() }, &mut |_| Ok(())).map(|(engine, _)| engine)
+    Engine::open(directory, Options { read_only, ..Options::default() }, &mut |_| Ok(()))
+        .map(|(engine, _)| engine)
 }
 
 fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = std::fs::read_dir(directory).expect("it lists").map(|entry| entry.expect("an entry").path());
+    let paths = std::fs::read_dir(directory)
+        .expect("it lists")
+        .map(|entry| entry.expect("an entry").path());
     paths
-        .flat_map(|path| if path.is_dir() { files(&path) } else { [(path.clone(), std::fs::read(path).expect("it reads"))].into() })
+        .flat_map(|path| {
+            if path.is_dir() {
+                files(&path)
+            } else {
+                [(path.clone(), std::fs::read(path).expect("it reads"))].into()
+            }
+        })
         .collect()
 }
 
@@ -33,12 +42,18 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn killed() -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let engine = open(directory.path(), false).expect("a new store");
-    (0..40).for_each(|index| wait(|done| engine.append(vec![entry(index)], done)).expect("appended"));
+    (0..40)
+        .for_each(|index| wait(|done| engine.append(vec![entry(index)], done)).expect("appended"));
     engine.enable_journal(directory.path(), 7).expect("a journal");
     wait(|done| engine.append((40..50).map(entry).collect(), done)).expect("appended");
     let left = copy(directory.path()).expect("copied");
     std::fs::create_dir(left.path().join("db-2")).expect("a directory");
-    for name in ["db-2/db", "db-1/snap.0000000000000001.generating", "rusd-0000000000000001.journal", "RESERVE"] {
+    for name in [
+        "db-2/db",
+        "db-1/snap.0000000000000001.generating",
+        "rusd-0000000000000001.journal",
+        "RESERVE",
+    ] {
         std::fs::write(left.path().join(name), "left over").expect("it writes");
     }
     left
@@ -50,7 +65,9 @@ fn a_reader_gets_everything_and_changes_nothing() {
     std::fs::remove_file(directory.path().join("LOCK")).expect("it was there");
     let before = files(directory.path());
     let engine = open(directory.path(), true).expect("it is intact");
-    assert!(engine.read_log(0, 50, usize::MAX).expect("readable").into_iter().eq((0..50).map(entry)));
+    assert!(
+        engine.read_log(0, 50, usize::MAX).expect("readable").into_iter().eq((0..50).map(entry))
+    );
     wait(|done| engine.save_vote("vote".into(), done)).expect_err("it is read-only");
     engine.close().expect("nothing has failed");
     assert!(files(directory.path()) == before);
@@ -59,7 +76,8 @@ fn a_reader_gets_everything_and_changes_nothing() {
 #[test]
 fn readers_and_a_member_exclude_each_other() {
     let directory = killed();
-    let readers = [true, true].map(|read_only| open(directory.path(), read_only).expect("readers share it"));
+    let readers =
+        [true, true].map(|read_only| open(directory.path(), read_only).expect("readers share it"));
     assert!(matches!(open(directory.path(), false), Err(StorageError::Locked(_))));
     drop(readers);
     let _member = open(directory.path(), false).expect("it is free");
@@ -84,7 +102,9 @@ fn a_start_that_refuses_changes_nothing() {
         std::fs::write(&path, intact).expect("it writes");
     }
     let engine = open(directory.path(), false).expect("every byte is right again");
-    assert!(engine.read_log(0, 50, usize::MAX).expect("readable").into_iter().eq((0..50).map(entry)));
+    assert!(
+        engine.read_log(0, 50, usize::MAX).expect("readable").into_iter().eq((0..50).map(entry))
+    );
     assert!(!directory.path().join("db-2").exists());
 }
 
@@ -95,7 +115,13 @@ fn neither_does_one_that_finds_a_contradiction() {
     let before = files(directory.path());
     for defragment_from_bytes in [None, Some(0)] {
         let options = raft::Options { defragment_from_bytes, ..raft::Options::default() };
-        let error = raft::open(directory.path(), options, Arc::new(crate::common::ResultCollector::default())).err().expect("it is refused");
+        let error = raft::open(
+            directory.path(),
+            options,
+            Arc::new(crate::common::ResultCollector::default()),
+        )
+        .err()
+        .expect("it is refused");
         assert!(error.to_string().contains("order of vote and log"), "{error}");
         assert!(files(directory.path()) == before);
     }

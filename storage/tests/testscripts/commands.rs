@@ -21,15 +21,23 @@ pub fn put(words: &mut Args<'_>) -> Put {
 
 /// `KEY [END] [+prev_kv]`
 pub fn delete(words: &mut Args<'_>) -> DeleteRange {
-    DeleteRange { key: words.bytes(), range_end: words.optional().map(parse::bytes).unwrap_or_default(), prev_kv: words.flag("prev_kv") }
+    DeleteRange {
+        key: words.bytes(),
+        range_end: words.optional().map(parse::bytes).unwrap_or_default(),
+        prev_kv: words.flag("prev_kv"),
+    }
 }
 
 /// `KEY [END] [rev=N] [limit=N] [order=ASCEND|DESCEND]
 /// [by=VERSION|CREATE|MOD|VALUE] [+keys_only] [+count_only]`, and
 /// `[min_mod=N] [max_mod=N] [min_create=N] [max_create=N]`
 pub fn get(words: &mut Args<'_>) -> Range {
-    let order = words.text("order").map_or(SortOrder::None, |name| SortOrder::from_str_name(name).expect("an order"));
-    let target = words.text("by").map_or(SortTarget::Key, |name| SortTarget::from_str_name(name).expect("a target"));
+    let order = words
+        .text("order")
+        .map_or(SortOrder::None, |name| SortOrder::from_str_name(name).expect("an order"));
+    let target = words
+        .text("by")
+        .map_or(SortTarget::Key, |name| SortTarget::from_str_name(name).expect("a target"));
     Range {
         key: words.bytes(),
         range_end: words.optional().map(parse::bytes).unwrap_or_default(),
@@ -50,7 +58,8 @@ pub fn get(words: &mut Args<'_>) -> Range {
 /// that no current client sends.
 fn compare(words: &mut Args<'_>) -> Compare {
     let word = words.next();
-    let (target, keys) = word.strip_suffix(')').and_then(|word| word.split_once('(')).expect("target(key)");
+    let (target, keys) =
+        word.strip_suffix(')').and_then(|word| word.split_once('(')).expect("target(key)");
     let (key, end) = keys.split_once(',').unwrap_or((keys, "\"\""));
     let result = match words.next() {
         "is" => Is::Equal as i32,
@@ -107,7 +116,8 @@ fn operation(words: &mut Args<'_>, below: &[(usize, String)]) -> Operation {
 }
 
 fn alarm(words: &mut Args<'_>) -> Kind {
-    let action = if words.next() == "on" { alarm::Action::Activate } else { alarm::Action::Deactivate };
+    let action =
+        if words.next() == "on" { alarm::Action::Activate } else { alarm::Action::Deactivate };
     let kind = AlarmType::from_str_name(words.next()).expect("an alarm");
     Kind::Alarm(Alarm { action: action as i32, member_id: words.number(), r#type: kind as i32 })
 }
@@ -131,7 +141,9 @@ fn user(words: &mut Args<'_>) -> Kind {
             Kind::UserAdd(UserAdd { name, password_hash, no_password: words.flag("no_password") })
         }
         "delete" => Kind::UserDelete(UserDelete { name }),
-        "password" => Kind::UserChangePassword(UserChangePassword { name, password_hash: words.bytes() }),
+        "password" => {
+            Kind::UserChangePassword(UserChangePassword { name, password_hash: words.bytes() })
+        }
         "grant" => Kind::UserGrantRole(UserGrantRole { user: name, role: words.name() }),
         "revoke" => Kind::UserRevokeRole(UserRevokeRole { user: name, role: words.name() }),
         other => panic!("{other:?} can't be done to a user"),
@@ -152,10 +164,15 @@ fn role(words: &mut Args<'_>) -> Kind {
                 range_end: words.optional().map(parse::bytes).unwrap_or_default(),
             });
             let grant = RoleGrantPermission { name, permission };
-            if words.flag("etcd") { Kind::RoleAddPermission(grant) } else { Kind::RoleGrantPermission(grant) }
+            if words.flag("etcd") {
+                Kind::RoleAddPermission(grant)
+            } else {
+                Kind::RoleGrantPermission(grant)
+            }
         }
         "revoke" => {
-            let (key, range_end) = (words.bytes(), words.optional().map(parse::bytes).unwrap_or_default());
+            let (key, range_end) =
+                (words.bytes(), words.optional().map(parse::bytes).unwrap_or_default());
             Kind::RoleRevokePermission(RoleRevokePermission { role: name, key, range_end })
         }
         other => panic!("{other:?} can't be done to a role"),
@@ -165,9 +182,11 @@ fn role(words: &mut Args<'_>) -> Kind {
 /// `KIND NAME MOST`, or without `PEAK` to remove it
 fn limit(words: &mut Args<'_>) -> Kind {
     let kind = limit::Kind::from_str_name(words.next()).expect("a kind of limit") as i32;
-    let (name, most) = (words.bytes(), words.optional().map(|most| most.parse().expect("a number")));
+    let (name, most) =
+        (words.bytes(), words.optional().map(|most| most.parse().expect("a number")));
     let limit = Limit { kind, name, most: most.unwrap_or_default() };
-    let (set, removed) = if most.is_some() { (vec![limit], Vec::new()) } else { (Vec::new(), vec![limit]) };
+    let (set, removed) =
+        if most.is_some() { (vec![limit], Vec::new()) } else { (Vec::new(), vec![limit]) };
     Kind::ChangeLimits(ChangeLimits { set, removed })
 }
 
@@ -181,7 +200,11 @@ pub fn of(script_command: &Told, words: &mut Args<'_>, name: &str) -> Option<Kin
         "grant" => Kind::LeaseGrant(LeaseGrant { id: words.number(), ttl_secs: words.number() }),
         "revoke" => Kind::LeaseRevoke(LeaseRevoke { id: words.number() }),
         "checkpoint" => {
-            let item = lease_checkpoint::Item { id: words.number(), remaining_ttl_secs: words.number(), granted: words.option("granted") };
+            let item = lease_checkpoint::Item {
+                id: words.number(),
+                remaining_ttl_secs: words.number(),
+                granted: words.option("granted"),
+            };
             Kind::LeaseCheckpoint(LeaseCheckpoint { items: vec![item] })
         }
         "alarm" => alarm(words),
@@ -192,13 +215,17 @@ pub fn of(script_command: &Told, words: &mut Args<'_>, name: &str) -> Option<Kin
             ..PublishMember::default()
         }),
         "auth" => auth(words),
-        "login" => Kind::Authenticate(Authenticate { name: words.name(), token: words.next().into() }),
+        "login" => {
+            Kind::Authenticate(Authenticate { name: words.name(), token: words.next().into() })
+        }
         "user" => user(words),
         "role" => role(words),
         "limit" => limit(words),
         "version" => Kind::SetClusterVersion(SetClusterVersion { version: words.next().into() }),
         // `downgrade TARGET`, or `downgrade` to end it
-        "downgrade" => Kind::SetDowngrade(SetDowngrade { target: words.optional().unwrap_or_default().into() }),
+        "downgrade" => {
+            Kind::SetDowngrade(SetDowngrade { target: words.optional().unwrap_or_default().into() })
+        }
         _ => return None,
     })
 }

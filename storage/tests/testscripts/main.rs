@@ -12,13 +12,13 @@ mod commands;
 #[path = "../common/mod.rs"]
 mod common;
 mod parse;
+mod runner;
 mod script;
 mod show;
-mod runner;
 
+use runner::Runner;
 use script::Script;
 use std::path::{Path, PathBuf};
-use runner::Runner;
 
 /// How a script is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,8 @@ enum RunMode {
     Disturbed(usize),
 }
 
-const RUN_MODES: [RunMode; 4] = [RunMode::AsWritten, RunMode::NothingResident, RunMode::Disturbed(0), RunMode::Disturbed(1)];
+const RUN_MODES: [RunMode; 4] =
+    [RunMode::AsWritten, RunMode::NothingResident, RunMode::Disturbed(0), RunMode::Disturbed(1)];
 
 /// Does one of three things in turn: a kill and log replay; a snapshot transfer to a new member; or
 /// a restart from frames.
@@ -75,7 +76,8 @@ async fn run_script(script: &Script, mode: RunMode) -> Vec<String> {
 /// Runs one script in every mode, and returns the output that differs from the file.
 async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
     let text = std::fs::read_to_string(&path).expect("a readable story");
-    let mut script = Script::parse(&text).unwrap_or_else(|reason| panic!("{}: {reason}", path.display()));
+    let mut script =
+        Script::parse(&text).unwrap_or_else(|reason| panic!("{}: {reason}", path.display()));
     if rewrite {
         let answers = run_script(&script, RunMode::AsWritten).await;
         script.blocks.iter_mut().zip(answers).for_each(|(block, answer)| block.answer = answer);
@@ -86,7 +88,12 @@ async fn check(path: PathBuf, rewrite: bool) -> Vec<String> {
         let answers = run_script(&script, mode).await;
         for (block, answer) in script.blocks.iter().zip(answers) {
             if block.answer != answer {
-                wrong.push(format!("{} ({mode:?})\n{}----\n{}but now:\n{answer}", path.display(), block.commands.text(), block.answer));
+                wrong.push(format!(
+                    "{} ({mode:?})\n{}----\n{}but now:\n{answer}",
+                    path.display(),
+                    block.commands.text(),
+                    block.answer
+                ));
             }
         }
     }
@@ -99,8 +106,11 @@ async fn scripts_match_their_golden_output() {
     let only = std::env::var("RUSD_STORY").unwrap_or_default();
     let stories = script_paths();
     assert!(stories.len() > 20, "only {} stories were found", stories.len());
-    let tasks: Vec<_> =
-        stories.into_iter().filter(|path| path.to_string_lossy().contains(&only)).map(|path| tokio::spawn(check(path, rewrite))).collect();
+    let tasks: Vec<_> = stories
+        .into_iter()
+        .filter(|path| path.to_string_lossy().contains(&only))
+        .map(|path| tokio::spawn(check(path, rewrite)))
+        .collect();
     let mut wrong = Vec::new();
     for story in tasks {
         wrong.extend(story.await.expect("the script doesn't panic"));

@@ -53,7 +53,8 @@ impl<'a> Args<'a> {
 
     /// The text in `name=value`.
     pub fn text(&mut self, name: &str) -> Option<&'a str> {
-        let value = |word: &&'a str| word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
+        let value =
+            |word: &&'a str| word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
         let at = self.words.iter().position(|word| value(word).is_some())?;
         self.words.remove(at).and_then(|word| value(&word))
     }

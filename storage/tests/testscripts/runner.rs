@@ -29,7 +29,13 @@ impl Runner {
     pub fn new(memory_bytes: u64) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let member = Member::open_with(directory.path(), memory_bytes);
-        Self { directory, member: Some(member), memory_bytes, voters: BTreeSet::new(), nodes: BTreeMap::new() }
+        Self {
+            directory,
+            member: Some(member),
+            memory_bytes,
+            voters: BTreeSet::new(),
+            nodes: BTreeMap::new(),
+        }
     }
 
     fn member(&mut self) -> &mut Member {
@@ -49,9 +55,12 @@ impl Runner {
 
     /// Moves the state to a new member, as a snapshot.
     pub async fn transfer_snapshot(&mut self) {
-        let snapshot = self.member().opened.state_machine.get_current_snapshot().await.expect("no error");
+        let snapshot =
+            self.member().opened.state_machine.get_current_snapshot().await.expect("no error");
         let Some(snapshot) = snapshot else { return };
-        let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("something to send") };
+        let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else {
+            panic!("something to send")
+        };
         let directory = tempfile::tempdir().expect("a directory");
         let mut member = Member::open_with(directory.path(), self.memory_bytes);
         let mut receiver = Receiver::begin(member.opened.engine.clone()).expect("a partial store");
@@ -84,7 +93,8 @@ impl Runner {
         let (mut user, mut auth_revision) = (String::new(), 0);
         if name == "as" || name == "login" {
             let now = self.member().opened.state.auth_revision();
-            auth_revision = words.text("at").map_or(now, |at| at.parse().expect("an auth revision"));
+            auth_revision =
+                words.text("at").map_or(now, |at| at.parse().expect("an auth revision"));
         }
         if name == "as" {
             (user, name) = (words.name(), words.next());
@@ -96,7 +106,8 @@ impl Runner {
         } else if let Some(answer) = self.step(name, &mut words).await {
             answer
         } else {
-            self.query(name, &mut words).unwrap_or_else(|| panic!("{:?} is no command", script_command.line))
+            self.query(name, &mut words)
+                .unwrap_or_else(|| panic!("{:?} is no command", script_command.line))
         };
         words.end();
         answer
@@ -109,11 +120,16 @@ impl Runner {
             "settle" => self.settle().await,
             "move" => self.transfer_snapshot().await,
             // This does all physical compaction.
-            "erase" => while self.member().opened.state.store().compact_step().expect("no error") {},
+            "erase" => {
+                while self.member().opened.state.store().compact_step().expect("no error") {}
+            }
             // This counts the bytes of all frames, including those of the log.
             "frames" => {
                 self.settle().await;
-                return Some(format!("{} bytes\n", self.member().opened.engine.usage().frame_bytes));
+                return Some(format!(
+                    "{} bytes\n",
+                    self.member().opened.engine.usage().frame_bytes
+                ));
             }
             "repeat" => return Some(self.repeat(words).await),
             "founders" => {
@@ -135,7 +151,11 @@ impl Runner {
         let (times, key, value) = (words.number::<u64>(), words.next(), words.next());
         let mut last = String::new();
         for round in 0..times {
-            let line = format!("{} {}", key.replace('%', &round.to_string()), value.replace('%', &round.to_string()));
+            let line = format!(
+                "{} {}",
+                key.replace('%', &round.to_string()),
+                value.replace('%', &round.to_string())
+            );
             let put = commands::put(&mut Args::of(&line));
             last = show::result(&self.member().apply(Kind::Put(put)).await);
         }
@@ -143,7 +163,8 @@ impl Runner {
     }
 
     fn membership(&self) -> Membership {
-        Membership::new(vec![self.voters.clone()], self.nodes.clone()).expect("every voter has a node")
+        Membership::new(vec![self.voters.clone()], self.nodes.clone())
+            .expect("every voter has a node")
     }
 
     /// Changes the member record and the membership in one entry. A refused change leaves the
@@ -151,9 +172,13 @@ impl Runner {
     async fn change(&mut self, change: Change) -> String {
         let before = (self.voters.clone(), self.nodes.clone());
         match &change {
-            Change::Add(record) => drop(self.nodes.insert(record.id, Node { peer_urls: record.peer_urls.clone() })),
+            Change::Add(record) => {
+                drop(self.nodes.insert(record.id, Node { peer_urls: record.peer_urls.clone() }))
+            }
             Change::Update(record) => {
-                self.nodes.entry(record.id).and_modify(|node| node.peer_urls.clone_from(&record.peer_urls));
+                self.nodes
+                    .entry(record.id)
+                    .and_modify(|node| node.peer_urls.clone_from(&record.peer_urls));
             }
             Change::Promote(id) if self.nodes.contains_key(id) => drop(self.voters.insert(*id)),
             Change::KeepOnly(id) if self.nodes.contains_key(id) => {
@@ -181,19 +206,26 @@ impl Runner {
         let store = state.store();
         Some(match name {
             "get" => format_read(store.range(&commands::get(words)), |result| show::range(&result)),
-            "history" => format_read(store.history(words.number(), words.number(), usize::MAX), |(records, next)| {
-                format!("{}next {next}\n", records.iter().map(show::record).collect::<String>())
-            }),
+            "history" => format_read(
+                store.history(words.number(), words.number(), usize::MAX),
+                |(records, next)| {
+                    format!("{}next {next}\n", records.iter().map(show::record).collect::<String>())
+                },
+            ),
             // This shows the records that a snapshot would contain.
             "disk" => {
-                let (records, _) = store.pinned_history(&store.pin(), 0, usize::MAX).expect("readable");
+                let (records, _) =
+                    store.pinned_history(&store.pin(), 0, usize::MAX).expect("readable");
                 records.iter().map(show::record).collect()
             }
-            "hash" => format_read(store.hash_kv(words.option("rev")), |(hash, compacted, revision)| {
-                format!("{hash:08x} of revision {revision}, compacted at {compacted}\n")
-            }),
+            "hash" => {
+                format_read(store.hash_kv(words.option("rev")), |(hash, compacted, revision)| {
+                    format!("{hash:08x} of revision {revision}, compacted at {compacted}\n")
+                })
+            }
             "state" => {
-                let (revision, compacted, keys) = (store.revision(), store.compact_revision(), store.key_count());
+                let (revision, compacted, keys) =
+                    (store.revision(), store.compact_revision(), store.key_count());
                 format!("revision {revision}, compacted at {compacted}, {keys} keys\n")
             }
             "leases" => state
@@ -202,8 +234,17 @@ impl Runner {
                 .map(|lease| {
                     let keys = state.lease(lease.id, true).expect("listed").1;
                     let keys: Vec<String> = keys.iter().map(|key| show::bytes(key)).collect();
-                    let rest = if lease.remaining_ttl_secs == 0 { String::new() } else { format!(", {} s left", lease.remaining_ttl_secs) };
-                    format!("{} of {} s{rest}: {}\n", lease.id, lease.ttl_secs, if keys.is_empty() { "-".into() } else { keys.join(" ") })
+                    let rest = if lease.remaining_ttl_secs == 0 {
+                        String::new()
+                    } else {
+                        format!(", {} s left", lease.remaining_ttl_secs)
+                    };
+                    format!(
+                        "{} of {} s{rest}: {}\n",
+                        lease.id,
+                        lease.ttl_secs,
+                        if keys.is_empty() { "-".into() } else { keys.join(" ") }
+                    )
                 })
                 .collect(),
             "alarms" => show::alarms(&state.alarms()),
@@ -211,7 +252,8 @@ impl Runner {
             // `may USER KEY [END]`
             "may" => {
                 let permissions = state.auth().permissions(&words.name()).expect("a user");
-                let (key, end) = (words.bytes(), words.optional().map(parse::bytes).unwrap_or_default());
+                let (key, end) =
+                    (words.bytes(), words.optional().map(parse::bytes).unwrap_or_default());
                 match (permissions.may_read(&key, &end), permissions.may_write(&key, &end)) {
                     (true, true) => "read and write\n",
                     (true, false) => "read\n",
@@ -221,18 +263,30 @@ impl Runner {
                 .into()
             }
             "members" => state.members().iter().map(show::member).collect(),
-            "removed" => format!("{}\n", if state.is_removed(words.number()) { "removed for ever" } else { "not removed" }),
+            "removed" => format!(
+                "{}\n",
+                if state.is_removed(words.number()) { "removed for ever" } else { "not removed" }
+            ),
             "cluster-version" => format!("{:?}\n", state.cluster_version()),
             // All limits, with the size of the keys that they are for.
-            "limits" => show::limits(&state.limits().view(), |prefix| store.prefix_total(prefix).sum.bytes),
+            "limits" => {
+                show::limits(&state.limits().view(), |prefix| store.prefix_total(prefix).sum.bytes)
+            }
             "readers" => format!("from protocol {} on\n", state.oldest_reader()),
-            "downgrading" => format!("{:?}, can be read from protocol {} on\n", state.downgrade(), state.oldest_reader()),
+            "downgrading" => format!(
+                "{:?}, can be read from protocol {} on\n",
+                state.downgrade(),
+                state.oldest_reader()
+            ),
             _ => return None,
         })
     }
 }
 
-fn format_read<T>(result: Result<T, impl Into<ReadError>>, show: impl FnOnce(T) -> String) -> String {
+fn format_read<T>(
+    result: Result<T, impl Into<ReadError>>,
+    show: impl FnOnce(T) -> String,
+) -> String {
     match result.map_err(Into::into) {
         Ok(answer) => show(answer),
         Err(ReadError::Rejected(rejection)) => format!("refused: {rejection}\n"),

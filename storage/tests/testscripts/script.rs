@@ -46,7 +46,10 @@ impl Commands {
         let mut text = String::new();
         for command in &self.0 {
             text += &format!("{}\n", command.line);
-            command.below.iter().for_each(|(depth, line)| text += &format!("{}{line}\n", " ".repeat(*depth)));
+            command
+                .below
+                .iter()
+                .for_each(|(depth, line)| text += &format!("{}{line}\n", " ".repeat(*depth)));
         }
         text
     }
@@ -59,10 +62,16 @@ impl Script {
         let (mut head, mut commands) = (String::new(), Vec::<Command>::new());
         let mut lines = text.lines();
         while let Some(line) = lines.next() {
-            let blank = line.trim().is_empty() || line.starts_with('#') || (line == "once" && script.blocks.is_empty());
+            let blank = line.trim().is_empty()
+                || line.starts_with('#')
+                || (line == "once" && script.blocks.is_empty());
             script.once |= line == "once";
             if line == "----" {
-                let answer: String = lines.by_ref().take_while(|line| !line.is_empty()).map(|line| format!("{line}\n")).collect();
+                let answer: String = lines
+                    .by_ref()
+                    .take_while(|line| !line.is_empty())
+                    .map(|line| format!("{line}\n"))
+                    .collect();
                 let commands = Commands(std::mem::take(&mut commands));
                 script.blocks.push(Block { head: std::mem::take(&mut head), commands, answer });
             } else if blank && commands.is_empty() {
@@ -70,7 +79,10 @@ impl Script {
             } else if blank {
                 return Err(format!("{line:?} stands between commands and their answer"));
             } else if line.starts_with(' ') {
-                let below = &mut commands.last_mut().ok_or_else(|| format!("{line:?} has nothing above it"))?.below;
+                let below = &mut commands
+                    .last_mut()
+                    .ok_or_else(|| format!("{line:?} has nothing above it"))?
+                    .below;
                 below.push((line.len() - line.trim_start().len(), line.trim().to_string()));
             } else {
                 commands.push(Command { line: line.to_string(), below: Vec::new() });
@@ -85,8 +97,11 @@ impl Script {
 
     /// The text of the script.
     pub fn text(&self) -> String {
-        let blocks: Vec<String> =
-            self.blocks.iter().map(|block| format!("{}{}----\n{}", block.head, block.commands.text(), block.answer)).collect();
+        let blocks: Vec<String> = self
+            .blocks
+            .iter()
+            .map(|block| format!("{}{}----\n{}", block.head, block.commands.text(), block.answer))
+            .collect();
         format!("{}{}", blocks.join("\n"), self.tail)
     }
 }

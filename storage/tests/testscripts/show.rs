@@ -10,7 +10,9 @@ use rusd_storage::{KeyValue, RangeResult, Record};
 pub fn bytes(bytes: &[u8]) -> String {
     match bytes.first() {
         None => "\"\"".into(),
-        Some(first) if bytes.len() > 20 && bytes.iter().all(|byte| byte == first) => format!("{}*{}", char::from(*first), bytes.len()),
+        Some(first) if bytes.len() > 20 && bytes.iter().all(|byte| byte == first) => {
+            format!("{}*{}", char::from(*first), bytes.len())
+        }
         Some(_) => String::from_utf8_lossy(bytes).replace('\0', "\\0"),
     }
 }
@@ -19,7 +21,10 @@ pub fn bytes(bytes: &[u8]) -> String {
 pub fn kv(kv: &KeyValue) -> String {
     let lease = if kv.lease == 0 { String::new() } else { format!(", lease {}", kv.lease) };
     let (key, value) = (bytes(&kv.key), bytes(&kv.value));
-    format!("{key} = {value} (created {}, changed {}, version {}{lease})", kv.create_revision, kv.mod_revision, kv.version)
+    format!(
+        "{key} = {value} (created {}, changed {}, version {}{lease})",
+        kv.create_revision, kv.mod_revision, kv.version
+    )
 }
 
 /// A range response.
@@ -33,7 +38,8 @@ pub fn range(result: &RangeResult) -> String {
 /// A record of history.
 pub fn record(record: &Record) -> String {
     let (revision, key) = (record.revision, bytes(&record.kv.key));
-    let what = if record.tombstone { format!("delete {key}") } else { format!("put {}", kv(&record.kv)) };
+    let what =
+        if record.tombstone { format!("delete {key}") } else { format!("put {}", kv(&record.kv)) };
     format!("{}.{} {what}\n", revision.main, revision.sub)
 }
 
@@ -45,7 +51,11 @@ pub fn member(member: &MemberRecord) -> String {
         (false, _) => "voter",
     };
     let name = if member.name.is_empty() { "(no name)" } else { &member.name };
-    let clients = if member.client_urls.is_empty() { String::new() } else { format!(", clients at {}", member.client_urls.join(" ")) };
+    let clients = if member.client_urls.is_empty() {
+        String::new()
+    } else {
+        format!(", clients at {}", member.client_urls.join(" "))
+    };
     format!("{} {name}: {role}, peers at {}{clients}\n", member.id, member.peer_urls.join(" "))
 }
 
@@ -54,7 +64,10 @@ pub fn alarms(alarms: &[state::AlarmMember]) -> String {
     if alarms.is_empty() {
         return "no alarm\n".into();
     }
-    alarms.iter().map(|alarm| format!("{} at member {}\n", alarm.r#type().as_str_name(), alarm.member_id)).collect()
+    alarms
+        .iter()
+        .map(|alarm| format!("{} at member {}\n", alarm.r#type().as_str_name(), alarm.member_id))
+        .collect()
 }
 
 /// Users, roles, and whether auth is enabled.
@@ -70,14 +83,22 @@ pub fn auth(auth: &AuthView) -> String {
         text += &format!("  user {name}: {roles}, {password}\n");
     }
     for (name, _) in auth.roles() {
-        let permissions = auth.role(name).expect("listed").iter().map(permission).collect::<Vec<_>>().join(", ");
-        text += &format!("  role {name}: {}\n", if permissions.is_empty() { "no permission" } else { &permissions });
+        let permissions =
+            auth.role(name).expect("listed").iter().map(permission).collect::<Vec<_>>().join(", ");
+        text += &format!(
+            "  role {name}: {}\n",
+            if permissions.is_empty() { "no permission" } else { &permissions }
+        );
     }
     text
 }
 
 fn permission(permission: &Permission) -> String {
-    let end = if permission.range_end.is_empty() { String::new() } else { format!(" {}", bytes(&permission.range_end)) };
+    let end = if permission.range_end.is_empty() {
+        String::new()
+    } else {
+        format!(" {}", bytes(&permission.range_end))
+    };
     format!("{} {}{end}", permission.kind().as_str_name(), bytes(&permission.key))
 }
 
@@ -86,7 +107,8 @@ pub fn limits(limits: &LimitsView, size: impl Fn(&[u8]) -> u64) -> String {
     let mut text = String::new();
     for kind in [Kind::Size, Kind::Writes, Kind::User, Kind::Client] {
         for (name, most) in limits.of(kind) {
-            let used = if kind == Kind::Size { format!("{} of ", size(name)) } else { String::new() };
+            let used =
+                if kind == Kind::Size { format!("{} of ", size(name)) } else { String::new() };
             text += &format!("{} {}: {used}{most}\n", kind.as_str_name(), bytes(name));
         }
     }
@@ -105,7 +127,9 @@ fn response(response: &Response) -> String {
     match response {
         Response::Empty { revision } => format!("revision {revision}\n"),
         Response::Put { revision, prev_kv } => {
-            let before = prev_kv.as_ref().map_or(String::new(), |before| format!(", before: {}", kv(before)));
+            let before = prev_kv
+                .as_ref()
+                .map_or(String::new(), |before| format!(", before: {}", kv(before)));
             format!("revision {revision}{before}\n")
         }
         Response::DeleteRange { revision, deleted, prev_kvs } => {
@@ -116,14 +140,21 @@ fn response(response: &Response) -> String {
         Response::Range(found) => range(found),
         Response::Later(_) => unreachable!("the member in `common` has read it"),
         Response::Txn { revision, succeeded, responses } => {
-            let mut text = format!("revision {revision}, {}\n", if *succeeded { "succeeded" } else { "failed" });
+            let mut text = format!(
+                "revision {revision}, {}\n",
+                if *succeeded { "succeeded" } else { "failed" }
+            );
             for inner in responses {
                 self::response(inner).lines().for_each(|line| text += &format!("  {line}\n"));
             }
             text
         }
-        Response::LeaseGrant { revision, id, ttl_secs, .. } => format!("revision {revision}, lease {id} of {ttl_secs} s\n"),
-        Response::Alarms { revision, alarms } => format!("revision {revision}\n{}", self::alarms(alarms)),
+        Response::LeaseGrant { revision, id, ttl_secs, .. } => {
+            format!("revision {revision}, lease {id} of {ttl_secs} s\n")
+        }
+        Response::Alarms { revision, alarms } => {
+            format!("revision {revision}\n{}", self::alarms(alarms))
+        }
         Response::Authenticated { revision, auth_revision, .. } => {
             format!("revision {revision}, a token of auth revision {auth_revision}\n")
         }

@@ -7,7 +7,9 @@ mod table;
 
 use crate::cluster::corruption::altered_cluster;
 use crate::cluster::histories::{STEADY, disaster, move_leader, must_have, put, restored, save};
-use crate::cluster::operator::{QUICK, add, id_of, remove_with_retry, newcomer, start_joining, wait_equal};
+use crate::cluster::operator::{
+    QUICK, add, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
+};
 use crate::harness::client::{Client, etcdctl};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
@@ -25,7 +27,8 @@ async fn log_of_failed_start(cluster: &mut Cluster, member: usize) -> String {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     // Removal isn't a failure, so the exit code is 0.
-    let expected = if log.contains("\"data-dir used by this member must be removed\"") { 0 } else { 1 };
+    let expected =
+        if log.contains("\"data-dir used by this member must be removed\"") { 0 } else { 1 };
     assert_eq!(status.code(), Some(expected), "{log}");
     cluster.kill(member);
     log
@@ -85,7 +88,10 @@ async fn without_a_majority_the_one_with_data_goes_on_first() {
         fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
     }
     let logged = log_of_failed_start(&mut cluster, 1).await;
-    assert!(logged.contains("first start a member that has its data with --force-new-cluster"), "{logged}");
+    assert!(
+        logged.contains("first start a member that has its data with --force-new-cluster"),
+        "{logged}"
+    );
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     cluster.start(0);
@@ -151,8 +157,18 @@ fn restore(cluster: &mut Cluster, backup: &Path) {
     fs::rename(&cluster.members[0].data_dir, &kept).expect("a copy is kept");
     let it = &cluster.members[0];
     let mut command = Command::new(rusd());
-    command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&it.data_dir).args(["--name", &it.name]);
-    command.args(["--initial-cluster", &cluster.initial_cluster, "--initial-advertise-peer-urls", &it.peer_url()]);
+    command
+        .args(["snapshot", "restore"])
+        .arg(backup)
+        .arg("--data-dir")
+        .arg(&it.data_dir)
+        .args(["--name", &it.name]);
+    command.args([
+        "--initial-cluster",
+        &cluster.initial_cluster,
+        "--initial-advertise-peer-urls",
+        &it.peer_url(),
+    ]);
     let ended = run(command, TEST_TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
@@ -176,7 +192,9 @@ async fn the_only_member_that_is_damaged_is_restored() {
 /// etcd's database is on a separate disk that is unmounted or lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_without_its_database_is_restored() {
-    let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
+    let Some(etcd) = find_tool("etcd") else {
+        return skipped("an etcd's data dir", "tools/bin/etcd is missing");
+    };
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.members[0].binary = etcd;
     cluster.start(0);
@@ -186,10 +204,15 @@ async fn an_etcd_without_its_database_is_restored() {
     let backup = save(&cluster, "backup.db");
     cluster.terminate(0).await;
     cluster.members[0].binary = rusd();
-    let (database, disk) = (cluster.members[0].data_dir.join("member/snap/db"), cluster.root().join("disk"));
+    let (database, disk) =
+        (cluster.members[0].data_dir.join("member/snap/db"), cluster.root().join("disk"));
     fs::rename(&database, &disk).expect("unmounted");
     let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("Check that its disk is mounted") && logged.contains("restore a snapshot to an empty --data-dir"), "{logged}");
+    assert!(
+        logged.contains("Check that its disk is mounted")
+            && logged.contains("restore a snapshot to an empty --data-dir"),
+        "{logged}"
+    );
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -206,7 +229,9 @@ async fn an_etcd_without_its_database_is_restored() {
 /// A killed etcd has its last membership change in the WAL, but not yet in its database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_was_killed_is_started_once_more() {
-    let Some(etcd) = find_tool("etcd") else { return skipped("an etcd's data dir", "tools/bin/etcd is missing") };
+    let Some(etcd) = find_tool("etcd") else {
+        return skipped("an etcd's data dir", "tools/bin/etcd is missing");
+    };
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.members[0].binary = etcd;
     cluster.start(0);
@@ -215,10 +240,20 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
     assert_eq!(etcdctl(&url, &["put", "kept", "here"]).code, Some(0));
     cluster.terminate(0).await;
     // etcd won't commit its backend for an hour.
-    cluster.members[0].flags = vec!["--backend-batch-interval=1h".into(), "--backend-batch-limit=1000000".into()];
+    cluster.members[0].flags =
+        vec!["--backend-batch-interval=1h".into(), "--backend-batch-limit=1000000".into()];
     cluster.start(0);
     cluster.wait_ready(0).await;
-    let added = etcdctl(&url, &["member", "add", "x", "--learner", &format!("--peer-urls=http://127.0.0.1:{}", ports::free())]);
+    let added = etcdctl(
+        &url,
+        &[
+            "member",
+            "add",
+            "x",
+            "--learner",
+            &format!("--peer-urls=http://127.0.0.1:{}", ports::free()),
+        ],
+    );
     assert_eq!(added.code, Some(0), "{added:?}");
     cluster.kill(0);
     let etcd = std::mem::replace(&mut cluster.members[0].binary, rusd());
@@ -243,7 +278,10 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     cluster.kill(0);
     cluster.members[0].flags.push(FORCE.into());
     let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("start without the flag. To remove them anyway, stop them first"), "{logged}");
+    assert!(
+        logged.contains("start without the flag. To remove them anyway, stop them first"),
+        "{logged}"
+    );
     cluster.members[0].flags.retain(|flag| flag != FORCE);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -255,7 +293,10 @@ async fn who_is_forced_without_need_starts_without_the_flag() {
     let right = cluster.members[0].data_dir.clone();
     cluster.members[0].data_dir.set_extension("wrong");
     let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("holds none. Check that its disk is mounted and that --data-dir is right"), "{logged}");
+    assert!(
+        logged.contains("holds none. Check that its disk is mounted and that --data-dir is right"),
+        "{logged}"
+    );
     cluster.members[0].data_dir = right;
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -287,11 +328,17 @@ async fn two_incarnations(theirs: bool) {
     restored(&mut cluster, &[0, 1], &backup).await;
     let logged = log_of_failed_start(&mut cluster, 2).await;
     if theirs {
-        assert!(logged.contains("If theirs are, keep a copy of this data dir, and replace it"), "{logged}");
+        assert!(
+            logged.contains("If theirs are, keep a copy of this data dir, and replace it"),
+            "{logged}"
+        );
         obey(&mut cluster, 2, &[0, 1], &logged).await;
         return healthy(&cluster, &[0, 1, 2]).await;
     }
-    assert!(logged.contains("stop the others and start this member with --force-new-cluster"), "{logged}");
+    assert!(
+        logged.contains("stop the others and start this member with --force-new-cluster"),
+        "{logged}"
+    );
     (0..2).for_each(|member| cluster.kill(member));
     cluster.members[2].flags.push(FORCE.into());
     cluster.start(2);
@@ -377,7 +424,10 @@ async fn only_one_remembers(it_counts: bool) {
         put(&cluster, 0, "instead").await;
     }
     let logged = log_of_failed_start(&mut cluster, 2).await;
-    assert!(logged.contains("has committed entries up to") && logged.contains("keep this data dir"), "{logged}");
+    assert!(
+        logged.contains("has committed entries up to") && logged.contains("keep this data dir"),
+        "{logged}"
+    );
     if it_counts {
         (0..2).for_each(|member| cluster.kill(member));
         cluster.members[2].flags.push(FORCE.into());
@@ -405,7 +455,8 @@ async fn what_only_one_remembers_is_given_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_replaced() {
     let mut cluster = Cluster::prepare(1, &[]);
-    let taken = std::net::TcpListener::bind(("127.0.0.1", cluster.members[0].client_port)).expect("a port");
+    let taken =
+        std::net::TcpListener::bind(("127.0.0.1", cluster.members[0].client_port)).expect("a port");
     let logged = log_of_failed_start(&mut cluster, 0).await;
     assert!(logged.contains("--listen-client-urls chooses another port"), "{logged}");
     let port = ports::free();
@@ -425,7 +476,8 @@ async fn a_member_builds_its_index_anew_and_compares() {
     cluster.wait_ready(1).await;
     wait_equal(&cluster, &[0, 1, 2]).await;
     let compared = cluster.etcdctl(&["endpoint", "hashkv"]);
-    let hashes: Vec<&str> = compared.stdout.lines().filter_map(|line| line.split(", ").nth(1)).collect();
+    let hashes: Vec<&str> =
+        compared.stdout.lines().filter_map(|line| line.split(", ").nth(1)).collect();
     assert!(hashes.len() == 3 && hashes.iter().all(|hash| *hash == hashes[0]), "{compared:?}");
     healthy(&cluster, &[0, 1, 2]).await;
 }
@@ -443,18 +495,26 @@ async fn a_backup_is_unpacked_or_copied_once_more() {
         command.current_dir(cluster.root()).args(["-c", line]);
         run(command, TEST_TIMEOUT)
     };
-    assert_eq!(shell(&format!("gzip -c <{} >{}", backup.display(), packed.display())).code, Some(0));
+    assert_eq!(
+        shell(&format!("gzip -c <{} >{}", backup.display(), packed.display())).code,
+        Some(0)
+    );
     let bytes = fs::read(&backup).expect("it reads");
     let short = cluster.root().join("short.db");
     fs::write(&short, &bytes[..bytes.len() / 2]).expect("it writes");
-    let restoring = |file: &Path| shell(&format!("{} snapshot restore {} --data-dir new", rusd().display(), file.display()));
+    let restoring = |file: &Path| {
+        shell(&format!("{} snapshot restore {} --data-dir new", rusd().display(), file.display()))
+    };
     let refused = restoring(&short);
     assert!(
-        refused.code == Some(1) && refused.stderr.contains("is truncated") && refused.stderr.contains("Copy it once more"),
+        refused.code == Some(1)
+            && refused.stderr.contains("is truncated")
+            && refused.stderr.contains("Copy it once more"),
         "{refused:?}"
     );
     let refused = restoring(&packed);
-    let command = refused.stderr.split('`').nth(1).unwrap_or_else(|| panic!("no command: {refused:?}"));
+    let command =
+        refused.stderr.split('`').nth(1).unwrap_or_else(|| panic!("no command: {refused:?}"));
     assert_eq!(shell(command).code, Some(0), "{command}");
     let unpacked = cluster.root().join("backup.db");
     assert_eq!(fs::read(&unpacked).expect("it was unpacked"), bytes);

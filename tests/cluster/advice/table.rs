@@ -6,64 +6,173 @@ use std::path::Path;
 /// A fragment of each message that advises an action on members or data, and the test that follows
 /// it to a healthy cluster.
 const FOLLOWED: &[(&str, &str)] = &[
-    ("is mounted, and that --data-dir is right", "cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again"),
-    ("first start a member that has its data with --force-new-cluster", "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first"),
-    ("replace it (rusd replace {id:x})", "cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced"),
+    (
+        "is mounted, and that --data-dir is right",
+        "cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again",
+    ),
+    (
+        "first start a member that has its data with --force-new-cluster",
+        "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first",
+    ),
+    (
+        "replace it (rusd replace {id:x})",
+        "cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced",
+    ),
     ("remove the flag", "cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out"),
     ("To rejoin, it must be added first", "cluster/advice/mod.rs a_removed_member_comes_back"),
-    ("data-dir used by this member must be removed", "cluster/advice/mod.rs a_removed_member_comes_back"),
-    ("found data inconsistency with peers", "cluster/advice/mod.rs a_member_that_differs_is_replaced"),
-    ("Replace this member (rusd replace NAME)", "cluster/wiped.rs a_damaged_member_is_told_the_same"),
-    ("or restore from a backup", "cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored"),
-    ("Restore all members, including those that are done", "cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms"),
-    ("belongs to an etcd whose database is missing", "cluster/advice/mod.rs an_etcd_without_its_database_is_restored"),
-    ("start this etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),
-    ("start the etcd once more", "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more"),
-    ("Save a snapshot, and restore it with `rusd snapshot restore`", "etcd_files/round.rs data_go_there_and_back_unchanged"),
+    (
+        "data-dir used by this member must be removed",
+        "cluster/advice/mod.rs a_removed_member_comes_back",
+    ),
+    (
+        "found data inconsistency with peers",
+        "cluster/advice/mod.rs a_member_that_differs_is_replaced",
+    ),
+    (
+        "Replace this member (rusd replace NAME)",
+        "cluster/wiped.rs a_damaged_member_is_told_the_same",
+    ),
+    (
+        "or restore from a backup",
+        "cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored",
+    ),
+    (
+        "Restore all members, including those that are done",
+        "cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms",
+    ),
+    (
+        "belongs to an etcd whose database is missing",
+        "cluster/advice/mod.rs an_etcd_without_its_database_is_restored",
+    ),
+    (
+        "start this etcd once more",
+        "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
+    ),
+    (
+        "start the etcd once more",
+        "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
+    ),
+    (
+        "Save a snapshot, and restore it with `rusd snapshot restore`",
+        "etcd_files/round.rs data_go_there_and_back_unchanged",
+    ),
     (
         "an etcd is running on this database; stop it first",
         "etcd_files/takeover.rs an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone",
     ),
     ("stop it now, and don't start it again", "etcd_files/live.rs members_change_under_load"),
-    ("restore it with the etcdutl of that version", "etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before"),
-    ("or use another member that has its data", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
-    ("To remove them anyway, stop them first", "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag"),
-    ("use the data dir of a voter", "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on"),
-    ("belong to another history of this cluster", "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on"),
-    ("If the data here are the right ones", "cluster/advice/mod.rs of_two_histories_the_old_one_goes_on"),
-    ("does not bootstrap one; start it again", "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start"),
+    (
+        "restore it with the etcdutl of that version",
+        "etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before",
+    ),
+    (
+        "or use another member that has its data",
+        "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag",
+    ),
+    (
+        "To remove them anyway, stop them first",
+        "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag",
+    ),
+    (
+        "use the data dir of a voter",
+        "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on",
+    ),
+    (
+        "belong to another history of this cluster",
+        "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on",
+    ),
+    (
+        "If the data here are the right ones",
+        "cluster/advice/mod.rs of_two_histories_the_old_one_goes_on",
+    ),
+    (
+        "does not bootstrap one; start it again",
+        "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start",
+    ),
     (
         "split brain: the data of member",
-        "cluster/incarnations.rs a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
+        "cluster/incarnations.rs \
+         a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
     ),
-    ("Stop those whose data should not be used", "cluster/histories.rs who_was_restored_from_another_backup_ends"),
-    ("and the leader's log conflicts with them", "cluster/advice/mod.rs what_only_one_remembers_is_given_up"),
+    (
+        "Stop those whose data should not be used",
+        "cluster/histories.rs who_was_restored_from_another_backup_ends",
+    ),
+    (
+        "and the leader's log conflicts with them",
+        "cluster/advice/mod.rs what_only_one_remembers_is_given_up",
+    ),
     ("If its data are the right ones", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
     ("so keep a copy of this data dir", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
-    ("has lost entries that it had acknowledged", "cluster/histories.rs who_was_set_back_ends_until_it_is_replaced"),
-    ("Without this file it starts and votes", "cluster/advice/mod.rs a_member_that_was_set_back_goes_on_if_it_is_alone"),
-    ("but failed to restart itself; start it again", "cluster/wiped.rs a_replaced_member_that_could_ask_nobody_joins_later"),
-    ("Start it again to rebuild the index", "cluster/advice/mod.rs a_member_builds_its_index_anew_and_compares"),
-    ("Start it with the version of rusd that wrote it", "store_faults/control.rs later_formats_are_refused"),
-    ("Stop it first, or choose another --data-dir", "store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on"),
+    (
+        "has lost entries that it had acknowledged",
+        "cluster/histories.rs who_was_set_back_ends_until_it_is_replaced",
+    ),
+    (
+        "Without this file it starts and votes",
+        "cluster/advice/mod.rs a_member_that_was_set_back_goes_on_if_it_is_alone",
+    ),
+    (
+        "but failed to restart itself; start it again",
+        "cluster/wiped.rs a_replaced_member_that_could_ask_nobody_joins_later",
+    ),
+    (
+        "Start it again to rebuild the index",
+        "cluster/advice/mod.rs a_member_builds_its_index_anew_and_compares",
+    ),
+    (
+        "Start it with the version of rusd that wrote it",
+        "store_faults/control.rs later_formats_are_refused",
+    ),
+    (
+        "Stop it first, or choose another --data-dir",
+        "store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on",
+    ),
     ("Give it its own --data-dir", "store_faults/owners.rs another_members_directory_is_refused"),
     ("give each member a unique --name", "boot/registry.rs members_with_the_same_name_are_refused"),
     ("mount it with locks", "store_faults/shares.rs a_share_without_locks_is_refused"),
-    ("start with the --wal-dir where it is", "store_faults/log_disk.rs a_log_that_is_away_is_waited_for"),
-    ("to continue with the remaining data", "store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest"),
-    ("once without the flag, and then with it", "cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again"),
-    ("Make room on that disk", "store_faults/system.rs a_full_disk_is_told_at_the_start_and_costs_nothing"),
-    ("free some space, the transfer is retried", "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones"),
+    (
+        "start with the --wal-dir where it is",
+        "store_faults/log_disk.rs a_log_that_is_away_is_waited_for",
+    ),
+    (
+        "to continue with the remaining data",
+        "store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest",
+    ),
+    (
+        "once without the flag, and then with it",
+        "cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again",
+    ),
+    (
+        "Make room on that disk",
+        "store_faults/system.rs a_full_disk_is_told_at_the_start_and_costs_nothing",
+    ),
+    (
+        "free some space, the transfer is retried",
+        "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones",
+    ),
     ("Let the server write there", "store_faults/system.rs a_read_only_data_dir_is_refused"),
     ("Move the file away", "store_faults/system.rs a_file_for_a_data_dir_is_refused"),
-    ("no space for further writes: {why}, then `etcdctl alarm disarm`", "space/quota.rs a_quota_is_kept_and_left_as_with_etcd"),
-    ("this member's disk is full. Make room on it", "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones"),
-    ("add its successor to the file", "../transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on"),
+    (
+        "no space for further writes: {why}, then `etcdctl alarm disarm`",
+        "space/quota.rs a_quota_is_kept_and_left_as_with_etcd",
+    ),
+    (
+        "this member's disk is full. Make room on it",
+        "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones",
+    ),
+    (
+        "add its successor to the file",
+        "../transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on",
+    ),
     ("selects another port", "cluster/advice/mod.rs a_taken_port_is_replaced"),
     ("` unpacks it", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
     ("Copy it once more", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
     ("Take an earlier backup", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
-    ("it can be restored with that flag", "etcd_files/damaged.rs a_copied_database_is_restored_as_it_says"),
+    (
+        "it can be restored with that flag",
+        "etcd_files/damaged.rs a_copied_database_is_restored_as_it_says",
+    ),
 ];
 
 /// Phrases that mark a message as advising an action on members or data.
@@ -87,7 +196,8 @@ const REMEDY_PHRASES: &[&str] = &[
     "start the ",
     "stop it",
     "stop the",
-    "stop all", "stop those",
+    "stop all",
+    "stop those",
     "once more",
     "is mounted",
     "mount it",
@@ -95,13 +205,15 @@ const REMEDY_PHRASES: &[&str] = &[
     "selects another",
     "make room",
     "let the server",
-    "remove the flag", "free some space",
+    "remove the flag",
+    "free some space",
     "use the data dir of",
     "take an earlier",
     "keep a copy",
     "move the file",
     "unpacks it",
-    "its own --data-dir", "a unique --name",
+    "its own --data-dir",
+    "a unique --name",
     "alarm disarm",
 ];
 
@@ -120,7 +232,8 @@ fn root() -> &'static Path {
 /// Returns the string literals of a source file, excluding its tests.
 fn texts(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
-    let lines: Vec<&str> = source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let lines: Vec<&str> =
+        source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let (source, mut texts, mut open) = (lines.join("\n"), Vec::new(), None::<String>);
     let mut chars = source.chars().peekable();
     while let Some(ch) = chars.next() {
@@ -152,12 +265,16 @@ fn remedies() -> Vec<(String, String)> {
             continue;
         }
         if path.is_dir() {
-            open.extend(std::fs::read_dir(&path).expect("it lists").flatten().map(|entry| entry.path()));
+            open.extend(
+                std::fs::read_dir(&path).expect("it lists").flatten().map(|entry| entry.path()),
+            );
         } else if name.ends_with(".rs") {
             let all = texts(&std::fs::read_to_string(&path).expect("it reads"));
             let is_remedy = |text: &String| {
                 let small = text.to_lowercase();
-                small.contains(' ') && REMEDY_PHRASES.iter().any(|word| small.contains(word)) && !FACTS.iter().any(|fact| text.contains(fact))
+                small.contains(' ')
+                    && REMEDY_PHRASES.iter().any(|word| small.contains(word))
+                    && !FACTS.iter().any(|fact| text.contains(fact))
             };
             found.extend(all.into_iter().filter(is_remedy).map(|text| (name.clone(), text)));
         }
@@ -169,15 +286,23 @@ fn remedies() -> Vec<(String, String)> {
 fn each_advice_is_followed_by_a_test() {
     let telling = remedies();
     assert!(telling.len() > 30, "{telling:#?}");
-    let without: Vec<_> = telling.iter().filter(|(_, text)| !FOLLOWED.iter().any(|(part, _)| text.contains(part))).collect();
+    let without: Vec<_> = telling
+        .iter()
+        .filter(|(_, text)| !FOLLOWED.iter().any(|(part, _)| text.contains(part)))
+        .collect();
     assert!(
         without.is_empty(),
-        "write a test that does what these say, to the letter, and must end with a healthy cluster. Then name it in FOLLOWED: {without:#?}"
+        "write a test that does what these say, to the letter, and must end with a healthy \
+         cluster. Then name it in FOLLOWED: {without:#?}"
     );
     for (part, test) in FOLLOWED {
-        assert!(telling.iter().any(|(_, text)| text.contains(part)), "nobody says {part:?} any more");
+        assert!(
+            telling.iter().any(|(_, text)| text.contains(part)),
+            "nobody says {part:?} any more"
+        );
         let (file, name) = test.split_once(' ').expect("a file and a name");
-        let source = std::fs::read_to_string(root().join("tests").join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+        let source = std::fs::read_to_string(root().join("tests").join(file))
+            .unwrap_or_else(|error| panic!("{file}: {error}"));
         assert!(source.contains(&format!("fn {name}(")), "{file} has no test {name}");
     }
 }
@@ -186,11 +311,24 @@ fn each_advice_is_followed_by_a_test() {
 #[test]
 fn remedies_check_the_mount_before_deleting_data() {
     let sentences = remedies();
-    let sentence = |part: &str| sentences.iter().find(|(_, text)| text.contains(part)).map(|(_, text)| text.clone()).expect(part);
-    for part in ["Replace this member (rusd replace NAME)", "has lost its votes and log", "whose database is missing"] {
+    let sentence = |part: &str| {
+        sentences
+            .iter()
+            .find(|(_, text)| text.contains(part))
+            .map(|(_, text)| text.clone())
+            .expect(part)
+    };
+    for part in [
+        "Replace this member (rusd replace NAME)",
+        "has lost its votes and log",
+        "whose database is missing",
+    ] {
         let text = sentence(part);
-        let lost =
-            text.find("Replace this").or_else(|| text.find("If its data dir was lost")).or_else(|| text.find("restore a")).expect(part);
+        let lost = text
+            .find("Replace this")
+            .or_else(|| text.find("If its data dir was lost"))
+            .or_else(|| text.find("restore a"))
+            .expect(part);
         assert!(text.find("is mounted").is_some_and(|asked| asked < lost), "{text}");
     }
 }

@@ -40,21 +40,39 @@ pub struct PairDriver {
 
 impl PairDriver {
     pub fn new(pair: Pair) -> Self {
-        let clients = [&pair.etcd, &pair.rusd].map(|cluster| Client::over(channel(&cluster.members[0].client_url(), REQUEST_TIMEOUT)));
-        Self { pair, clients, revision: 1, count: 0, over: false, last: VecDeque::new(), steps: Vec::new(), begun: Instant::now() }
+        let clients = [&pair.etcd, &pair.rusd].map(|cluster| {
+            Client::over(channel(&cluster.members[0].client_url(), REQUEST_TIMEOUT))
+        });
+        Self {
+            pair,
+            clients,
+            revision: 1,
+            count: 0,
+            over: false,
+            last: VecDeque::new(),
+            steps: Vec::new(),
+            begun: Instant::now(),
+        }
     }
 
     /// Sends all these requests, and panics at the first response that differs. `what` names the
     /// step.
     pub async fn all(&mut self, what: &str, calls: Vec<Call>) {
-        self.steps.push(format!("{what} ({} requests from revision {})", calls.len(), self.revision));
+        self.steps.push(format!(
+            "{what} ({} requests from revision {})",
+            calls.len(),
+            self.revision
+        ));
         let calls: Arc<[Call]> = calls.into();
-        let [(mut etcd, etcd_time), (mut rusd, rusd_time)] = self.clients.clone().map(|client| send_all(client, calls.clone()));
+        let [(mut etcd, etcd_time), (mut rusd, rusd_time)] =
+            self.clients.clone().map(|client| send_all(client, calls.clone()));
         for call in calls.iter() {
             if self.over {
                 break;
             }
-            let (Some(etcd), Some(rusd)) = tokio::join!(etcd.recv(), rusd.recv()) else { panic!("a client has ended") };
+            let (Some(etcd), Some(rusd)) = tokio::join!(etcd.recv(), rusd.recv()) else {
+                panic!("a client has ended")
+            };
             self.compare(call, etcd, rusd).await;
         }
         drop((etcd, rusd));
@@ -86,8 +104,12 @@ impl PairDriver {
                 self.over = true;
                 return;
             }
-            if matches!(&etcd, Reply::Other(Outcome::Refusal(_, text)) if text == "etcdserver: request timed out") {
-                println!("  etcd timed out a write after {} requests: its outcome is unknown", self.count);
+            if matches!(&etcd, Reply::Other(Outcome::Refusal(_, text)) if text == "etcdserver: request timed out")
+            {
+                println!(
+                    "  etcd timed out a write after {} requests: its outcome is unknown",
+                    self.count
+                );
                 self.over = true;
                 return;
             }
@@ -103,11 +125,17 @@ impl PairDriver {
 
     fn difference(&self, call: &Call, etcd: &Reply, rusd: &Reply) -> String {
         let (etcd, rusd) = (etcd.odd(rusd), rusd.odd(etcd));
-        let last: Vec<String> = self.last.iter().map(|call| format!("  {}", cut(&format!("{call:?}"), 0))).collect();
+        let last: Vec<String> =
+            self.last.iter().map(|call| format!("  {}", cut(&format!("{call:?}"), 0))).collect();
         let (etcd, rusd) = (format!("{etcd:?}"), format!("{rusd:?}"));
-        let at = etcd.bytes().zip(rusd.bytes()).position(|(a, b)| a != b).unwrap_or(etcd.len().min(rusd.len()));
+        let at = etcd
+            .bytes()
+            .zip(rusd.bytes())
+            .position(|(a, b)| a != b)
+            .unwrap_or(etcd.len().min(rusd.len()));
         format!(
-            "after {} requests, at revision {}:\n  {}\nthe last requests:\n{}\ndifferent answers, from character {at} on, to\n  {}\n  etcd: {}\n  rusd: {}",
+            "after {} requests, at revision {}:\n  {}\nthe last requests:\n{}\ndifferent \
+             answers, from character {at} on, to\n  {}\n  etcd: {}\n  rusd: {}",
             self.count,
             self.revision,
             self.steps.join("\n  "),
@@ -120,10 +148,16 @@ impl PairDriver {
 
     /// Prints how long a step took, and how much memory each server has now.
     pub fn print_step(&mut self, etcd: Duration, rusd: Duration) {
-        let memory = |cluster: &Cluster| cluster.members[0].process.as_ref().map_or(0, |process| process.resident_bytes() >> 20);
-        let (at, what) = (self.begun.elapsed().as_secs_f64(), self.steps.last().map_or("", String::as_str));
+        let memory = |cluster: &Cluster| {
+            cluster.members[0].process.as_ref().map_or(0, |process| process.resident_bytes() >> 20)
+        };
+        let (at, what) =
+            (self.begun.elapsed().as_secs_f64(), self.steps.last().map_or("", String::as_str));
         let memory = [&self.pair.etcd, &self.pair.rusd].map(memory);
-        println!("  {at:6.1} s  etcd {etcd:6.2?} {:4} MiB  rusd {rusd:6.2?} {:4} MiB  {what}", memory[0], memory[1]);
+        println!(
+            "  {at:6.1} s  etcd {etcd:6.2?} {:4} MiB  rusd {rusd:6.2?} {:4} MiB  {what}",
+            memory[0], memory[1]
+        );
     }
 
     /// Records a step that doesn't consist of requests.
@@ -133,7 +167,10 @@ impl PairDriver {
 }
 
 /// Responses arrive in request order. The task returns how long they took.
-fn send_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio::task::JoinHandle<Duration>) {
+fn send_all(
+    client: Client,
+    calls: Arc<[Call]>,
+) -> (mpsc::Receiver<Reply>, tokio::task::JoinHandle<Duration>) {
     let (sender, receiver) = mpsc::channel(MAX_AHEAD);
     let asking = tokio::spawn(async move {
         let mut time = Duration::ZERO;
@@ -154,6 +191,9 @@ fn send_all(client: Client, calls: Arc<[Call]>) -> (mpsc::Receiver<Reply>, tokio
 fn cut(text: &str, at: usize) -> String {
     let from = at.saturating_sub(MAX_PRINTED_CHARS / 2);
     let shown: String = text.chars().skip(from).take(MAX_PRINTED_CHARS).collect();
-    let (before, after) = (if from > 0 { "..." } else { "" }, if from + MAX_PRINTED_CHARS < text.len() { "..." } else { "" });
+    let (before, after) = (
+        if from > 0 { "..." } else { "" },
+        if from + MAX_PRINTED_CHARS < text.len() { "..." } else { "" },
+    );
     format!("{before}{shown}{after}")
 }

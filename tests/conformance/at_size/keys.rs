@@ -19,12 +19,22 @@ pub fn keys(count: usize) -> Vec<Bytes> {
 
 fn key(number: usize) -> Vec<u8> {
     match number % 8 {
-        0..4 => format!("/registry/pods/namespace-{:02}/pod-{number:06}", number / 8 % 37).into_bytes(),
+        0..4 => {
+            format!("/registry/pods/namespace-{:02}/pod-{number:06}", number / 8 % 37).into_bytes()
+        }
         4 => number.to_string().into_bytes(),
-        5 => [&vec![0xff; number / 8 % 4][..], &u32::try_from(number).expect("it is small").to_be_bytes(), &vec![0; number / 32 % 3]]
-            .concat(),
+        5 => [
+            &vec![0xff; number / 8 % 4][..],
+            &u32::try_from(number).expect("it is small").to_be_bytes(),
+            &vec![0; number / 32 % 3],
+        ]
+        .concat(),
         6 => format!("{}/{number}", "common".repeat(LONG_PREFIX_LEN / 6)).into_bytes(),
-        _ => [format!("long/{number}/").into_bytes(), vec![b'x'; if number % 5000 == 7 { 5000 } else { number % 60 }]].concat(),
+        _ => [
+            format!("long/{number}/").into_bytes(),
+            vec![b'x'; if number % 5000 == 7 { 5000 } else { number % 60 }],
+        ]
+        .concat(),
     }
 }
 

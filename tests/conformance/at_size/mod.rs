@@ -15,18 +15,21 @@
 mod both;
 mod keys;
 mod reply;
-mod steps;
 mod scenario;
+mod steps;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::time::{Duration, Instant};
 use scenario::{Plan, Scenario};
+use std::time::{Duration, Instant};
 
 const KEYS: std::ops::RangeInclusive<f64> = 5_000.0..=300_000.0;
 
 fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
-    std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+    std::env::var(name)
+        .ok()
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
 fn seed() -> u64 {
@@ -44,7 +47,10 @@ fn plan(seed: u64, until: Instant) -> Plan {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_keys_are_the_same() {
     let until = Instant::now() + Duration::from_secs(12);
-    Scenario::begin(Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed(), until) }).await.run().await;
+    Scenario::begin(Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed(), until) })
+        .await
+        .run()
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,5 +65,8 @@ async fn one_story_after_the_other() {
             break;
         }
     }
-    println!("\n{stories} stories without a difference; in {} of them etcd died of a txn", stories - whole);
+    println!(
+        "\n{stories} stories without a difference; in {} of them etcd died of a txn",
+        stories - whole
+    );
 }

@@ -3,7 +3,10 @@
 use crate::conformance::call::{Call, Normalize, Outcome, range_stream};
 use crate::harness::client::Client;
 use rusd::pb::etcdserverpb::range_request::SortTarget;
-use rusd::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, request_op, response_op};
+use rusd::pb::etcdserverpb::{
+    DeleteRangeResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, request_op,
+    response_op,
+};
 use rusd::pb::mvccpb::KeyValue;
 use tonic::{Response, Status};
 
@@ -22,10 +25,22 @@ impl Reply {
     pub async fn to(call: &Call, client: &Client) -> Self {
         let mut kv = client.kv.clone();
         match call {
-            Call::Range(request) => whole(kv.range(request.clone()).await, |answer| normalize_ties(request, answer), Self::Range),
-            Call::RangeStream(request) => whole(range_stream(client, request.clone()).await, |_| {}, Self::Range),
-            Call::Delete(request) => whole(kv.delete_range(request.clone()).await, |_| {}, Self::Delete),
-            Call::Txn(request) => whole(kv.txn(request.clone()).await, |answer| normalize_txn_ties(request, answer), Self::Txn),
+            Call::Range(request) => whole(
+                kv.range(request.clone()).await,
+                |answer| normalize_ties(request, answer),
+                Self::Range,
+            ),
+            Call::RangeStream(request) => {
+                whole(range_stream(client, request.clone()).await, |_| {}, Self::Range)
+            }
+            Call::Delete(request) => {
+                whole(kv.delete_range(request.clone()).await, |_| {}, Self::Delete)
+            }
+            Call::Txn(request) => whole(
+                kv.txn(request.clone()).await,
+                |answer| normalize_txn_ties(request, answer),
+                Self::Txn,
+            ),
             call => Self::Other(call.send(client).await),
         }
     }
@@ -34,7 +49,12 @@ impl Reply {
     /// otherwise everything.
     pub fn odd(&self, other: &Self) -> Self {
         let (Self::Range(this), Self::Range(that)) = (self, other) else { return self.clone() };
-        let at = this.kvs.iter().zip(&that.kvs).position(|(a, b)| a != b).unwrap_or(this.kvs.len().min(that.kvs.len()));
+        let at = this
+            .kvs
+            .iter()
+            .zip(&that.kvs)
+            .position(|(a, b)| a != b)
+            .unwrap_or(this.kvs.len().min(that.kvs.len()));
         let kvs = this.kvs.iter().skip(at.saturating_sub(1)).take(3).cloned().collect();
         Self::Range(RangeResponse { kvs, ..this.clone() })
     }
@@ -51,7 +71,11 @@ impl Reply {
     }
 }
 
-fn whole<T: Normalize>(result: Result<Response<T>, Status>, normalize_ties: impl FnOnce(&mut T), reply: impl FnOnce(T) -> Reply) -> Reply {
+fn whole<T: Normalize>(
+    result: Result<Response<T>, Status>,
+    normalize_ties: impl FnOnce(&mut T),
+    reply: impl FnOnce(T) -> Reply,
+) -> Reply {
     match result {
         Ok(response) => {
             let mut answer = response.into_inner();
@@ -84,7 +108,8 @@ fn normalize_ties(request: &RangeRequest, answer: &mut RangeResponse) {
         return;
     }
     let cut = answer.more;
-    let mut groups = answer.kvs.chunk_by_mut(|a, b| sorted_by(target, a) == sorted_by(target, b)).peekable();
+    let mut groups =
+        answer.kvs.chunk_by_mut(|a, b| sorted_by(target, a) == sorted_by(target, b)).peekable();
     while let Some(equals) = groups.next() {
         if cut && groups.peek().is_none() {
             equals.iter_mut().for_each(|kv| *kv = sorted_by(target, kv));
@@ -98,10 +123,14 @@ fn normalize_txn_ties(request: &TxnRequest, answer: &mut TxnResponse) {
     let ops = if answer.succeeded { &request.success } else { &request.failure };
     for (op, answer) in ops.iter().zip(&mut answer.responses) {
         match (&op.request, &mut answer.response) {
-            (Some(request_op::Request::RequestRange(request)), Some(response_op::Response::ResponseRange(answer))) => {
-                normalize_ties(request, answer)
-            }
-            (Some(request_op::Request::RequestTxn(request)), Some(response_op::Response::ResponseTxn(answer))) => {
+            (
+                Some(request_op::Request::RequestRange(request)),
+                Some(response_op::Response::ResponseRange(answer)),
+            ) => normalize_ties(request, answer),
+            (
+                Some(request_op::Request::RequestTxn(request)),
+                Some(response_op::Response::ResponseTxn(answer)),
+            ) => {
                 normalize_txn_ties(&request.0, answer);
             }
             _ => {}

@@ -60,14 +60,30 @@ impl Scenario {
     /// Starts both servers. The memory budget of rusd is random.
     pub async fn begin(plan: Plan) -> Self {
         let mut random = StdRng::seed_from_u64(plan.seed);
-        let budget = *["0", "1000000", "50331648", "50331648", "4000000000"].choose(&mut random).expect("some");
+        let budget = *["0", "1000000", "50331648", "50331648", "4000000000"]
+            .choose(&mut random)
+            .expect("some");
         println!("{plan:?}, --rusd-memory-budget={budget}");
         let budget = format!("--rusd-memory-budget={budget}");
-        let pair = Pair::with_flags_each(1, [&["--unsafe-no-fsync", LONG_ELECTION_TIMEOUT], &[&budget, LONG_ELECTION_TIMEOUT]]).await;
+        let pair = Pair::with_flags_each(
+            1,
+            [&["--unsafe-no-fsync", LONG_ELECTION_TIMEOUT], &[&budget, LONG_ELECTION_TIMEOUT]],
+        )
+        .await;
         let keys = keys(plan.keys);
         let generator = Generator::over(keys.clone(), 300, plan.seed);
         let (both, hashed) = (PairDriver::new(pair), Vec::new());
-        Self { both, random, plan, keys, generator, compacted: 0, compacting: false, hashed, lease: 1000 }
+        Self {
+            both,
+            random,
+            plan,
+            keys,
+            generator,
+            compacted: 0,
+            compacting: false,
+            hashed,
+            lease: 1000,
+        }
     }
 
     /// Runs the scenario. Returns whether etcd took part to the end.
@@ -104,7 +120,9 @@ impl Scenario {
     /// Some neighbouring keys, at most `most`, or all of them.
     fn region(&mut self, most: usize) -> Range<usize> {
         let count = self.keys.len();
-        let length = if self.random.random_bool(0.5) { count } else { self.random.random_range(1..=count) }.min(most);
+        let length =
+            if self.random.random_bool(0.5) { count } else { self.random.random_range(1..=count) }
+                .min(most);
         let from = self.random.random_range(0..=count - length);
         from..from + length
     }
@@ -113,7 +131,8 @@ impl Scenario {
     /// and added again.
     async fn thin_out_and_create_again(&mut self) {
         let every = *[2, 7, 40, 40, 40, 300].choose(&mut self.random).expect("some");
-        let region = if self.random.random_bool(0.7) { 0..self.keys.len() } else { self.region(usize::MAX) };
+        let region =
+            if self.random.random_bool(0.7) { 0..self.keys.len() } else { self.region(usize::MAX) };
         let ops = thin_out(&mut self.random, &self.keys[region.clone()], every);
         self.txns(&format!("delete all but every {every}th of {region:?}"), ops).await;
         self.compact().await;
@@ -144,7 +163,12 @@ impl Scenario {
             (self.compacted, self.compacting) = (revision, !physical);
         }
         let suffix = if physical { " and wait" } else { "" };
-        self.both.all(&format!("compact {revision}{suffix}"), vec![CompactionRequest { revision, physical }.into()]).await;
+        self.both
+            .all(
+                &format!("compact {revision}{suffix}"),
+                vec![CompactionRequest { revision, physical }.into()],
+            )
+            .await;
     }
 
     async fn restart(&mut self) {
@@ -155,7 +179,11 @@ impl Scenario {
             return;
         }
         let gently = self.random.random_bool(0.3);
-        self.both.note(if gently { "terminate and start".into() } else { "kill -9 and start".into() });
+        self.both.note(if gently {
+            "terminate and start".into()
+        } else {
+            "kill -9 and start".into()
+        });
         let Pair { etcd, rusd, .. } = &mut self.both.pair;
         let (etcd, rusd) = tokio::join!(restart(etcd, gently), restart(rusd, gently));
         self.both.print_step(etcd, rusd);
@@ -167,7 +195,10 @@ impl Scenario {
         (self.generator.revision, self.generator.oldest) = (self.both.revision, self.compacted);
         let calls = std::iter::repeat_with(|| self.generator.call());
         // Compactions and hashes have steps of their own, which know what both servers remember.
-        let calls = calls.filter(|call| !matches!(call, Call::Compact(_) | Call::HashKv(_))).take(400).collect();
+        let calls = calls
+            .filter(|call| !matches!(call, Call::Compact(_) | Call::HashKv(_)))
+            .take(400)
+            .collect();
         self.both.all("anything", calls).await;
     }
 
@@ -181,12 +212,19 @@ impl Scenario {
         let region = self.region(usize::MAX);
         let prev_kv = self.random.random_bool(0.5);
         let request = DeleteRangeRequest { prev_kv, ..all_of(&self.keys[region.clone()]) };
-        self.both.all(&format!("delete {region:?} at once, prev_kv {prev_kv}"), vec![request.into()]).await;
+        self.both
+            .all(&format!("delete {region:?} at once, prev_kv {prev_kv}"), vec![request.into()])
+            .await;
     }
 
     async fn list(&mut self) {
         let region = self.region(usize::MAX);
-        let calls = lists(&mut self.random, &self.keys[region.clone()], self.compacted.max(1), self.both.revision);
+        let calls = lists(
+            &mut self.random,
+            &self.keys[region.clone()],
+            self.compacted.max(1),
+            self.both.revision,
+        );
         self.both.all(&format!("list {region:?}"), calls).await;
     }
 
@@ -196,10 +234,17 @@ impl Scenario {
         let revision = self.both.revision;
         let limit = self.random.random_range(100..5000);
         self.both.note(format!("pages of {limit} at revision {revision}"));
-        let mut request =
-            RangeRequest { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), revision, limit, ..Default::default() };
+        let mut request = RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0"),
+            revision,
+            limit,
+            ..Default::default()
+        };
         for _ in 0..100 {
-            let Some(Reply::Range(answer)) = self.both.one(request.clone().into()).await else { return };
+            let Some(Reply::Range(answer)) = self.both.one(request.clone().into()).await else {
+                return;
+            };
             match answer.kvs.last().filter(|_| answer.more) {
                 Some(last) => request.key = after(&last.key),
                 None => return,
@@ -238,7 +283,8 @@ impl Scenario {
             create.start_revision = create.start_revision.min(self.both.revision);
             create.fragment = self.random.random_bool(0.5);
             if self.random.random_bool(0.3) {
-                (create.key, create.range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+                (create.key, create.range_end) =
+                    (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
             }
             watches.push(format!("{create:?}"));
             streams.send(RequestUnion::CreateRequest(create)).await;
@@ -287,8 +333,12 @@ impl Scenario {
             let again = CompactionRequest { revision: self.compacted, physical: true };
             self.both.all("wait for the compaction", vec![again.into()]).await;
         }
-        let all =
-            RangeRequest { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), count_only: true, ..Default::default() };
+        let all = RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0"),
+            count_only: true,
+            ..Default::default()
+        };
         let mut revisions = vec![0];
         if self.both.revision > self.compacted {
             revisions.push(self.random.random_range(self.compacted + 1..=self.both.revision));

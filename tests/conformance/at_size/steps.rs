@@ -50,7 +50,11 @@ pub fn in_some_order<T>(random: &mut StdRng, things: &mut [T]) {
 pub fn puts(random: &mut StdRng, keys: &[Bytes], lease: i64, largest: usize) -> Vec<RequestOp> {
     let mut keys = keys.to_vec();
     in_some_order(random, &mut keys);
-    keys.into_iter().map(|key| PutRequest { key, value: value(random, largest), lease, ..Default::default() }.op()).collect()
+    keys.into_iter()
+        .map(|key| {
+            PutRequest { key, value: value(random, largest), lease, ..Default::default() }.op()
+        })
+        .collect()
 }
 
 /// Deletes all keys except one in every `every`: either the gaps as ranges, or each key by itself.
@@ -61,7 +65,9 @@ pub fn thin_out(random: &mut StdRng, keys: &[Bytes], every: usize) -> Vec<Reques
         if ranges {
             deletes.push(DeleteRangeRequest { prev_kv, ..all_of(gap) }.op());
         } else {
-            deletes.extend(gap.iter().map(|key| DeleteRangeRequest { key: key.clone(), prev_kv, ..Default::default() }.op()));
+            deletes.extend(gap.iter().map(|key| {
+                DeleteRangeRequest { key: key.clone(), prev_kv, ..Default::default() }.op()
+            }));
         }
     }
     in_some_order(random, &mut deletes);
@@ -70,7 +76,11 @@ pub fn thin_out(random: &mut StdRng, keys: &[Bytes], every: usize) -> Vec<Reques
 
 /// Deletes everything from the first to the last of these keys.
 pub fn all_of(keys: &[Bytes]) -> DeleteRangeRequest {
-    DeleteRangeRequest { key: keys[0].clone(), range_end: after(&keys[keys.len() - 1]), prev_kv: false }
+    DeleteRangeRequest {
+        key: keys[0].clone(),
+        range_end: after(&keys[keys.len() - 1]),
+        prev_kv: false,
+    }
 }
 
 /// The smallest key after this one.
@@ -85,21 +95,36 @@ pub fn create_again(random: &mut StdRng, keys: &[Bytes], largest: usize) -> Vec<
     in_some_order(random, &mut keys);
     let mut creates = Vec::new();
     for key in keys {
-        let (target, target_union) = (CompareTarget::Create as i32, Some(TargetUnion::CreateRevision(0)));
+        let (target, target_union) =
+            (CompareTarget::Create as i32, Some(TargetUnion::CreateRevision(0)));
         let absent = Compare { key: key.clone(), target, target_union, ..Default::default() };
-        let put = PutRequest { key: key.clone(), value: value(random, largest), ..Default::default() };
-        creates.push(txn(vec![absent], vec![put.op()], vec![RangeRequest { key, ..Default::default() }.op()]).op());
+        let put =
+            PutRequest { key: key.clone(), value: value(random, largest), ..Default::default() };
+        creates.push(
+            txn(
+                vec![absent],
+                vec![put.op()],
+                vec![RangeRequest { key, ..Default::default() }.op()],
+            )
+            .op(),
+        );
     }
     packed(random, NESTED, creates)
 }
 
 /// Reads many keys in different ways.
 pub fn lists(random: &mut StdRng, keys: &[Bytes], oldest: i64, newest: i64) -> Vec<Call> {
-    let all = RangeRequest { key: keys[0].clone(), range_end: after(&keys[keys.len() - 1]), ..Default::default() };
+    let all = RangeRequest {
+        key: keys[0].clone(),
+        range_end: after(&keys[keys.len() - 1]),
+        ..Default::default()
+    };
     let limit = i64::try_from(random.random_range(1..=keys.len())).expect("a small number");
     let revision = random.random_range(oldest..=newest);
     let (sort_order, sort_target) =
-        *[(0, 0), (2, 0), (1, 1), (2, 1), (1, 2), (2, 2), (0, 3), (2, 3), (1, 4), (2, 4)].choose(random).expect("some");
+        *[(0, 0), (2, 0), (1, 1), (2, 1), (1, 2), (2, 2), (0, 3), (2, 3), (1, 4), (2, 4)]
+            .choose(random)
+            .expect("some");
     let recent = random.random_range(oldest..=newest);
     vec![
         all.clone().into(),

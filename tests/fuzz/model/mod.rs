@@ -3,8 +3,8 @@
 //!
 //! It only knows etcd's messages, and nothing of the commands in rusd's log.
 
-mod validate;
 mod txn;
+mod validate;
 
 use bytes::Bytes;
 use prost::Message;
@@ -79,7 +79,10 @@ impl Model {
         if end.is_empty() {
             return self.get(start, at).cloned().into_iter().collect();
         }
-        let found = self.versions.range::<[u8], _>((Included(start), Unbounded)).take_while(|(key, _)| within(key, start, end));
+        let found = self
+            .versions
+            .range::<[u8], _>((Included(start), Unbounded))
+            .take_while(|(key, _)| within(key, start, end));
         found.filter_map(|(key, _)| self.get(key, at)).cloned().collect()
     }
 
@@ -112,7 +115,9 @@ impl Model {
             let all = model.all().into_iter().filter(|kv| kv.key.starts_with(prefix));
             all.map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>()
         };
-        let is_full = |(prefix, most): (&Bytes, &u64)| size(&after, prefix) > *most && size(&after, prefix) > size(self, prefix);
+        let is_full = |(prefix, most): (&Bytes, &u64)| {
+            size(&after, prefix) > *most && size(&after, prefix) > size(self, prefix)
+        };
         if self.limits.iter().any(is_full) { Err(NO_SPACE) } else { Ok(()) }
     }
 
@@ -141,9 +146,16 @@ impl Model {
         if request.count_only {
             return Ok(pb::RangeResponse { header: header(current), count, ..Default::default() });
         }
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let bounds = (request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision);
-        let default_order = request.sort_order == 0 || (request.sort_order == 1 && request.sort_target == 0);
+        let limit =
+            usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let bounds = (
+            request.min_mod_revision,
+            request.max_mod_revision,
+            request.min_create_revision,
+            request.max_create_revision,
+        );
+        let default_order =
+            request.sort_order == 0 || (request.sort_order == 1 && request.sort_target == 0);
         if bounds == (0, 0, 0, 0) && default_order {
             kvs.truncate(limit.saturating_add(1));
         }
@@ -184,7 +196,11 @@ impl Model {
             return Err(LEASE_NOT_FOUND);
         }
         let keeps = request.ignore_value || request.ignore_lease;
-        if keeps && self.get(&request.key, i64::MAX).is_none() { Err(KEY_NOT_FOUND) } else { Ok(()) }
+        if keeps && self.get(&request.key, i64::MAX).is_none() {
+            Err(KEY_NOT_FOUND)
+        } else {
+            Ok(())
+        }
     }
 
     fn put_in(&mut self, request: &pb::PutRequest, changes: &mut Changes) -> pb::PutResponse {
@@ -214,15 +230,26 @@ impl Model {
         Ok(response)
     }
 
-    fn delete_in(&mut self, request: &pb::DeleteRangeRequest, changes: &mut Changes) -> pb::DeleteRangeResponse {
+    fn delete_in(
+        &mut self,
+        request: &pb::DeleteRangeRequest,
+        changes: &mut Changes,
+    ) -> pb::DeleteRangeResponse {
         let gone = self.keys(&request.key, &request.range_end, i64::MAX);
         gone.iter().for_each(|kv| self.record(&kv.key, None, changes));
         let deleted = gone.len() as i64;
         let revision = self.revision + i64::from(changes.count > 0);
-        pb::DeleteRangeResponse { header: header(revision), deleted, prev_kvs: if request.prev_kv { gone } else { Vec::new() } }
+        pb::DeleteRangeResponse {
+            header: header(revision),
+            deleted,
+            prev_kvs: if request.prev_kv { gone } else { Vec::new() },
+        }
     }
 
-    pub fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> ModelResult<pb::DeleteRangeResponse> {
+    pub fn delete_range(
+        &mut self,
+        request: &pb::DeleteRangeRequest,
+    ) -> ModelResult<pb::DeleteRangeResponse> {
         validate::delete(request)?;
         self.guard(false)?;
         let mut changes = Changes::default();
@@ -231,7 +258,10 @@ impl Model {
         Ok(response)
     }
 
-    pub fn compact(&mut self, request: &pb::CompactionRequest) -> ModelResult<pb::CompactionResponse> {
+    pub fn compact(
+        &mut self,
+        request: &pb::CompactionRequest,
+    ) -> ModelResult<pb::CompactionResponse> {
         self.guard(false)?;
         match request.revision {
             revision if revision <= self.compacted => return Err(COMPACTED),
@@ -241,7 +271,10 @@ impl Model {
         Ok(pb::CompactionResponse { header: header(self.revision) })
     }
 
-    pub fn grant(&mut self, request: &pb::LeaseGrantRequest) -> ModelResult<pb::LeaseGrantResponse> {
+    pub fn grant(
+        &mut self,
+        request: &pb::LeaseGrantRequest,
+    ) -> ModelResult<pb::LeaseGrantResponse> {
         self.guard(true)?;
         if request.ttl > 9_000_000_000 {
             return Err(TTL_TOO_LARGE);
@@ -250,7 +283,12 @@ impl Model {
             return Err(LEASE_EXISTS);
         }
         self.leases.insert(request.id, request.ttl);
-        Ok(pb::LeaseGrantResponse { header: header(self.revision), id: request.id, ttl: request.ttl, error: String::new() })
+        Ok(pb::LeaseGrantResponse {
+            header: header(self.revision),
+            id: request.id,
+            ttl: request.ttl,
+            error: String::new(),
+        })
     }
 
     /// The keys that are attached to a lease.
@@ -258,7 +296,10 @@ impl Model {
         self.all().into_iter().filter(|kv| kv.lease == id).map(|kv| kv.key).collect()
     }
 
-    pub fn revoke(&mut self, request: &pb::LeaseRevokeRequest) -> ModelResult<pb::LeaseRevokeResponse> {
+    pub fn revoke(
+        &mut self,
+        request: &pb::LeaseRevokeRequest,
+    ) -> ModelResult<pb::LeaseRevokeResponse> {
         self.guard(false)?;
         self.leases.remove(&request.id).ok_or(LEASE_NOT_FOUND)?;
         let mut changes = Changes::default();
@@ -278,7 +319,11 @@ impl Model {
             2 => self.alarms.remove(&alarm),
             _ => false,
         };
-        let alarms = if touched { vec![pb::AlarmMember { member_id: request.member_id, alarm: request.alarm }] } else { Vec::new() };
+        let alarms = if touched {
+            vec![pb::AlarmMember { member_id: request.member_id, alarm: request.alarm }]
+        } else {
+            Vec::new()
+        };
         Ok(pb::AlarmResponse { header: header(self.revision), alarms })
     }
 
@@ -292,12 +337,16 @@ impl Model {
 
     /// All changes since the beginning.
     pub fn all_events(&self) -> Vec<(Bytes, Option<Bytes>, i64)> {
-        self.changes().into_iter().map(|(key, version)| (key, version.put.map(|kv| kv.value), version.main)).collect()
+        self.changes()
+            .into_iter()
+            .map(|(key, version)| (key, version.put.map(|kv| kv.value), version.main))
+            .collect()
     }
 
     fn changes(&self) -> Vec<(Bytes, Version)> {
-        let each =
-            |(key, versions): (&Bytes, &Vec<Version>)| versions.iter().map(|version| (key.clone(), version.clone())).collect::<Vec<_>>();
+        let each = |(key, versions): (&Bytes, &Vec<Version>)| {
+            versions.iter().map(|version| (key.clone(), version.clone())).collect::<Vec<_>>()
+        };
         let mut changes: Vec<_> = self.versions.iter().flat_map(each).collect();
         changes.sort_by_key(|(_, version)| (version.main, version.sub));
         changes
@@ -307,23 +356,35 @@ impl Model {
     /// the compaction.
     pub fn hash(&self) -> u32 {
         let newest = |key: &Bytes, upto: i64| {
-            self.versions[key].iter().rev().find(|version| version.main <= upto).map(|found| (found.main, found.sub))
+            self.versions[key]
+                .iter()
+                .rev()
+                .find(|version| version.main <= upto)
+                .map(|found| (found.main, found.sub))
         };
         let anything_lives = !self.all().is_empty();
         let mut hash = crc32c::crc32c(b"key");
         for (key, version) in self.changes() {
             let at = (version.main, version.sub);
             let compacted = version.main <= self.compacted;
-            let erased =
-                compacted && (newest(&key, self.compacted) != Some(at) || (version.put.is_none() && version.main < self.compacted));
-            let kept = !anything_lives || (newest(&key, self.revision) == Some(at) && version.put.is_some());
+            let erased = compacted
+                && (newest(&key, self.compacted) != Some(at)
+                    || (version.put.is_none() && version.main < self.compacted));
+            let kept = !anything_lives
+                || (newest(&key, self.revision) == Some(at) && version.put.is_some());
             let tombstone_there = version.put.is_none() && version.main == self.compacted;
             if erased || (compacted && !kept) || tombstone_there {
                 continue;
             }
             let mark: &[u8] = if version.put.is_none() { b"t" } else { b"" };
             let kv = version.put.unwrap_or(KeyValue { key, ..Default::default() });
-            for part in [&version.main.to_be_bytes()[..], b"_", &version.sub.to_be_bytes(), mark, &kv.encode_to_vec()] {
+            for part in [
+                &version.main.to_be_bytes()[..],
+                b"_",
+                &version.sub.to_be_bytes(),
+                mark,
+                &kv.encode_to_vec(),
+            ] {
                 hash = crc32c::crc32c_append(hash, part);
             }
         }

@@ -1,7 +1,9 @@
 //! Transactions in the model. The path is chosen on the state before the transaction, and validated
 //! before anything is written.
 
-use super::{ModelResult, COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, header, validate, within};
+use super::{
+    COMPACTED, Changes, FUTURE, KEY_NOT_FOUND, Model, ModelResult, header, validate, within,
+};
 use bytes::Bytes;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
@@ -25,7 +27,11 @@ fn puts(request: &pb::TxnRequest) -> bool {
 }
 
 impl Model {
-    pub fn txn(&mut self, request: &pb::TxnRequest, operations_max: usize) -> ModelResult<pb::TxnResponse> {
+    pub fn txn(
+        &mut self,
+        request: &pb::TxnRequest,
+        operations_max: usize,
+    ) -> ModelResult<pb::TxnResponse> {
         validate::txn(request, operations_max)?;
         self.guard(puts(request))?;
         let path = self.path(request);
@@ -60,8 +66,14 @@ impl Model {
         let mut inner = path.inner.iter();
         for operation in path.operations {
             match &operation.request {
-                Some(Request::RequestRange(range)) if range.revision > self.revision => return Err(FUTURE),
-                Some(Request::RequestRange(range)) if range.revision != 0 && range.revision < self.compacted => return Err(COMPACTED),
+                Some(Request::RequestRange(range)) if range.revision > self.revision => {
+                    return Err(FUTURE);
+                }
+                Some(Request::RequestRange(range))
+                    if range.revision != 0 && range.revision < self.compacted =>
+                {
+                    return Err(COMPACTED);
+                }
                 Some(Request::RequestPut(put)) => {
                     self.may_put(put)?;
                     let gone = deleted.iter().any(|(start, end)| within(&put.key, start, end));
@@ -69,8 +81,12 @@ impl Model {
                         return Err(KEY_NOT_FOUND);
                     }
                 }
-                Some(Request::RequestDeleteRange(delete)) => deleted.push((delete.key.clone(), delete.range_end.clone())),
-                Some(Request::RequestTxn(_)) => self.may_run(inner.next().expect("a path for each"), deleted)?,
+                Some(Request::RequestDeleteRange(delete)) => {
+                    deleted.push((delete.key.clone(), delete.range_end.clone()))
+                }
+                Some(Request::RequestTxn(_)) => {
+                    self.may_run(inner.next().expect("a path for each"), deleted)?
+                }
                 _ => {}
             }
         }
@@ -87,8 +103,12 @@ impl Model {
                     Response::ResponseRange(self.range_at(range, now).expect("looked at before"))
                 }
                 Some(Request::RequestPut(put)) => Response::ResponsePut(self.put_in(put, changes)),
-                Some(Request::RequestDeleteRange(delete)) => Response::ResponseDeleteRange(self.delete_in(delete, changes)),
-                Some(Request::RequestTxn(_)) => Response::ResponseTxn(self.run(inner.next().expect("a path for each"), changes)),
+                Some(Request::RequestDeleteRange(delete)) => {
+                    Response::ResponseDeleteRange(self.delete_in(delete, changes))
+                }
+                Some(Request::RequestTxn(_)) => {
+                    Response::ResponseTxn(self.run(inner.next().expect("a path for each"), changes))
+                }
                 None => unreachable!("rejected by validation"),
             };
             responses.push(pb::ResponseOp { response: Some(response) });
@@ -102,19 +122,34 @@ fn compared(compare: &pb::Compare, kv: &KeyValue) -> bool {
     let union = compare.target_union.as_ref();
     let number = |found: i64, wanted: Option<i64>| found.cmp(&wanted.unwrap_or(0));
     let order = match compare.target {
-        0 => number(kv.version, union.and_then(|union| if let TargetUnion::Version(wanted) = union { Some(*wanted) } else { None })),
+        0 => number(
+            kv.version,
+            union.and_then(|union| {
+                if let TargetUnion::Version(wanted) = union { Some(*wanted) } else { None }
+            }),
+        ),
         1 => number(
             kv.create_revision,
-            union.and_then(|union| if let TargetUnion::CreateRevision(wanted) = union { Some(*wanted) } else { None }),
+            union.and_then(|union| {
+                if let TargetUnion::CreateRevision(wanted) = union { Some(*wanted) } else { None }
+            }),
         ),
-        2 => {
-            number(kv.mod_revision, union.and_then(|union| if let TargetUnion::ModRevision(wanted) = union { Some(*wanted) } else { None }))
-        }
+        2 => number(
+            kv.mod_revision,
+            union.and_then(|union| {
+                if let TargetUnion::ModRevision(wanted) = union { Some(*wanted) } else { None }
+            }),
+        ),
         3 => kv.value[..].cmp(match union {
             Some(TargetUnion::Value(wanted)) => wanted,
             _ => b"",
         }),
-        4 => number(kv.lease, union.and_then(|union| if let TargetUnion::Lease(wanted) = union { Some(*wanted) } else { None })),
+        4 => number(
+            kv.lease,
+            union.and_then(|union| {
+                if let TargetUnion::Lease(wanted) = union { Some(*wanted) } else { None }
+            }),
+        ),
         _ => std::cmp::Ordering::Equal,
     };
     match compare.result {

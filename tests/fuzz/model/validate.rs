@@ -1,7 +1,7 @@
 //! etcd's stateless request validation, in etcd's order. Duplicate keys are found by comparing all
 //! pairs, without any optimization.
 
-use super::{ModelResult, KEY_NOT_FOUND, within};
+use super::{KEY_NOT_FOUND, ModelResult, within};
 use bytes::Bytes;
 use pb::request_op::Request;
 use rusd::pb::etcdserverpb as pb;
@@ -16,7 +16,9 @@ const SORT: &str = "etcdserver: invalid sort option";
 pub fn range(request: &pb::RangeRequest) -> ModelResult<()> {
     match () {
         () if request.key.is_empty() => Err(EMPTY_KEY),
-        () if !(0..3).contains(&request.sort_order) || !(0..5).contains(&request.sort_target) => Err(SORT),
+        () if !(0..3).contains(&request.sort_order) || !(0..5).contains(&request.sort_target) => {
+            Err(SORT)
+        }
         () => Ok(()),
     }
 }
@@ -46,12 +48,14 @@ fn check_shape(request: &pb::TxnRequest, operations_max: usize) -> ModelResult<(
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(EMPTY_KEY);
     }
-    request.success.iter().chain(&request.failure).try_for_each(|operation| match &operation.request {
-        Some(Request::RequestRange(request)) => range(request),
-        Some(Request::RequestPut(request)) => put(request),
-        Some(Request::RequestDeleteRange(request)) => delete(request),
-        Some(Request::RequestTxn(request)) => check_shape(&request.0, left),
-        None => Err(KEY_NOT_FOUND),
+    request.success.iter().chain(&request.failure).try_for_each(|operation| {
+        match &operation.request {
+            Some(Request::RequestRange(request)) => range(request),
+            Some(Request::RequestPut(request)) => put(request),
+            Some(Request::RequestDeleteRange(request)) => delete(request),
+            Some(Request::RequestTxn(request)) => check_shape(&request.0, left),
+            None => Err(KEY_NOT_FOUND),
+        }
     })
 }
 
@@ -66,7 +70,9 @@ fn written(operations: &[pb::RequestOp]) -> ModelResult<Written> {
         }
     }
     // etcd's interval tree sorts an open end before every key, so such a range never matches.
-    let hit = |deletes: &[(Bytes, Bytes)], key: &Bytes| deletes.iter().any(|(start, end)| end[..] != [0] && within(key, start, end));
+    let hit = |deletes: &[(Bytes, Bytes)], key: &Bytes| {
+        deletes.iter().any(|(start, end)| end[..] != [0] && within(key, start, end))
+    };
     let mut puts: Vec<Bytes> = Vec::new();
     for operation in operations {
         let Some(Request::RequestTxn(txn)) = &operation.request else { continue };

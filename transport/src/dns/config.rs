@@ -55,7 +55,11 @@ impl ResolvConf {
         if name.ends_with('.') {
             return vec![name.into()];
         }
-        let searched = self.search.iter().map(|domain| domain.trim_matches('.')).filter(|domain| !domain.is_empty());
+        let searched = self
+            .search
+            .iter()
+            .map(|domain| domain.trim_matches('.'))
+            .filter(|domain| !domain.is_empty());
         let mut names: Vec<String> = searched.map(|domain| format!("{name}.{domain}.")).collect();
         let is_long = name.matches('.').count() >= self.dots;
         names.insert(if is_long { 0 } else { names.len() }, format!("{name}."));
@@ -71,14 +75,27 @@ mod tests {
     #[test]
     fn the_file_is_read_as_by_other_resolvers() {
         let defaults = ResolvConf::parse("# nothing\n");
-        assert_eq!(defaults.servers, [SocketAddr::from(([127, 0, 0, 1], 53)), SocketAddr::from((Ipv6Addr::LOCALHOST, 53))]);
-        assert_eq!((defaults.dots, defaults.timeout, defaults.attempts), (1, Duration::from_secs(5), 2));
-        let settings = ResolvConf::parse(
-            "domain one\nsearch default.svc.cluster.local cluster.local\nnameserver 10.0.0.1\nnameserver ::1\nnameserver x\n\
-             options ndots:5 timeout:2 attempts:0 use-vc rotate\n;options ndots:1\n",
+        assert_eq!(
+            defaults.servers,
+            [SocketAddr::from(([127, 0, 0, 1], 53)), SocketAddr::from((Ipv6Addr::LOCALHOST, 53))]
         );
-        assert_eq!(settings.servers, [SocketAddr::from(([10, 0, 0, 1], 53)), SocketAddr::from((Ipv6Addr::LOCALHOST, 53))]);
-        assert_eq!((settings.dots, settings.timeout, settings.attempts, settings.only_tcp), (5, Duration::from_secs(2), 1, true));
+        assert_eq!(
+            (defaults.dots, defaults.timeout, defaults.attempts),
+            (1, Duration::from_secs(5), 2)
+        );
+        let settings = ResolvConf::parse(
+            "domain one\nsearch default.svc.cluster.local cluster.local\nnameserver 10.0.0.1\n\
+             nameserver ::1\nnameserver x\noptions ndots:5 timeout:2 attempts:0 use-vc \
+             rotate\n;options ndots:1\n",
+        );
+        assert_eq!(
+            settings.servers,
+            [SocketAddr::from(([10, 0, 0, 1], 53)), SocketAddr::from((Ipv6Addr::LOCALHOST, 53))]
+        );
+        assert_eq!(
+            (settings.dots, settings.timeout, settings.attempts, settings.only_tcp),
+            (5, Duration::from_secs(2), 1, true)
+        );
         let local = "_x._tcp.etcd.default.svc.cluster.local.";
         assert_eq!(settings.complete("_x._tcp.etcd")[0], local);
         assert_eq!(settings.complete("_x._tcp.etcd")[2], "_x._tcp.etcd.");

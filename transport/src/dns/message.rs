@@ -31,12 +31,19 @@ impl Query {
     pub fn new(id: u16, name: &str, kind: TYPE) -> Option<Self> {
         // The library's own check is for host names, which is stricter than DNS.
         let name = name.strip_suffix('.').unwrap_or(name);
-        if name.len() > MAX_NAME_BYTES || name.split('.').any(|label| !(1..=MAX_LABEL_BYTES).contains(&label.len())) {
+        if name.len() > MAX_NAME_BYTES
+            || name.split('.').any(|label| !(1..=MAX_LABEL_BYTES).contains(&label.len()))
+        {
             return None;
         }
         let mut packet = Packet::new_query(id);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        packet.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+        packet.questions.push(Question::new(
+            Name::new_unchecked(name),
+            kind.into(),
+            CLASS::IN.into(),
+            false,
+        ));
         packet.build_bytes_vec().ok().map(Self)
     }
 
@@ -48,12 +55,19 @@ impl Query {
     /// Interprets a response; `None` if it belongs to another query.
     pub fn reply(&self, response: &[u8]) -> Option<Reply> {
         let has = |flag| header_buffer::has_flags(response, flag).is_ok_and(|is_set| is_set);
-        if response.len() < HEADER_BYTES || response[..2] != self.0[..2] || !has(PacketFlag::RESPONSE) {
+        if response.len() < HEADER_BYTES
+            || response[..2] != self.0[..2]
+            || !has(PacketFlag::RESPONSE)
+        {
             return None;
         }
         // A server that cannot parse the question may omit it.
         let questions = header_buffer::questions(response).ok()?;
-        if questions != 0 && !response.get(HEADER_BYTES..self.0.len())?.eq_ignore_ascii_case(&self.0[HEADER_BYTES..]) {
+        if questions != 0
+            && !response
+                .get(HEADER_BYTES..self.0.len())?
+                .eq_ignore_ascii_case(&self.0[HEADER_BYTES..])
+        {
             return None;
         }
         Some(match header_buffer::rcode(response).ok()? {
@@ -61,7 +75,8 @@ impl Query {
             RCODE::NoError if questions != 1 => Reply::Misbehaving,
             RCODE::NoError if has(PacketFlag::TRUNCATION) => Reply::Truncated,
             RCODE::NoError => Packet::parse(response).map_or(Reply::Misbehaving, |packet| {
-                let servers: Vec<Server> = packet.answers.iter().filter_map(|record| server(&record.rdata)).collect();
+                let servers: Vec<Server> =
+                    packet.answers.iter().filter_map(|record| server(&record.rdata)).collect();
                 if servers.is_empty() { Reply::NoSuchHost } else { Reply::Servers(servers) }
             }),
             _ => Reply::Misbehaving,
@@ -76,9 +91,14 @@ fn server(record: &RData<'_>) -> Option<Server> {
         RData::PTR(ptr) => (&ptr.0, 0, 0, 0),
         _ => return None,
     };
-    let host: String = target.as_bytes().flat_map(|label| label.iter().chain(b".")).map(|byte| char::from(*byte)).collect();
+    let host: String = target
+        .as_bytes()
+        .flat_map(|label| label.iter().chain(b"."))
+        .map(|byte| char::from(*byte))
+        .collect();
     // The root as target means "no such service". The host goes into URLs, so it is validated.
-    let is_valid = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let is_valid = !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     is_valid.then_some(Server { host, port, priority, weight })
 }
 
@@ -91,7 +111,9 @@ mod tests {
         let mut response = query.bytes().to_vec();
         response[2..8].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 3]);
         response.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 2, 0xc0, 20]);
-        response.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 10, 0, 1, 0, 2, 9, 0x4c, 1, b'a', 0xc0, 20]);
+        response.extend([
+            0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 10, 0, 1, 0, 2, 9, 0x4c, 1, b'a', 0xc0, 20,
+        ]);
         response.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 7, 0, 0, 0, 0, 0, 1, 0]);
         response
     }
@@ -99,7 +121,10 @@ mod tests {
     #[test]
     fn servers_are_read_past_aliases_and_compressed_names() {
         let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
-        assert_eq!(query.bytes(), b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x02_x\x04_tcp\x04test\0\0\x21\0\x01");
+        assert_eq!(
+            query.bytes(),
+            b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x02_x\x04_tcp\x04test\0\0\x21\0\x01"
+        );
         let expected = Server { host: "a.test.".into(), port: 2380, priority: 1, weight: 2 };
         assert_eq!(query.reply(&response(&query)), Some(Reply::Servers(vec![expected])));
     }

@@ -7,8 +7,8 @@ mod config;
 mod message;
 
 use crate::go_errors;
-use message::{Query, Reply};
 use config::ResolvConf;
+use message::{Query, Reply};
 use simple_dns::TYPE;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -72,11 +72,16 @@ pub async fn servers(service: &str, domain: &str) -> Result<Vec<Server>, LookupE
 }
 
 /// Queries the DNS servers in turn. NXDOMAIN from any of them is final.
-async fn query_servers(settings: &ResolvConf, name: &str, kind: TYPE) -> Result<Vec<Server>, (SocketAddr, Failure)> {
+async fn query_servers(
+    settings: &ResolvConf,
+    name: &str,
+    kind: TYPE,
+) -> Result<Vec<Server>, (SocketAddr, Failure)> {
     let mut last = (settings.servers[0], Failure::NoSuchHost);
     for server in (0..settings.attempts).flat_map(|_| &settings.servers) {
         let pending = query_server(*server, name, kind, settings.only_tcp);
-        match tokio::time::timeout(settings.timeout, pending).await.unwrap_or(Err(Failure::Timeout)) {
+        match tokio::time::timeout(settings.timeout, pending).await.unwrap_or(Err(Failure::Timeout))
+        {
             Ok(found) => return Ok(found),
             Err(failure) => last = (*server, failure),
         }
@@ -87,7 +92,12 @@ async fn query_servers(settings: &ResolvConf, name: &str, kind: TYPE) -> Result<
     Err(last)
 }
 
-async fn query_server(server: SocketAddr, name: &str, kind: TYPE, only_tcp: bool) -> Result<Vec<Server>, Failure> {
+async fn query_server(
+    server: SocketAddr,
+    name: &str,
+    kind: TYPE,
+    only_tcp: bool,
+) -> Result<Vec<Server>, Failure> {
     let query = Query::new(rand::random(), name, kind).ok_or(Failure::NoSuchHost)?;
     let mut reply = if only_tcp { Reply::Truncated } else { over_udp(server, &query).await? };
     if reply == Reply::Truncated {
@@ -101,7 +111,8 @@ async fn query_server(server: SocketAddr, name: &str, kind: TYPE, only_tcp: bool
 }
 
 async fn over_udp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
-    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(query.bytes()).await?;
@@ -132,7 +143,8 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     // Unlike Go, the system resolver skips `/etc/hosts` for names with a trailing dot.
     if let Some(name) = host.strip_suffix('.') {
         let text = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
-        let known: Vec<SocketAddr> = in_file(&text, name).map(|address| (address, port).into()).collect();
+        let known: Vec<SocketAddr> =
+            in_file(&text, name).map(|address| (address, port).into()).collect();
         if !known.is_empty() {
             return Ok(known);
         }
@@ -158,19 +170,33 @@ pub async fn names(address: IpAddr) -> Vec<String> {
         return known;
     }
     let (parts, domain): (Vec<String>, _) = match address {
-        IpAddr::V4(address) => (address.octets().iter().rev().map(|part| format!("{part}.")).collect(), "in-addr.arpa."),
-        IpAddr::V6(address) => {
-            (address.octets().iter().rev().map(|part| format!("{:x}.{:x}.", part & 15, part >> 4)).collect(), "ip6.arpa.")
-        }
+        IpAddr::V4(address) => (
+            address.octets().iter().rev().map(|part| format!("{part}.")).collect(),
+            "in-addr.arpa.",
+        ),
+        IpAddr::V6(address) => (
+            address
+                .octets()
+                .iter()
+                .rev()
+                .map(|part| format!("{:x}.{:x}.", part & 15, part >> 4))
+                .collect(),
+            "ip6.arpa.",
+        ),
     };
     let reverse = parts.concat() + domain;
-    let found = query_servers(&ResolvConf::load().await, &reverse, TYPE::PTR).await.unwrap_or_default();
+    let found =
+        query_servers(&ResolvConf::load().await, &reverse, TYPE::PTR).await.unwrap_or_default();
     found.into_iter().map(|server| server.host.trim_end_matches('.').to_owned()).collect()
 }
 
 fn names_in_file(text: &str, address: IpAddr) -> impl Iterator<Item = String> {
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
-    lines.filter_map(move |mut fields| (fields.next()?.parse() == Ok(address)).then_some(fields)).flatten().map(str::to_owned)
+    let lines =
+        text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
+    lines
+        .filter_map(move |mut fields| (fields.next()?.parse() == Ok(address)).then_some(fields))
+        .flatten()
+        .map(str::to_owned)
 }
 
 /// Returns the addresses of a host.
@@ -225,14 +251,22 @@ mod tests {
                 stream.read_exact(&mut query).await.expect("a query");
                 let response = response(&query, true);
                 let length = u16::try_from(response.len()).expect("short");
-                stream.write_all(&[&length.to_be_bytes(), &response[..]].concat()).await.expect("it is open");
+                stream
+                    .write_all(&[&length.to_be_bytes(), &response[..]].concat())
+                    .await
+                    .expect("it is open");
             }
         });
         address
     }
 
     fn settings(servers: &[SocketAddr]) -> ResolvConf {
-        ResolvConf { servers: servers.to_vec(), timeout: Duration::from_secs(5), attempts: 1, ..ResolvConf::default() }
+        ResolvConf {
+            servers: servers.to_vec(),
+            timeout: Duration::from_secs(5),
+            attempts: 1,
+            ..ResolvConf::default()
+        }
     }
 
     /// The query with these flags, and one record `0 0 2380 a.` if it is pending for.
@@ -241,15 +275,20 @@ mod tests {
         response[2..4].copy_from_slice(&flags);
         response[7] = record.into();
         if record {
-            response.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
+            response
+                .extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
         }
         response
     }
 
     #[tokio::test]
     async fn an_answer_that_is_too_long_comes_over_tcp() {
-        let server = dns(|query, tcp| response(query, if tcp { [0x81, 0x80] } else { [0x83, 0x80] }, tcp)).await;
-        let found = query_servers(&settings(&[server]), "_x._tcp.rusd.test.", TYPE::SRV).await.expect("a record");
+        let server =
+            dns(|query, tcp| response(query, if tcp { [0x81, 0x80] } else { [0x83, 0x80] }, tcp))
+                .await;
+        let found = query_servers(&settings(&[server]), "_x._tcp.rusd.test.", TYPE::SRV)
+            .await
+            .expect("a record");
         assert_eq!(found, [Server { host: "a.".into(), port: 2380, priority: 0, weight: 0 }]);
     }
 
@@ -258,9 +297,19 @@ mod tests {
         let failing = dns(|query, _| response(query, [0x81, 0x82], false)).await;
         let denies = dns(|query, _| response(query, [0x81, 0x83], false)).await;
         let good = dns(|query, _| response(query, [0x81, 0x80], true)).await;
-        assert_eq!(query_servers(&settings(&[failing, good]), "a.", TYPE::SRV).await.map(|found| found.len()).ok(), Some(1));
-        for (servers, by, failure) in [([denies, good], denies, "no such host"), ([failing, failing], failing, "server misbehaving")] {
-            let (server, found) = query_servers(&settings(&servers), "a.", TYPE::SRV).await.expect_err("no record");
+        assert_eq!(
+            query_servers(&settings(&[failing, good]), "a.", TYPE::SRV)
+                .await
+                .map(|found| found.len())
+                .ok(),
+            Some(1)
+        );
+        for (servers, by, failure) in [
+            ([denies, good], denies, "no such host"),
+            ([failing, failing], failing, "server misbehaving"),
+        ] {
+            let (server, found) =
+                query_servers(&settings(&servers), "a.", TYPE::SRV).await.expect_err("no record");
             assert_eq!((server, found.to_string().as_str()), (by, failure));
         }
     }
@@ -273,13 +322,18 @@ mod tests {
             response.extend(*b"\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01a\0\xc0\x0c\0\x0c\0\x01\0\0\0\x09\0\x03\x01b\0");
             response
         });
-        let found = query_servers(&settings(&[server.await]), "1.0.0.10.in-addr.arpa.", TYPE::PTR).await.expect("records");
+        let found = query_servers(&settings(&[server.await]), "1.0.0.10.in-addr.arpa.", TYPE::PTR)
+            .await
+            .expect("records");
         assert_eq!(found.into_iter().map(|server| server.host).collect::<Vec<_>>(), ["a.", "b."]);
     }
 
     #[tokio::test]
     async fn a_host_is_found_as_the_system_finds_it() {
-        assert_eq!(address("127.0.0.1", 5).await.expect("an address"), SocketAddr::from(([127, 0, 0, 1], 5)));
+        assert_eq!(
+            address("127.0.0.1", 5).await.expect("an address"),
+            SocketAddr::from(([127, 0, 0, 1], 5))
+        );
         assert!(address("localhost", 5).await.expect("an address").ip().is_loopback());
         assert!(addresses("").await.is_err());
     }
@@ -287,8 +341,13 @@ mod tests {
     #[test]
     fn a_file_of_hosts_knows_names_in_any_case() {
         let text = "# 10.0.0.9 a.test\n10.0.0.1 b.test a.Test # c.test\n::1 a.test\nx a.test\n\n";
-        let found = |name| in_file(text, name).map(|address| address.to_string()).collect::<Vec<_>>().join(" ");
+        let found = |name| {
+            in_file(text, name).map(|address| address.to_string()).collect::<Vec<_>>().join(" ")
+        };
         assert_eq!((found("a.test"), found("c.test")), ("10.0.0.1 ::1".into(), String::new()));
-        assert_eq!(names_in_file(text, [10, 0, 0, 1].into()).collect::<Vec<_>>(), ["b.test", "a.Test"]);
+        assert_eq!(
+            names_in_file(text, [10, 0, 0, 1].into()).collect::<Vec<_>>(),
+            ["b.test", "a.Test"]
+        );
     }
 }

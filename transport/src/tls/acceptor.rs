@@ -6,8 +6,8 @@ use super::settings::{Settings, TlsError, Versions};
 use super::verify::Verifier;
 use super::x509::Certificate;
 use super::{addresses, rejection};
-use crate::stream::{Address, Buffered, RejectedConnection, RemotePeer, Stream};
 use crate::go_errors;
+use crate::stream::{Address, Buffered, RejectedConnection, RemotePeer, Stream};
 use rustls::crypto::SecureRandom;
 use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
@@ -36,7 +36,8 @@ impl Acceptor {
         seed_rng_early(provider.secure_random);
         let files = settings.pair.as_ref().ok_or(TlsError::NoPair)?;
         let presented = Arc::new(CertResolver::new(files, &provider)?);
-        let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings.versions))?;
+        let builder = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&versions(settings.versions))?;
         let verifier = match settings.requires_client_cert() {
             // Without a file Go uses the system's trust store, which would admit any holder of a
             // public CA's certificate.
@@ -54,7 +55,12 @@ impl Acceptor {
         // accepted.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), presented, verifier, check_addresses: settings.check_addresses })
+        Ok(Self {
+            config: Arc::new(config),
+            presented,
+            verifier,
+            check_addresses: settings.check_addresses,
+        })
     }
 
     /// Returns when the current server certificate expires.
@@ -66,42 +72,79 @@ impl Acceptor {
 
     /// Returns the server's certificates, and the CAs that are trusted for clients.
     pub fn in_use(&self) -> Vec<CertificateInUse> {
-        self.presented.in_use().into_iter().chain(self.verifier.iter().flat_map(|verifier| verifier.in_use())).collect()
+        self.presented
+            .in_use()
+            .into_iter()
+            .chain(self.verifier.iter().flat_map(|verifier| verifier.in_use()))
+            .collect()
     }
 
-    pub(crate) async fn accept(&self, socket: Buffered, address: Address) -> Result<Stream, RejectedConnection> {
+    pub(crate) async fn accept(
+        &self,
+        socket: Buffered,
+        address: Address,
+    ) -> Result<Stream, RejectedConnection> {
         let mut server_name = String::new();
         let handshake = async {
-            let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+            let start =
+                LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
             start.client_hello().server_name().unwrap_or_default().clone_into(&mut server_name);
             start.into_stream(self.config.clone()).await
         };
         let stream = match rejection::run_handshake(handshake).await {
             Ok(stream) => stream,
-            Err((error, refused)) => return Err(RejectedConnection { server_name, ..self.refused(address, &error, refused) }),
+            Err((error, refused)) => {
+                return Err(RejectedConnection {
+                    server_name,
+                    ..self.refused(address, &error, refused)
+                });
+            }
         };
         let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = presented.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
         let remote = RemotePeer { address, certificate };
-        if let (true, Some(certificate), Address::Tcp(from)) = (self.check_addresses, &remote.certificate, address)
+        if let (true, Some(certificate), Address::Tcp(from)) =
+            (self.check_addresses, &remote.certificate, address)
             && let Err(error) = addresses::check(certificate, from.ip()).await
         {
-            return Err(RejectedConnection { server_name, ..RejectedConnection::new(remote, error) });
+            return Err(RejectedConnection {
+                server_name,
+                ..RejectedConnection::new(remote, error)
+            });
         }
         Ok(Stream::tls(TlsStream::Server(stream), remote))
     }
 
     /// Explains a failed handshake.
-    fn refused(&self, address: Address, error: &io::Error, refused: Option<rejection::RejectedCertificate>) -> RejectedConnection {
+    fn refused(
+        &self,
+        address: Address,
+        error: &io::Error,
+        refused: Option<rejection::RejectedCertificate>,
+    ) -> RejectedConnection {
         let (certificate, why) = match refused {
             Some(refused) => (Some(refused.certificate), refused.explanation),
             None => {
-                let now_secs = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
+                let now_secs = SystemTime::now()
+                    .duration_since(SystemTime::UNIX_EPOCH)
+                    .map_or(0, |since| since.as_secs().cast_signed());
                 let trusted = self.verifier.as_ref().and_then(|verifier| verifier.trusted_file());
-                (None, rejection::explain_handshake(error, self.presented.0.get().leaf.as_ref(), trusted, now_secs))
+                (
+                    None,
+                    rejection::explain_handshake(
+                        error,
+                        self.presented.0.get().leaf.as_ref(),
+                        trusted,
+                        now_secs,
+                    ),
+                )
             }
         };
-        RejectedConnection { explanation: why, hung_up: hung_up(error), ..RejectedConnection::new(RemotePeer { address, certificate }, go_errors::of_io(error)) }
+        RejectedConnection {
+            explanation: why,
+            hung_up: hung_up(error),
+            ..RejectedConnection::new(RemotePeer { address, certificate }, go_errors::of_io(error))
+        }
     }
 }
 
@@ -111,7 +154,8 @@ fn seed_rng_early(random: &'static dyn SecureRandom) {
     static SEEDED: Once = Once::new();
     SEEDED.call_once(|| {
         // If the thread or the call fails, the first handshake seeds it.
-        let _ = std::thread::Builder::new().name("seed".into()).spawn(move || random.fill(&mut [0]));
+        let _ =
+            std::thread::Builder::new().name("seed".into()).spawn(move || random.fill(&mut [0]));
     });
 }
 
@@ -122,5 +166,9 @@ fn hung_up(error: &io::Error) -> bool {
 }
 
 pub(super) fn versions(enabled: Versions) -> Vec<&'static SupportedProtocolVersion> {
-    [(enabled.tls13, &TLS13), (enabled.tls12, &TLS12)].into_iter().filter(|(is_enabled, _)| *is_enabled).map(|(_, version)| version).collect()
+    [(enabled.tls13, &TLS13), (enabled.tls12, &TLS12)]
+        .into_iter()
+        .filter(|(is_enabled, _)| *is_enabled)
+        .map(|(_, version)| version)
+        .collect()
 }

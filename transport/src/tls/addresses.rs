@@ -24,15 +24,24 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
     }
     let resolves_to_remote = |host: &String| {
         let lookup = tokio::net::lookup_host((host.clone(), 0));
-        async move { lookup.await.is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == from)) }.boxed()
+        async move {
+            lookup
+                .await
+                .is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == from))
+        }
+        .boxed()
     };
     let system_name_matches = async {
         let name = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&from)).await;
         matches!(name, Ok(Ok(name)) if matches_name(hosts, name.trim_end_matches('.')))
     };
-    let ptr_name_matches = async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };
+    let ptr_name_matches =
+        async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };
     let names = hosts.iter().filter(|host| !host.starts_with("*."));
-    let mut lookups: FuturesUnordered<_> = names.map(resolves_to_remote).chain([system_name_matches.boxed(), ptr_name_matches.boxed()]).collect();
+    let mut lookups: FuturesUnordered<_> = names
+        .map(resolves_to_remote)
+        .chain([system_name_matches.boxed(), ptr_name_matches.boxed()])
+        .collect();
     // One hanging lookup must not keep out a member that another name admits.
     while let Some(matches) = lookups.next().await {
         if matches {
@@ -56,8 +65,13 @@ mod tests {
     use super::*;
 
     fn certificate(hosts: &[&str], addresses: &[&str]) -> Certificate {
-        let params = rcgen::CertificateParams::new(hosts.iter().chain(addresses).map(|name| (*name).to_owned()).collect::<Vec<_>>());
-        let made = params.expect("names").self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("a certificate");
+        let params = rcgen::CertificateParams::new(
+            hosts.iter().chain(addresses).map(|name| (*name).to_owned()).collect::<Vec<_>>(),
+        );
+        let made = params
+            .expect("names")
+            .self_signed(&rcgen::KeyPair::generate().expect("a key"))
+            .expect("a certificate");
         Certificate::parse(made.der()).expect("it was just made")
     }
 
@@ -69,17 +83,37 @@ mod tests {
             (&[], &["127.0.0.1", "10.0.0.1"], None),
             (&["localhost"], &["10.0.0.1"], None),
             (&[], &["10.0.0.1"], Some("x509: certificate is valid for 10.0.0.1, not 127.0.0.1")),
-            (&["nowhere.invalid"], &[], Some("tls: \"127.0.0.1\" does not match any of DNSNames [\"nowhere.invalid\"]")),
+            (
+                &["nowhere.invalid"],
+                &[],
+                Some("tls: \"127.0.0.1\" does not match any of DNSNames [\"nowhere.invalid\"]"),
+            ),
         ] {
-            assert_eq!(check(&certificate(hosts, addresses), home).await.err().as_deref(), error, "{hosts:?} {addresses:?}");
+            assert_eq!(
+                check(&certificate(hosts, addresses), home).await.err().as_deref(),
+                error,
+                "{hosts:?} {addresses:?}"
+            );
         }
-        assert_eq!(check(&certificate(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().expect("mapped")).await, Ok(()));
+        assert_eq!(
+            check(&certificate(&[], &["127.0.0.1"]), "::ffff:127.0.0.1".parse().expect("mapped"))
+                .await,
+            Ok(())
+        );
     }
 
     #[test]
     fn a_wildcard_stands_for_all_below_it() {
         let hosts = ["*.a.b".to_owned(), "c".into()];
-        assert!(matches_name(&hosts, "x.a.b") && matches_name(&hosts, "x.y.a.b") && matches_name(&hosts, "c"));
-        assert!(!matches_name(&hosts, "a.b") && !matches_name(&hosts, "xa.b") && !matches_name(&hosts, "d"));
+        assert!(
+            matches_name(&hosts, "x.a.b")
+                && matches_name(&hosts, "x.y.a.b")
+                && matches_name(&hosts, "c")
+        );
+        assert!(
+            !matches_name(&hosts, "a.b")
+                && !matches_name(&hosts, "xa.b")
+                && !matches_name(&hosts, "d")
+        );
     }
 }

@@ -16,7 +16,9 @@ impl FileContent {
     /// Inspects a file.
     pub fn of(file: &[u8]) -> Self {
         let (blocks, broken) = pem::read(file);
-        let fallback = broken.into_iter().next().unwrap_or_else(|| if blocks.is_empty() { of_bytes(file).into() } else { String::new() });
+        let fallback = broken.into_iter().next().unwrap_or_else(|| {
+            if blocks.is_empty() { of_bytes(file).into() } else { String::new() }
+        });
         Self { labels: blocks.into_iter().map(|block| block.label).collect(), fallback }
     }
 
@@ -24,36 +26,54 @@ impl FileContent {
     pub(super) fn missing(&self, what: &str) -> String {
         match (what, &self.labels[..]) {
             (_, []) => format!("failed to find any PEM data in {what} input"),
-            ("key", [only]) if only == "CERTIFICATE" => "found a certificate rather than a key in the PEM for the private key".into(),
+            ("key", [only]) if only == "CERTIFICATE" => {
+                "found a certificate rather than a key in the PEM for the private key".into()
+            }
             ("certificate", [only]) if only.ends_with("PRIVATE KEY") => {
-                "failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched"
+                "failed to find certificate PEM data in certificate input, but did find a \
+                 private key; PEM inputs may have been switched"
                     .into()
             }
             (_, labels) => {
-                format!("failed to find a {what} in {what} input after skipping PEM blocks of the following types: {}", labels.join(", "))
+                format!(
+                    "failed to find a {what} in {what} input after skipping PEM blocks of the \
+                     following types: {}",
+                    labels.join(", ")
+                )
             }
         }
     }
 
     /// Describes what the file at `path` is instead of `what`, and how to convert it.
     pub(super) fn describe(&self, what: &str, path: &Path) -> String {
-        format!("{}: {}", path.display(), self.kind(what).replace("FILE", &path.display().to_string()))
+        format!(
+            "{}: {}",
+            path.display(),
+            self.kind(what).replace("FILE", &path.display().to_string())
+        )
     }
 
     /// The same without the file's name.
     pub(super) fn kind(&self, what: &str) -> String {
         let Some(label) = self.labels.first() else { return self.fallback.clone() };
         let known = match label.as_str() {
-            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "it is a request, not a certificate: have a CA sign it",
+            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {
+                "it is a request, not a certificate: have a CA sign it"
+            }
             "X509 CRL" if what == "revocation list" => "its content is damaged",
             "X509 CRL" => "it is a revocation list",
-            "PKCS7" | "CMS" => "it is PKCS#7: `openssl pkcs7 -print_certs -in FILE -out NEW` writes its certificates",
+            "PKCS7" | "CMS" => {
+                "it is PKCS#7: `openssl pkcs7 -print_certs -in FILE -out NEW` writes its \
+                 certificates"
+            }
             "OPENSSH PRIVATE KEY" => "it is a key for SSH, which no certificate uses",
             "EC PARAMETERS" | "DH PARAMETERS" => "it has only the parameters of a key",
             "PUBLIC KEY" | "RSA PUBLIC KEY" | "EC PUBLIC KEY" => "it is a public key",
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => "it is a certificate",
             "DSA PRIVATE KEY" => "it is a key for DSA, which TLS doesn't use any more",
-            _ if label.ends_with("PRIVATE KEY") && what == "key" => "its content is not an RSA, ECDSA or Ed25519 key",
+            _ if label.ends_with("PRIVATE KEY") && what == "key" => {
+                "its content is not an RSA, ECDSA or Ed25519 key"
+            }
             _ if label.ends_with("PRIVATE KEY") => "it is a private key",
             _ if !self.fallback.is_empty() => return self.fallback.clone(),
             other => return format!("it holds {other}"),
@@ -75,14 +95,22 @@ fn of_bytes(file: &[u8]) -> &'static str {
     match file.trim_ascii() {
         [] => "it is empty",
         [0xfe, 0xed, 0xfe, 0xed, ..] => {
-            "it is a Java keystore: `keytool -importkeystore` converts it to PKCS#12, and openssl converts that to PEM"
+            "it is a Java keystore: `keytool -importkeystore` converts it to PKCS#12, and \
+             openssl converts that to PEM"
         }
-        [0x30, ..] if has(DATA) => "it is PKCS#12: `openssl pkcs12 -nodes -in FILE -out NEW` writes its certificate and key as PEM",
+        [0x30, ..] if has(DATA) => {
+            "it is PKCS#12: `openssl pkcs12 -nodes -in FILE -out NEW` writes its certificate \
+             and key as PEM"
+        }
         [0x30, ..] if has(SIGNED) => {
-            "it is PKCS#7: `openssl pkcs7 -inform DER -print_certs -in FILE -out NEW` writes its certificates as PEM"
+            "it is PKCS#7: `openssl pkcs7 -inform DER -print_certs -in FILE -out NEW` writes \
+             its certificates as PEM"
         }
         [b's', b's', b'h', b'-', ..] => "it is a public key for SSH",
-        [b'M', b'I', b'I', ..] => "it has the base64 of PEM, but not the lines -----BEGIN ...----- and -----END ...----- around it",
+        [b'M', b'I', b'I', ..] => {
+            "it has the base64 of PEM, but not the lines -----BEGIN ...----- and -----END \
+             ...----- around it"
+        }
         text if text.windows(6).any(|word| word == b"BEGIN ") => {
             "none of its lines begins with -----BEGIN and ends with -----, five dashes each"
         }
@@ -96,8 +124,11 @@ mod tests {
 
     #[test]
     fn files_are_called_what_they_are() {
-        let block = |label: &str| format!("-----BEGIN {label}-----\nMAMCAQU=\n-----END {label}-----\n").into_bytes();
-        let pkcs12 = [&[0x30, 0x82, 9, 9, 2, 1, 3, 0x30, 0x82, 9, 9, 6, 9][..], DATA, &[0; 99]].concat();
+        let block = |label: &str| {
+            format!("-----BEGIN {label}-----\nMAMCAQU=\n-----END {label}-----\n").into_bytes()
+        };
+        let pkcs12 =
+            [&[0x30, 0x82, 9, 9, 2, 1, 3, 0x30, 0x82, 9, 9, 6, 9][..], DATA, &[0; 99]].concat();
         for (file, part) in [
             (block("CERTIFICATE REQUEST"), "is a request, not a certificate"),
             (block("X509 CRL"), "revocation list"),
@@ -113,7 +144,11 @@ mod tests {
             (b"hello".to_vec(), "no line -----BEGIN"),
         ] {
             let description = FileContent::of(&file).describe("certificate", Path::new("a.pem"));
-            assert!(description.contains(part), "{description:?} of {}", String::from_utf8_lossy(&file));
+            assert!(
+                description.contains(part),
+                "{description:?} of {}",
+                String::from_utf8_lossy(&file)
+            );
         }
     }
 }

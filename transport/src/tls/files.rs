@@ -26,7 +26,10 @@ impl<T> Reloading<T> {
     ///
     /// # Errors
     /// `read` fails.
-    pub fn new(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static) -> Result<Self, TlsError> {
+    pub fn new(
+        paths: Vec<PathBuf>,
+        read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<Self, TlsError> {
         let identities = stamps(&paths);
         let content = Arc::new(read(&paths)?);
         Ok(Self { paths, read: Box::new(read), cached: RwLock::new((identities, content)) })
@@ -34,7 +37,11 @@ impl<T> Reloading<T> {
 
     /// Reads the files for the first time. If that fails, `fallback` is used until they can be
     /// read.
-    pub fn new_or(paths: Vec<PathBuf>, read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static, fallback: T) -> Self {
+    pub fn new_or(
+        paths: Vec<PathBuf>,
+        read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static,
+        fallback: T,
+    ) -> Self {
         let identities = stamps(&paths);
         let content = read(&paths).unwrap_or_else(|error| {
             tracing::warn!(%error, "this file can't be used yet");
@@ -62,7 +69,8 @@ impl<T> Reloading<T> {
         match read {
             Ok(content) => *cached = (now, Arc::new(content)),
             Err(error) => {
-                tracing::warn!(%error, files = ?self.paths, "these files have changed and can't be used; what they held before still counts");
+                tracing::warn!(%error, files = ?self.paths, "these files have changed and can't be used; what they held before still \
+                     counts");
                 // Warn only once.
                 cached.0 = now;
             }
@@ -80,8 +88,17 @@ impl<T> std::fmt::Debug for Reloading<T> {
 fn stamps(paths: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |path: &PathBuf| {
         let file = std::fs::metadata(path).ok()?;
-        let (device, inode, size) = (file.dev().cast_signed(), file.ino().cast_signed(), file.size().cast_signed());
-        Some([device, inode, size, file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()])
+        let (device, inode, size) =
+            (file.dev().cast_signed(), file.ino().cast_signed(), file.size().cast_signed());
+        Some([
+            device,
+            inode,
+            size,
+            file.mtime(),
+            file.mtime_nsec(),
+            file.ctime(),
+            file.ctime_nsec(),
+        ])
     };
     paths.iter().map(stamp).collect()
 }
@@ -102,8 +119,10 @@ mod tests {
         std::fs::write(&path, "1").expect("it writes");
         let read = |paths: &[PathBuf]| {
             let text = String::from_utf8(content(&paths[0])?).unwrap_or_default();
-            text.parse::<u8>()
-                .map_err(|_| TlsError::Key { path: paths[0].clone(), found: super::super::file_content::FileContent::default() })
+            text.parse::<u8>().map_err(|_| TlsError::Key {
+                path: paths[0].clone(),
+                found: super::super::file_content::FileContent::default(),
+            })
         };
         let file = Reloading::new(vec![path.clone()], read).expect("a number");
         assert_eq!(*file.get(), 1);

@@ -3,8 +3,8 @@
 
 use super::settings::PairFiles;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P521_SHA512,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P521_SHA512,
 };
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -28,8 +28,13 @@ pub enum GenerateError {
 ///
 /// # Errors
 /// The pair can't be generated or stored.
-pub fn generate(directory: &Path, hosts: &[String], valid_years: u64) -> Result<PairFiles, GenerateError> {
-    let files = PairFiles { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
+pub fn generate(
+    directory: &Path,
+    hosts: &[String],
+    valid_years: u64,
+) -> Result<PairFiles, GenerateError> {
+    let files =
+        PairFiles { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
     if valid_years == 0 {
         return Err(GenerateError::NoValidity);
     }
@@ -43,7 +48,11 @@ pub fn generate(directory: &Path, hosts: &[String], valid_years: u64) -> Result<
     let days = i64::try_from(valid_years).unwrap_or(i64::MAX).saturating_mul(365).min(365 * 1000);
     params.not_after = params.not_before + Duration::days(days);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::CrlSign];
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyEncipherment,
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::CrlSign,
+    ];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let key = KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512)?;
     let certificate = params.self_signed(&key)?;
@@ -58,7 +67,13 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), GenerateError> {
         if let Some(directory) = path.parent() {
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
-        std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?.write_all(text.as_bytes())
+        std::fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(path)?
+            .write_all(text.as_bytes())
     };
     write().map_err(|error| GenerateError::Write { path: path.to_owned(), error })
 }

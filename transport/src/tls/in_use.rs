@@ -31,7 +31,10 @@ impl CertResolver {
         let Some(file) = self.0.paths().first() else { return Vec::new() };
         let chain = self.0.get().chain();
         // A root may be presented too, but verifiers ignore it.
-        let needed = chain.iter().enumerate().filter(|(at, certificate)| *at == 0 || !certificate.is_self_signed());
+        let needed = chain
+            .iter()
+            .enumerate()
+            .filter(|(at, certificate)| *at == 0 || !certificate.is_self_signed());
         needed.map(|(_, certificate)| CertificateInUse::new(certificate, file, false)).collect()
     }
 }

@@ -10,8 +10,9 @@ use super::settings::{PairFiles, TlsError};
 use super::x509::{Certificate, ChainError, Roots, verify};
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
 use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
@@ -58,14 +59,22 @@ pub struct Subject {
 impl Subject {
     /// The subject of a certificate.
     pub fn of(certificate: &Certificate) -> Self {
-        let addresses = certificate.addresses.iter().map(ToString::to_string).filter(|address| address != CLIENT_ONLY_ADDRESS);
-        Self { name: certificate.common_name.clone(), hosts: certificate.hosts.iter().cloned().chain(addresses).collect() }
+        let addresses = certificate
+            .addresses
+            .iter()
+            .map(ToString::to_string)
+            .filter(|address| address != CLIENT_ONLY_ADDRESS);
+        Self {
+            name: certificate.common_name.clone(),
+            hosts: certificate.hosts.iter().cloned().chain(addresses).collect(),
+        }
     }
 
     /// Whether both have the same name and hosts, in any order.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         let sorted = |subject: &Self| {
-            let mut hosts: Vec<String> = subject.hosts.iter().map(|host| host.to_lowercase()).collect();
+            let mut hosts: Vec<String> =
+                subject.hosts.iter().map(|host| host.to_lowercase()).collect();
             hosts.sort();
             hosts
         };
@@ -122,7 +131,9 @@ impl CertificateAuthority {
     pub fn create(key: &PrivateKey, days: u32) -> Result<String, IssueError> {
         let mut params = dated(CertificateParams::default(), days);
         // Each CA has a unique name, so that two can share a file during a rotation.
-        params.distinguished_name.push(DnType::CommonName, format!("rusd CA {:08x}", rand::random::<u32>()));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("rusd CA {:08x}", rand::random::<u32>()));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params.self_signed(&key.0)?.pem())
@@ -135,11 +146,17 @@ impl CertificateAuthority {
     pub fn open(files: &PairFiles) -> Result<Self, IssueError> {
         let PrivateKey(key) = PrivateKey::open(&files.key)?;
         let all = Certificate::all_of_file(&files.certificate)?;
-        let Some(certificate) = all.into_iter().find(|one| one.encoded_key == key.subject_public_key_info()) else {
-            return Err(IssueError::OtherKey { certificate: files.certificate.clone(), key: files.key.clone() });
+        let Some(certificate) =
+            all.into_iter().find(|one| one.encoded_key == key.subject_public_key_info())
+        else {
+            return Err(IssueError::OtherKey {
+                certificate: files.certificate.clone(),
+                key: files.key.clone(),
+            });
         };
         let mut params = CertificateParams::new(Vec::<String>::new())?;
-        params.distinguished_name = name(&certificate).ok_or_else(|| IssueError::Name(files.certificate.clone()))?;
+        params.distinguished_name =
+            name(&certificate).ok_or_else(|| IssueError::Name(files.certificate.clone()))?;
         if !certificate.key_id().is_empty() {
             params.key_identifier_method = KeyIdMethod::PreSpecified(certificate.key_id().to_vec());
         }
@@ -156,10 +173,20 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// A host name is invalid, or members wouldn't accept the certificate.
-    pub fn issue(&self, subject: &Subject, key: &PrivateKey, days: u32) -> Result<String, IssueError> {
-        let hosts = if subject.hosts.is_empty() { vec![CLIENT_ONLY_ADDRESS.to_owned()] } else { subject.hosts.clone() };
+    pub fn issue(
+        &self,
+        subject: &Subject,
+        key: &PrivateKey,
+        days: u32,
+    ) -> Result<String, IssueError> {
+        let hosts = if subject.hosts.is_empty() {
+            vec![CLIENT_ONLY_ADDRESS.to_owned()]
+        } else {
+            subject.hosts.clone()
+        };
         let mut params = dated(CertificateParams::new(hosts)?, days);
-        let last = OffsetDateTime::from_unix_timestamp(self.certificate.valid_secs.1).unwrap_or(params.not_after);
+        let last = OffsetDateTime::from_unix_timestamp(self.certificate.valid_secs.1)
+            .unwrap_or(params.not_after);
         params.not_after = params.not_after.min(last);
         params.distinguished_name.push(DnType::CommonName, subject.name.clone());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -170,8 +197,10 @@ impl CertificateAuthority {
         }
         params.use_authority_key_identifier_extension = !self.certificate.key_id().is_empty();
         let made = params.signed_by(&key.0, &self.issuer)?;
-        let read = Certificate::parse(made.der()).map_err(|malformed| IssueError::Refused(malformed.to_string()))?;
-        let (roots, now_secs) = (Roots::new([self.certificate.clone()]), OffsetDateTime::now_utc().unix_timestamp());
+        let read = Certificate::parse(made.der())
+            .map_err(|malformed| IssueError::Refused(malformed.to_string()))?;
+        let (roots, now_secs) =
+            (Roots::new([self.certificate.clone()]), OffsetDateTime::now_utc().unix_timestamp());
         verify(&read, &[], &roots, None, now_secs)?;
         for host in &subject.hosts {
             // A wildcard matches any name.

@@ -45,7 +45,7 @@ pub use acceptor::Acceptor;
 pub use connector::Connector;
 pub use generate::{GenerateError, generate};
 pub use in_use::CertificateInUse;
-pub use issue::{CertificateAuthority, IssueError, Subject, PrivateKey};
+pub use issue::{CertificateAuthority, IssueError, PrivateKey, Subject};
 pub use settings::{Allowed, PairFiles, Settings, TlsError, Versions};
 pub use short_rsa::ShortRsaKey;
 pub use suites::{Suites, UnknownSuite};

@@ -35,8 +35,15 @@ impl Certificate {
     pub fn of_file(path: &Path) -> Result<Self, TlsError> {
         let file = content(path)?;
         let first = pem::certificates(&file).into_iter().next();
-        let first = first.ok_or_else(|| TlsError::NoPem { what: "certificate", path: path.to_owned(), found: FileContent::of(&file) })?;
-        Self::parse(&first).map_err(|error| TlsError::Malformed { path: path.to_owned(), detail: error.to_string() })
+        let first = first.ok_or_else(|| TlsError::NoPem {
+            what: "certificate",
+            path: path.to_owned(),
+            found: FileContent::of(&file),
+        })?;
+        Self::parse(&first).map_err(|error| TlsError::Malformed {
+            path: path.to_owned(),
+            detail: error.to_string(),
+        })
     }
 
     /// Reads all certificates in a PEM file, skipping malformed ones.
@@ -44,7 +51,10 @@ impl Certificate {
     /// # Errors
     /// The file can't be read.
     pub fn all_of_file(path: &Path) -> Result<Vec<Self>, TlsError> {
-        Ok(pem::certificates(&content(path)?).iter().filter_map(|der| Self::parse(der).ok()).collect())
+        Ok(pem::certificates(&content(path)?)
+            .iter()
+            .filter_map(|der| Self::parse(der).ok())
+            .collect())
     }
 }
 
@@ -85,10 +95,15 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<CertKeyPair, Tls
     let chain = pem::certificates(&file);
     let Some(first) = chain.first() else {
         let holds = |file: &[u8], what: fn(&pem::Block) -> bool| pem::blocks(file).iter().any(what);
-        let are_swapped = holds(&file, pem::Block::is_private_key) && holds(&content(key)?, pem::Block::is_certificate);
+        let are_swapped = holds(&file, pem::Block::is_private_key)
+            && holds(&content(key)?, pem::Block::is_certificate);
         return Err(match are_swapped {
             true => TlsError::Swapped { certificate: certificate.clone(), key: key.clone() },
-            false => TlsError::NoPem { what: "certificate", path: certificate.clone(), found: FileContent::of(&file) },
+            false => TlsError::NoPem {
+                what: "certificate",
+                path: certificate.clone(),
+                found: FileContent::of(&file),
+            },
         });
     };
     // A certificate that can't be parsed is still presented. The verifier decides.
@@ -99,16 +114,27 @@ fn read(paths: &[PathBuf], provider: &CryptoProvider) -> Result<CertKeyPair, Tls
     {
         return Err(TlsError::WrongKey { certificate: certificate.clone(), key: key.clone() });
     }
-    Ok(CertKeyPair { key: Arc::new(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), private)), leaf })
+    Ok(CertKeyPair {
+        key: Arc::new(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), private)),
+        leaf,
+    })
 }
 
 /// Reads a private key. The PEM label often names the wrong encoding, so all are tried, as in Go.
 fn private_key(path: &Path, provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, TlsError> {
     let (path, file) = (path.to_owned(), content(path)?);
-    let Some(block) = pem::private_key(&file) else { return Err(TlsError::NoPem { what: "key", path, found: FileContent::of(&file) }) };
+    let Some(block) = pem::private_key(&file) else {
+        return Err(TlsError::NoPem { what: "key", path, found: FileContent::of(&file) });
+    };
     let der = || block.content.clone();
-    let encodings = [PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Sec1(der().into())];
-    let loaded = encodings.into_iter().find_map(|encoding| provider.key_provider.load_private_key(encoding).ok());
+    let encodings = [
+        PrivateKeyDer::Pkcs1(der().into()),
+        PrivateKeyDer::Pkcs8(der().into()),
+        PrivateKeyDer::Sec1(der().into()),
+    ];
+    let loaded = encodings
+        .into_iter()
+        .find_map(|encoding| provider.key_provider.load_private_key(encoding).ok());
     match loaded.or_else(|| Some(Arc::new(ShortRsaKey::new(&block.content)?))) {
         Some(key) => Ok(key),
         None if block.is_encrypted() => Err(TlsError::EncryptedKey { path }),
@@ -143,13 +169,22 @@ mod tests {
             ("certificate nothing", "certificate: it is empty"),
         ] {
             let all = go_results("certificates-files");
-            let sample_result = all.iter().find(|sample_result| sample_result["sample"] == sample).expect(sample);
+            let sample_result =
+                all.iter().find(|sample_result| sample_result["sample"] == sample).expect(sample);
             let paths = ["certificate", "key"].map(|name| {
-                std::fs::write(directory.path().join(name), sample_result["value"][name].as_str().expect("a text")).expect("it writes");
+                std::fs::write(
+                    directory.path().join(name),
+                    sample_result["value"][name].as_str().expect("a text"),
+                )
+                .expect("it writes");
                 directory.path().join(name)
             });
             let error = read(&paths, &provider).err().expect(sample).to_string();
-            assert!(error.starts_with(sample_result["error"].as_str().expect("Go refuses it")) && error.contains(part), "{sample}: {error}");
+            assert!(
+                error.starts_with(sample_result["error"].as_str().expect("Go refuses it"))
+                    && error.contains(part),
+                "{sample}: {error}"
+            );
         }
     }
 
@@ -157,17 +192,27 @@ mod tests {
     fn pairs_are_accepted_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let provider = Suites::default().provider();
-        for sample_result in go_results("certificates-files").iter().filter(|sample_result| sample_result["value"]["key"].is_string()) {
+        for sample_result in go_results("certificates-files")
+            .iter()
+            .filter(|sample_result| sample_result["value"]["key"].is_string())
+        {
             let paths = ["certificate", "key"].map(|name| {
                 let path = directory.path().join(name);
-                std::fs::write(&path, sample_result["value"][name].as_str().expect("a text")).expect("it writes");
+                std::fs::write(&path, sample_result["value"][name].as_str().expect("a text"))
+                    .expect("it writes");
                 path
             });
             let (read, go) = (read(&paths, &provider), sample_result["error"].as_str());
             // A certificate that can't be parsed may be presented: the verifier decides.
             let is_odd = go.is_some_and(|error| error.starts_with("x509: "));
-            let only_looks_different = LIKE_OTHERS.iter().any(|name| sample_result["sample"] == *name);
-            assert_eq!(read.is_ok(), go.is_none() || is_odd || only_looks_different, "{sample_result}\n{:?}", read.err());
+            let only_looks_different =
+                LIKE_OTHERS.iter().any(|name| sample_result["sample"] == *name);
+            assert_eq!(
+                read.is_ok(),
+                go.is_none() || is_odd || only_looks_different,
+                "{sample_result}\n{:?}",
+                read.err()
+            );
         }
     }
 }

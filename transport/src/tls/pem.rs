@@ -20,7 +20,10 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use std::borrow::Cow;
 
 /// Go ignores the trailing bits of the last base64 character.
-const BASE64: GeneralPurpose = GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -40,7 +43,8 @@ pub struct Block {
 impl Block {
     /// Whether its content is encrypted with a passphrase.
     pub fn is_encrypted(&self) -> bool {
-        self.label.starts_with("ENCRYPTED") || self.headers.iter().any(|header| header.contains("ENCRYPTED"))
+        self.label.starts_with("ENCRYPTED")
+            || self.headers.iter().any(|header| header.contains("ENCRYPTED"))
     }
 
     /// Whether it holds a private key.
@@ -73,7 +77,10 @@ pub fn blocks(file: &[u8]) -> Vec<Block> {
 pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
     let (text, mut blocks, mut broken) = (text(file), Vec::new(), Vec::new());
     let mut open = None::<(Block, String)>;
-    let mut lines = text.split(['\n', '\r']).map(|line| line.trim_matches(is_blank)).filter(|line| !line.is_empty());
+    let mut lines = text
+        .split(['\n', '\r'])
+        .map(|line| line.trim_matches(is_blank))
+        .filter(|line| !line.is_empty());
     let mut rest = None;
     while let Some(line) = rest.take().or_else(|| lines.next()) {
         if let Some(begun) = line.strip_prefix(BEGIN) {
@@ -82,8 +89,13 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
             }
             let Some((label, after)) = begun.split_once(DASHES) else { continue };
             rest = Some(after.trim_matches(is_blank)).filter(|after| !after.is_empty());
-            open = Some((Block { label: label.to_owned(), headers: Vec::new(), content: Vec::new() }, String::new()));
-        } else if let (Some((block, encoded)), Some((before, end))) = (&mut open, line.split_once(END)) {
+            open = Some((
+                Block { label: label.to_owned(), headers: Vec::new(), content: Vec::new() },
+                String::new(),
+            ));
+        } else if let (Some((block, encoded)), Some((before, end))) =
+            (&mut open, line.split_once(END))
+        {
             let (label, after) = end.split_once(DASHES).unwrap_or((end, ""));
             rest = Some(after.trim_matches(is_blank)).filter(|after| !after.is_empty());
             encoded.extend(before.chars().filter(|character| !is_blank(*character)));
@@ -92,7 +104,9 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
                     broken.push(format!("a block {} has the end of another one", block.label));
                 }
                 Ok(content) => blocks.push(Block { content, ..block.clone() }),
-                Err(_) => broken.push(format!("a block {} is damaged: it isn't all base64", block.label)),
+                Err(_) => {
+                    broken.push(format!("a block {} is damaged: it isn't all base64", block.label))
+                }
             }
             open = None;
         } else if let Some((block, encoded)) = &mut open {
@@ -110,7 +124,11 @@ pub(super) fn read(file: &[u8]) -> (Vec<Block>, Vec<String>) {
 /// Whitespace, quotes and invisible characters, as found in text that was copied from a web page or
 /// a variable, or saved by an editor.
 fn is_blank(character: char) -> bool {
-    character.is_whitespace() || matches!(character, '"' | '\'' | '\u{feff}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\0')
+    character.is_whitespace()
+        || matches!(
+            character,
+            '"' | '\'' | '\u{feff}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\0'
+        )
 }
 
 /// Decodes the file to a string. Windows saves some files in UTF-16, and a file copied from JSON or
@@ -125,7 +143,11 @@ fn text(file: &[u8]) -> Cow<'_, str> {
         [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
         _ => String::from_utf8_lossy(file),
     };
-    if text.contains("-----\\") { text.replace("\\r", "").replace("\\n", "\n").into() } else { text }
+    if text.contains("-----\\") {
+        text.replace("\\r", "").replace("\\n", "\n").into()
+    } else {
+        text
+    }
 }
 
 /// Returns the content of a raw DER file, as Windows saves certificates: one SEQUENCE and nothing
@@ -136,7 +158,11 @@ pub fn der(file: &[u8]) -> Option<&[u8]> {
 
 /// Returns the certificates of a file.
 pub fn certificates(file: &[u8]) -> Vec<Vec<u8>> {
-    let found: Vec<_> = blocks(file).into_iter().filter(Block::is_certificate).map(Block::into_certificate).collect();
+    let found: Vec<_> = blocks(file)
+        .into_iter()
+        .filter(Block::is_certificate)
+        .map(Block::into_certificate)
+        .collect();
     match der(file).filter(|der| found.is_empty() && Certificate::parse(der).is_ok()) {
         Some(der) => vec![der.to_vec()],
         None => found,
@@ -146,7 +172,11 @@ pub fn certificates(file: &[u8]) -> Vec<Vec<u8>> {
 /// Returns the first private key. Its label often names the wrong encoding, so don't rely on it.
 pub fn private_key(file: &[u8]) -> Option<Block> {
     let found = blocks(file).into_iter().find(Block::is_private_key);
-    let bare = |der: &[u8]| Block { label: "PRIVATE KEY".into(), headers: Vec::new(), content: der.to_vec() };
+    let bare = |der: &[u8]| Block {
+        label: "PRIVATE KEY".into(),
+        headers: Vec::new(),
+        content: der.to_vec(),
+    };
     found.or_else(|| der(file).filter(|der| Certificate::parse(der).is_err()).map(bare))
 }
 
@@ -154,7 +184,8 @@ pub fn private_key(file: &[u8]) -> Option<Block> {
 /// ignored.
 pub fn public_key(file: &[u8]) -> Option<Key> {
     let first = blocks(file).into_iter().next()?.content;
-    Certificate::parse(&first).map_or_else(|_| Key::parse_bare(&first), |certificate| Some(certificate.key))
+    Certificate::parse(&first)
+        .map_or_else(|_| Key::parse_bare(&first), |certificate| Some(certificate.key))
 }
 
 #[cfg(test)]
@@ -167,7 +198,9 @@ mod tests {
     fn formatting_differences_are_accepted() {
         let expected = blocks(BLOCK.as_bytes());
         assert_eq!((expected.len(), &expected[0].content[..]), (1, &[0x30, 3, 2, 1, 5][..]));
-        let wide = |begin: [u8; 2], bytes: fn(u16) -> [u8; 2]| [begin.to_vec(), BLOCK.encode_utf16().flat_map(bytes).collect()].concat();
+        let wide = |begin: [u8; 2], bytes: fn(u16) -> [u8; 2]| {
+            [begin.to_vec(), BLOCK.encode_utf16().flat_map(bytes).collect()].concat()
+        };
         for file in [
             format!("\u{feff}{BLOCK}").into_bytes(),
             BLOCK.replace('\n', "\r\n").into_bytes(),

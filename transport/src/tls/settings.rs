@@ -84,8 +84,9 @@ pub enum TlsError {
     #[error("tls: {} ({})", found.missing(what), found.describe(what, path))]
     NoPem { what: &'static str, path: PathBuf, found: FileContent },
     #[error(
-        "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched \
-         (they are exchanged: {} holds the key, and {} the certificate)", certificate.display(), key.display()
+        "tls: failed to find certificate PEM data in certificate input, but did find a private \
+         key; PEM inputs may have been switched (they are exchanged: {} holds the key, and {} \
+         the certificate)", certificate.display(), key.display()
     )]
     Swapped { certificate: PathBuf, key: PathBuf },
     #[error("tls: private key does not match public key ({} is the key of another certificate than {})", key.display(), certificate.display())]
@@ -93,7 +94,9 @@ pub enum TlsError {
     #[error("tls: failed to parse private key ({})", found.describe("key", path))]
     Key { path: PathBuf, found: FileContent },
     #[error(
-        "tls: failed to parse private key ({file} has a passphrase: it is encrypted, and the passphrase can't be entered here. `openssl pkey -in {file} -out NEW` writes it without one)", file = path.display()
+        "tls: failed to parse private key ({file} has a passphrase: it is encrypted, and the \
+         passphrase can't be entered here. `openssl pkey -in {file} -out NEW` writes it without \
+         one)", file = path.display()
     )]
     EncryptedKey { path: PathBuf },
     #[error("{detail} (a certificate in {})", path.display())]
@@ -102,7 +105,10 @@ pub enum TlsError {
     Revoked { path: PathBuf, detail: String },
     #[error("KeyFile and CertFile must both be present")]
     NoPair,
-    #[error("client certificates are required, but there is no CA to verify them: set --trusted-ca-file")]
+    #[error(
+        "client certificates are required, but there is no CA to verify them: set \
+         --trusted-ca-file"
+    )]
     NoTrustedCa,
     #[error("{0}")]
     Rustls(#[from] rustls::Error),

@@ -27,10 +27,17 @@ impl ShortRsaKey {
     /// Parses a PKCS#1 or PKCS#8 key. `None` if it is invalid, or has fewer than 1024 or more than
     /// 2047 bits.
     pub fn new(der: &[u8]) -> Option<Self> {
-        let secret = PrivateKey::from_pkcs1_der(der).or_else(|_| PrivateKey::from_pkcs8_der(der).map_err(|_| ())).ok()?;
+        let secret = PrivateKey::from_pkcs1_der(der)
+            .or_else(|_| PrivateKey::from_pkcs8_der(der).map_err(|_| ()))
+            .ok()?;
         let open = secret.to_public_key();
-        let public = Key::rsa(open.to_pkcs1_der().ok()?.as_bytes()).filter(|key| matches!(key, Key::Rsa(_, 1024..2048)))?;
-        Some(Self { secret: Arc::new(secret), public, info: open.to_public_key_der().ok()?.as_bytes().to_vec() })
+        let public = Key::rsa(open.to_pkcs1_der().ok()?.as_bytes())
+            .filter(|key| matches!(key, Key::Rsa(_, 1024..2048)))?;
+        Some(Self {
+            secret: Arc::new(secret),
+            public,
+            info: open.to_public_key_der().ok()?.as_bytes().to_vec(),
+        })
     }
 
     /// Signs a message; `None` if the key is too short for the hash.

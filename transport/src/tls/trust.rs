@@ -16,16 +16,25 @@ pub(super) fn roots(file: Option<&Path>) -> Result<Reloading<Roots>, TlsError> {
     let read = |paths: &[PathBuf]| match paths.first() {
         Some(path) => read_ca_file(path).map(Roots::new),
         // The operator didn't choose these, so a malformed one is skipped.
-        None => Ok(Roots::new(rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Certificate::parse(der).ok()))),
+        None => Ok(Roots::new(
+            rustls_native_certs::load_native_certs()
+                .certs
+                .iter()
+                .filter_map(|der| Certificate::parse(der).ok()),
+        )),
     };
     Reloading::new(file.map(Path::to_owned).into_iter().collect(), read)
 }
 
 fn read_ca_file(path: &Path) -> Result<Vec<Certificate>, TlsError> {
     let (file, mut found) = (content(path)?, Vec::new());
-    let now_secs = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed());
+    let now_secs = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs().cast_signed());
     let blocks = pem::blocks(&file);
-    found.extend(pem::der(&file).filter(|_| blocks.is_empty()).and_then(|der| Certificate::parse(der).ok()));
+    found.extend(
+        pem::der(&file).filter(|_| blocks.is_empty()).and_then(|der| Certificate::parse(der).ok()),
+    );
     for block in blocks {
         let is_certificate = block.label.ends_with("CERTIFICATE");
         match Certificate::parse(&block.into_certificate()) {
@@ -37,13 +46,20 @@ fn read_ca_file(path: &Path) -> Result<Vec<Certificate>, TlsError> {
                 found.push(certificate);
             }
             Err(error) if is_certificate => {
-                return Err(TlsError::Malformed { path: path.to_owned(), detail: error.to_string() });
+                return Err(TlsError::Malformed {
+                    path: path.to_owned(),
+                    detail: error.to_string(),
+                });
             }
             // For example a key in the same file.
             Err(_) => {}
         }
     }
-    if found.is_empty() { Err(TlsError::NoPem { what: "CA", path: path.to_owned(), found: FileContent::of(&file) }) } else { Ok(found) }
+    if found.is_empty() {
+        Err(TlsError::NoPem { what: "CA", path: path.to_owned(), found: FileContent::of(&file) })
+    } else {
+        Ok(found)
+    }
 }
 
 #[cfg(test)]
@@ -55,22 +71,38 @@ mod tests {
     fn ca_files_yield_the_same_certificates_as_in_go() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("ca.pem");
-        for sample_result in go_results("certificates-files").iter().filter(|sample_result| sample_result["value"]["trusted"].is_string()) {
-            std::fs::write(&path, sample_result["value"]["trusted"].as_str().expect("a text")).expect("it writes");
-            let found = read_ca_file(&path).map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
+        for sample_result in go_results("certificates-files")
+            .iter()
+            .filter(|sample_result| sample_result["value"]["trusted"].is_string())
+        {
+            std::fs::write(&path, sample_result["value"]["trusted"].as_str().expect("a text"))
+                .expect("it writes");
+            let found = read_ca_file(&path)
+                .map(|found| found.into_iter().map(|one| one.common_name).collect::<Vec<_>>());
             match (&sample_result["value"]["found"], found) {
                 // etcd starts with an empty file, and rejects all clients.
                 (go, Err(error)) if go.as_array().is_some_and(Vec::is_empty) => {
                     assert!(matches!(error, TlsError::NoPem { .. }), "{sample_result}")
                 }
                 // Go finds nothing after a byte order mark or leading whitespace.
-                (go, Ok(found)) if go.as_array().is_some_and(Vec::is_empty) => assert_eq!(found, ["one"], "{sample_result}"),
-                (go, found) if go.is_array() => assert_eq!(*go, serde_json::json!(found.expect("Go reads it")), "{sample_result}"),
+                (go, Ok(found)) if go.as_array().is_some_and(Vec::is_empty) => {
+                    assert_eq!(found, ["one"], "{sample_result}")
+                }
+                (go, found) if go.is_array() => assert_eq!(
+                    *go,
+                    serde_json::json!(found.expect("Go reads it")),
+                    "{sample_result}"
+                ),
                 // A key beside the certificates is no trust anchor, so it is harmless. So are
                 // openssl's trust settings.
                 (_, found) => {
-                    let is_harmless = |name: &str| name.contains("its key") || name.ends_with("what openssl adds");
-                    assert!(found.is_err() || sample_result["sample"].as_str().is_some_and(is_harmless), "{sample_result}");
+                    let is_harmless = |name: &str| {
+                        name.contains("its key") || name.ends_with("what openssl adds")
+                    };
+                    assert!(
+                        found.is_err() || sample_result["sample"].as_str().is_some_and(is_harmless),
+                        "{sample_result}"
+                    );
                 }
             }
         }

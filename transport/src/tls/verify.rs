@@ -8,12 +8,15 @@ use super::pem;
 use super::rejection;
 use super::settings::{Allowed, Settings, TlsError};
 use super::trust::roots;
-use super::x509::{Certificate, Hash, ChainError, Roots, Scheme, revoked, verify};
+use super::x509::{Certificate, ChainError, Hash, Roots, Scheme, revoked, verify};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
+    SignatureScheme,
+};
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -40,10 +43,13 @@ impl Verifier {
         Ok(Arc::new(Self {
             schemes: provider.signature_verification_algorithms.supported_schemes(),
             roots: roots(settings.trusted_ca.as_deref())?,
-            revoked: settings
-                .revoked
-                .clone()
-                .map(|path| Reloading::new_or(vec![path], |paths: &[PathBuf]| read_revoked(&paths[0]).map(Some), None)),
+            revoked: settings.revoked.clone().map(|path| {
+                Reloading::new_or(
+                    vec![path],
+                    |paths: &[PathBuf]| read_revoked(&paths[0]).map(Some),
+                    None,
+                )
+            }),
             allowed: settings.allowed.clone(),
             insecure_skip_verify: settings.insecure_skip_verify,
         }))
@@ -51,10 +57,20 @@ impl Verifier {
 
     /// Verifies the certificates that the other side presented. `host` is set when that is a
     /// server.
-    fn check(&self, leaf: &[u8], sent: &[CertificateDer<'_>], host: Option<&str>, now: UnixTime) -> Result<(), Error> {
+    fn check(
+        &self,
+        leaf: &[u8],
+        sent: &[CertificateDer<'_>],
+        host: Option<&str>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let leaf = parse(leaf)?;
         let sent = sent.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let Err((error, explanation)) = self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed()) else { return Ok(()) };
+        let Err((error, explanation)) =
+            self.verify_peer(&leaf, &sent, host, now.as_secs().cast_signed())
+        else {
+            return Ok(());
+        };
         if host.is_none() {
             rejection::record(leaf, explanation);
         }
@@ -62,16 +78,31 @@ impl Verifier {
     }
 
     /// Verifies the parsed certificates. An error comes with an explanation for the operator.
-    fn verify_peer(&self, leaf: &Certificate, sent: &[Certificate], host: Option<&str>, now_secs: i64) -> Result<(), (Error, String)> {
-        verify(leaf, sent, &self.roots.get(), host, now_secs)
-            .map_err(|refusal| (to_rustls_error(&refusal, host.is_some()), rejection::explain_chain(&refusal, leaf, self.roots.paths(), now_secs)))?;
+    fn verify_peer(
+        &self,
+        leaf: &Certificate,
+        sent: &[Certificate],
+        host: Option<&str>,
+        now_secs: i64,
+    ) -> Result<(), (Error, String)> {
+        verify(leaf, sent, &self.roots.get(), host, now_secs).map_err(|refusal| {
+            (
+                to_rustls_error(&refusal, host.is_some()),
+                rejection::explain_chain(&refusal, leaf, self.roots.paths(), now_secs),
+            )
+        })?;
         // As in etcd, a CRL applies regardless of its issuer, and to every certificate that was
         // sent.
         if let Some(file) = &self.revoked {
             let list = file.get();
-            let is_revoked = |one: &Certificate| (*list).as_ref().is_none_or(|serials| serials.contains(&one.serial));
+            let is_revoked = |one: &Certificate| {
+                (*list).as_ref().is_none_or(|serials| serials.contains(&one.serial))
+            };
             if is_revoked(leaf) || sent.iter().any(is_revoked) {
-                return Err((CertificateError::Revoked.into(), rejection::explain_revocation(file.paths(), list.is_some())));
+                return Err((
+                    CertificateError::Revoked.into(),
+                    rejection::explain_revocation(file.paths(), list.is_some()),
+                ));
             }
         }
         let is_allowed = match &self.allowed {
@@ -80,7 +111,14 @@ impl Verifier {
             Allowed::Hosts(hosts) => hosts.iter().any(|host| leaf.matches_host(host)),
         };
         // The alert that follows is `bad certificate`, which etcd's clients know.
-        if is_allowed { Ok(()) } else { Err((CertificateError::NotValidForName.into(), rejection::explain_allow_list(&self.allowed))) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err((
+                CertificateError::NotValidForName.into(),
+                rejection::explain_allow_list(&self.allowed),
+            ))
+        }
     }
 
     /// The trusted CAs, unless verification is skipped.
@@ -119,7 +157,11 @@ fn bad_certificate(text: String) -> Error {
 fn read_revoked(path: &Path) -> Result<HashSet<Vec<u8>>, TlsError> {
     let file = content(path)?;
     let blocks = pem::blocks(&file);
-    let lists = if blocks.is_empty() { vec![file.clone()] } else { blocks.into_iter().map(|block| block.content).collect() };
+    let lists = if blocks.is_empty() {
+        vec![file.clone()]
+    } else {
+        blocks.into_iter().map(|block| block.content).collect()
+    };
     let serials = lists.iter().map(|list| revoked(list)).collect::<Result<Vec<_>, _>>();
     serials.map(|all| all.into_iter().flatten().collect()).map_err(|error| TlsError::Revoked {
         path: path.to_owned(),

@@ -9,17 +9,17 @@
 //! A library would do for well-formed requests. This is hand-written because errors must match
 //! those of Go's libraries, and responses of any size must need little memory.
 
+mod error;
 mod number;
 mod read;
 mod scan;
 mod text;
-mod error;
 mod wire;
 mod write;
 
+pub use error::ParseError;
 pub use read::read;
 pub use scan::{EofState, JsonScanner};
-pub use error::ParseError;
 pub use write::{JsonWriter, escape};
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod tests {
     /// Generates a mutation: a position, the number of bytes to remove, and their replacement.
     fn change() -> impl Strategy<Value = (prop::sample::Index, usize, &'static str)> {
         let fragments = [
-            "", "", "{", "}", "[", "]", ",", ":", "\"", "\\", "\\u", "\\ud800", "null", "true", "-", "0", "1e9", ".", " ", "\n", "\u{e9}",
-            "=", "success",
+            "", "", "{", "}", "[", "]", ",", ":", "\"", "\\", "\\u", "\\ud800", "null", "true",
+            "-", "0", "1e9", ".", " ", "\n", "\u{e9}", "=", "success",
         ];
         (any::<prop::sample::Index>(), 0..4_usize, prop::sample::select(fragments.to_vec()))
     }

@@ -18,7 +18,8 @@ pub fn parse_integer(number: &str) -> Option<i128> {
     let places = usize::try_from(exponent.unsigned_abs()).ok()?;
     let digits = if exponent >= 0 {
         let zeros = places.checked_sub(after.len())?;
-        (before.len() + places <= DIGITS_MAX).then(|| format!("{before}{after}{}", "0".repeat(zeros)))?
+        (before.len() + places <= DIGITS_MAX)
+            .then(|| format!("{before}{after}{}", "0".repeat(zeros)))?
     } else {
         let kept = before.len().checked_sub(places).filter(|_| after.is_empty())?;
         let (kept, dropped) = before.split_at(kept);
@@ -32,7 +33,8 @@ pub fn parse_integer(number: &str) -> Option<i128> {
 pub fn parse_quoted_integer(text: &str) -> Option<i128> {
     let mut scan = JsonScanner::default();
     let begins = text.starts_with(|first: char| first == '-' || first.is_ascii_digit());
-    let is_number = begins && scan.read(text.as_bytes()) == Ok(None) && scan.ending() == EofState::Value;
+    let is_number =
+        begins && scan.read(text.as_bytes()) == Ok(None) && scan.ending() == EofState::Value;
     if is_number { parse_integer(text) } else { None }
 }
 
@@ -57,7 +59,11 @@ mod tests {
             ("1e20", None),
             ("1e99999999999", None),
         ] {
-            assert_eq!((parse_integer(text), parse_quoted_integer(text)), (number, number), "{text}");
+            assert_eq!(
+                (parse_integer(text), parse_quoted_integer(text)),
+                (number, number),
+                "{text}"
+            );
         }
     }
 

@@ -3,9 +3,9 @@
 //! enums by name or number. `null` and unknown fields are ignored.
 
 use super::super::schema::{Field, FieldKind, SCHEMA};
+use super::error::ParseError;
 use super::number::{parse_integer, parse_quoted_integer};
 use super::text;
-use super::error::ParseError;
 use super::wire::WireEncoder;
 use base64::Engine;
 use base64::alphabet::{self, Alphabet};
@@ -57,7 +57,10 @@ impl<'a> Reader<'a> {
     /// already validated.
     fn rest(&self) -> &'a [u8] {
         let rest = self.json.get(self.at..).unwrap_or_default();
-        let skipped = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':')).count();
+        let skipped = rest
+            .iter()
+            .take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':'))
+            .count();
         &rest[skipped..]
     }
 
@@ -72,13 +75,18 @@ impl<'a> Reader<'a> {
             b'f' => (5, TokenKind::Bool(false)),
             b'n' => (4, TokenKind::Null),
             b'"' => {
-                let (text, length) = text::read(&rest[1..]).map_err(|error| self.with_position(error, from))?;
+                let (text, length) =
+                    text::read(&rest[1..]).map_err(|error| self.with_position(error, from))?;
                 (length + 2, TokenKind::Text(text))
             }
             _ => {
-                let belongs = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
+                let belongs =
+                    |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
                 let length = rest.iter().take_while(belongs).count().max(1);
-                (length, TokenKind::Number(std::str::from_utf8(&rest[..length]).unwrap_or_default()))
+                (
+                    length,
+                    TokenKind::Number(std::str::from_utf8(&rest[..length]).unwrap_or_default()),
+                )
             }
         };
         self.at = from + length;
@@ -130,7 +138,9 @@ impl<'a> Reader<'a> {
             } else {
                 if let Some(oneof) = field.oneof.filter(|oneof| !mark(&mut chosen, *oneof)) {
                     let oneof = &message.oneofs[oneof];
-                    return Err(self.invalid(&token, |raw| format!("error parsing {raw}, oneof {oneof} is already set")));
+                    return Err(self.invalid(&token, |raw| {
+                        format!("error parsing {raw}, oneof {oneof} is already set")
+                    }));
                 }
                 self.value(field, level)?;
             }
@@ -155,7 +165,9 @@ impl<'a> Reader<'a> {
         }
         let token = self.next()?;
         if self.scalar(field, &token.what).is_none() {
-            return Err(self.invalid(&token, |raw| format!("invalid value for {} field {}: {raw}", field.kind.name(), field.json_name)));
+            return Err(self.invalid(&token, |raw| {
+                format!("invalid value for {} field {}: {raw}", field.kind.name(), field.json_name)
+            }));
         }
         Ok(())
     }
@@ -172,11 +184,15 @@ impl<'a> Reader<'a> {
             (FieldKind::Int64, _) => i64::try_from(number()?).ok()?.cast_unsigned(),
             (FieldKind::Uint64, _) => u64::try_from(number()?).ok()?,
             (FieldKind::Uint32, _) => u32::try_from(number()?).ok()?.into(),
-            (FieldKind::Enum(names), TokenKind::Text(text)) => match SCHEMA.enums[names].iter().find(|(_, name)| name == text) {
-                Some((value, _)) => sign_extended(*value),
-                None => return Some(()),
-            },
-            (FieldKind::Enum(_), TokenKind::Number(number)) => sign_extended(i32::try_from(parse_integer(number)?).ok()?),
+            (FieldKind::Enum(names), TokenKind::Text(text)) => {
+                match SCHEMA.enums[names].iter().find(|(_, name)| name == text) {
+                    Some((value, _)) => sign_extended(*value),
+                    None => return Some(()),
+                }
+            }
+            (FieldKind::Enum(_), TokenKind::Number(number)) => {
+                sign_extended(i32::try_from(parse_integer(number)?).ok()?)
+            }
             (FieldKind::Text, TokenKind::Text(text)) => {
                 let open = self.wire.open(field.number);
                 self.wire.content().extend_from_slice(text.as_bytes());
@@ -201,12 +217,18 @@ impl<'a> Reader<'a> {
     }
 
     fn invalid(&self, token: &Token<'_>, what: impl FnOnce(Cow<'_, str>) -> String) -> ParseError {
-        ParseError::Invalid { syntax: false, place: self.place(token.from), what: what(self.raw(token)) }
+        ParseError::Invalid {
+            syntax: false,
+            place: self.place(token.from),
+            what: what(self.raw(token)),
+        }
     }
 
     fn with_position(&self, error: ParseError, at: usize) -> ParseError {
         match error {
-            ParseError::Invalid { syntax, what, .. } => ParseError::Invalid { syntax, place: self.place(at), what },
+            ParseError::Invalid { syntax, what, .. } => {
+                ParseError::Invalid { syntax, place: self.place(at), what }
+            }
             other => other,
         }
     }
@@ -239,20 +261,33 @@ fn sign_extended(value: i32) -> u64 {
 
 /// Returns a decoder that, like Go's, accepts trailing bits.
 const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
-    GeneralPurpose::new(alphabet, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true).with_decode_padding_mode(padding))
+    GeneralPurpose::new(
+        alphabet,
+        GeneralPurposeConfig::new()
+            .with_decode_allow_trailing_bits(true)
+            .with_decode_padding_mode(padding),
+    )
 }
 
-static STANDARD: [GeneralPurpose; 2] =
-    [engine(&alphabet::STANDARD, DecodePaddingMode::RequireNone), engine(&alphabet::STANDARD, DecodePaddingMode::RequireCanonical)];
-static FOR_URLS: [GeneralPurpose; 2] =
-    [engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone), engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireCanonical)];
+static STANDARD: [GeneralPurpose; 2] = [
+    engine(&alphabet::STANDARD, DecodePaddingMode::RequireNone),
+    engine(&alphabet::STANDARD, DecodePaddingMode::RequireCanonical),
+];
+static FOR_URLS: [GeneralPurpose; 2] = [
+    engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone),
+    engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireCanonical),
+];
 
 /// Decodes base64 into `bytes`, detecting alphabet and padding. Line breaks are ignored.
 fn decode(text: &str, bytes: &mut Vec<u8>) -> Option<()> {
     let alphabet = if text.contains(['-', '_']) { &FOR_URLS } else { &STANDARD };
     let engine = &alphabet[usize::from(text.len().is_multiple_of(4))];
     let has_line_breaks = text.contains(['\r', '\n']);
-    let text = if has_line_breaks { Cow::Owned(text.replace(['\r', '\n'], "")) } else { Cow::Borrowed(text) };
+    let text = if has_line_breaks {
+        Cow::Owned(text.replace(['\r', '\n'], ""))
+    } else {
+        Cow::Borrowed(text)
+    };
     engine.decode_vec(text.as_bytes(), bytes).ok()
 }
 
@@ -266,7 +301,10 @@ mod tests {
     fn request<T: Message + Default>(service: &str, method: &str, json: &str) -> Result<T, String> {
         let kind = SCHEMA.method(service, method).expect("a method").request;
         let bytes = read(json.as_bytes(), kind).map_err(|error| error.to_string())?;
-        assert_eq!((bytes[0], u32::from_be_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize), (0, bytes.len() - 5));
+        assert_eq!(
+            (bytes[0], u32::from_be_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize),
+            (0, bytes.len() - 5)
+        );
         Ok(T::decode(&bytes[5..]).expect("protobuf"))
     }
 
@@ -276,7 +314,13 @@ mod tests {
 
     #[test]
     fn a_put_is_read_in_all_spellings() {
-        let expected = PutRequest { key: "foo".into(), value: vec![0xfb, 0xff].into(), lease: 7, prev_kv: true, ..Default::default() };
+        let expected = PutRequest {
+            key: "foo".into(),
+            value: vec![0xfb, 0xff].into(),
+            lease: 7,
+            prev_kv: true,
+            ..Default::default()
+        };
         for json in [
             r#"{"key":"Zm9v","value":"+/8=","lease":"7","prev_kv":true}"#,
             r#"{"key" : "Zm9v", "value":"-_8", "lease":7.0, "prevKv":true, "ignore_value":null, "unknown":{"a":[1,{"b":"\""}]}}"#,
@@ -294,12 +338,27 @@ mod tests {
             ("[]", "proto: syntax error (line 1:1): unexpected token ["),
             (r#"{"key":1}"#, "proto: (line 1:8): invalid value for bytes field key: 1"),
             (r#"{"key":"Zm9"}"#, ""),
-            (r#"{"key":"Zm9v="}"#, "proto: (line 1:8): invalid value for bytes field key: \"Zm9v=\""),
-            ("{\n \"prev_kv\": \"true\"}", "proto: (line 2:13): invalid value for bool field prevKv: \"true\""),
+            (
+                r#"{"key":"Zm9v="}"#,
+                "proto: (line 1:8): invalid value for bytes field key: \"Zm9v=\"",
+            ),
+            (
+                "{\n \"prev_kv\": \"true\"}",
+                "proto: (line 2:13): invalid value for bool field prevKv: \"true\"",
+            ),
             (r#"{"é":1,"lease":{}}"#, "proto: (line 1:16): invalid value for int64 field lease: {"),
-            (r#"{"lease":"9223372036854775808"}"#, "proto: (line 1:10): invalid value for int64 field lease: \"9223372036854775808\""),
-            (r#"{"prevKv":true,"prev_kv":null}"#, "proto: (line 1:16): duplicate field \"prev_kv\""),
-            (r#"{"key":"\ud83d-------"}"#, "proto: syntax error (line 1:8): invalid escape code \"------\" in string"),
+            (
+                r#"{"lease":"9223372036854775808"}"#,
+                "proto: (line 1:10): invalid value for int64 field lease: \"9223372036854775808\"",
+            ),
+            (
+                r#"{"prevKv":true,"prev_kv":null}"#,
+                "proto: (line 1:16): duplicate field \"prev_kv\"",
+            ),
+            (
+                r#"{"key":"\ud83d-------"}"#,
+                "proto: syntax error (line 1:8): invalid escape code \"------\" in string",
+            ),
         ] {
             assert_eq!(put(json).map_or_else(|error| error, |_| String::new()), error, "{json}");
         }
@@ -314,9 +373,16 @@ mod tests {
         assert_eq!((read.compare[0].result, read.compare[0].target, read.success.len()), (1, 2, 2));
         assert!(format!("{read:?}").contains("RequestRange(RangeRequest"), "{read:?}");
         let both = r#"{"success":[{"request_put":{},"request_range":{}}]}"#;
-        let error = "proto: (line 1:31): error parsing \"request_range\", oneof etcdserverpb.RequestOp.request is already set";
+        let error = "proto: (line 1:31): error parsing \"request_range\", oneof \
+             etcdserverpb.RequestOp.request is already set";
         assert_eq!(txn(both), Err(error.into()));
-        let deep = |levels| format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(levels), "}]}".repeat(levels));
+        let deep = |levels| {
+            format!(
+                "{}{{}}{}",
+                r#"{"success":[{"request_txn":"#.repeat(levels),
+                "}]}".repeat(levels)
+            )
+        };
         assert!(txn(&deep(128)).is_ok());
         assert_eq!(txn(&deep(3000)), Err(ParseError::TooDeep.to_string()));
     }
@@ -325,7 +391,9 @@ mod tests {
     fn unknown_enum_names_are_ignored() {
         let json = r#"{"create_request":{"key":"YQ==","filters":["NODELETE","WHAT",0],"start_revision":"3"}}"#;
         let read: WatchRequest = request("etcdserverpb.Watch", "Watch", json).expect("a request");
-        let Some(watch_request::RequestUnion::CreateRequest(create)) = read.request_union else { panic!("{read:?}") };
+        let Some(watch_request::RequestUnion::CreateRequest(create)) = read.request_union else {
+            panic!("{read:?}")
+        };
         assert_eq!((create.filters, create.start_revision), (vec![1, 0], 3));
     }
 }

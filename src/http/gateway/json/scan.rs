@@ -89,7 +89,10 @@ impl JsonScanner {
             if self.step == ScanState::Text {
                 // Fast path: most bytes are in long strings.
                 let rest = &bytes[at..];
-                at += rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20)).unwrap_or(rest.len());
+                at += rest
+                    .iter()
+                    .position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20))
+                    .unwrap_or(rest.len());
                 let Some(byte) = bytes.get(at) else { break };
                 self.take(*byte)?;
             } else if self.take(*byte)? {
@@ -108,7 +111,11 @@ impl JsonScanner {
         match self.step {
             _ if !self.open.is_empty() => EofState::Truncated,
             ScanState::Value => EofState::Empty,
-            ScanState::After | ScanState::Zero | ScanState::Digits | ScanState::Fraction | ScanState::ExponentDigits => EofState::Value,
+            ScanState::After
+            | ScanState::Zero
+            | ScanState::Digits
+            | ScanState::Fraction
+            | ScanState::ExponentDigits => EofState::Value,
             _ => EofState::Truncated,
         }
     }
@@ -121,7 +128,9 @@ impl JsonScanner {
             (FirstElement, b']') | (FirstKey, b'}') => self.close(),
             (Value | FirstElement, _) => self.begin(byte)?,
             (Key | FirstKey, b'"') => Text,
-            (Key | FirstKey, _) => return syntax_error(byte, "looking for beginning of object key string"),
+            (Key | FirstKey, _) => {
+                return syntax_error(byte, "looking for beginning of object key string");
+            }
             (Text, b'"') => After,
             (Text, b'\\') => Escape,
             (Text, 0..0x20) => return syntax_error(byte, "in string literal"),
@@ -146,11 +155,18 @@ impl JsonScanner {
             (Point, _) => return syntax_error(byte, "after decimal point in numeric literal"),
             (Exponent, b'+' | b'-') => ExponentSign,
             (Exponent | ExponentSign | ExponentDigits, b'0'..=b'9') => ExponentDigits,
-            (Exponent | ExponentSign, _) => return syntax_error(byte, "in exponent of numeric literal"),
+            (Exponent | ExponentSign, _) => {
+                return syntax_error(byte, "in exponent of numeric literal");
+            }
             (Literal(rest, word), _) => match rest.as_bytes() {
                 [next] if *next == byte => After,
                 [next, ..] if *next == byte => Literal(&rest[1..], word),
-                _ => return syntax_error(byte, format!("in literal {word} (expecting '{}')", &rest[..1])),
+                _ => {
+                    return syntax_error(
+                        byte,
+                        format!("in literal {word} (expecting '{}')", &rest[..1]),
+                    );
+                }
             },
             (After | Zero | Digits | Fraction | ExponentDigits, _) => match self.after(byte)? {
                 Some(step) => step,
@@ -175,9 +191,18 @@ impl JsonScanner {
         })
     }
 
-    fn enter(&mut self, byte: u8, open: Container, step: ScanState) -> Result<ScanState, SyntaxError> {
+    fn enter(
+        &mut self,
+        byte: u8,
+        open: Container,
+        step: ScanState,
+    ) -> Result<ScanState, SyntaxError> {
         self.open.push(open);
-        if self.open.len() > DEPTH_MAX { syntax_error(byte, "exceeded max depth") } else { Ok(step) }
+        if self.open.len() > DEPTH_MAX {
+            syntax_error(byte, "exceeded max depth")
+        } else {
+            Ok(step)
+        }
     }
 
     fn close(&mut self) -> ScanState {
@@ -216,7 +241,10 @@ mod tests {
     /// Scans the input both byte by byte and at once. The results must agree.
     fn scan(text: &str) -> Result<Result<usize, EofState>, String> {
         let mut scan = JsonScanner::default();
-        let at_once = scan.read(text.as_bytes()).map(|end| end.ok_or_else(|| scan.ending())).map_err(|error| error.to_string());
+        let at_once = scan
+            .read(text.as_bytes())
+            .map(|end| end.ok_or_else(|| scan.ending()))
+            .map_err(|error| error.to_string());
         let mut scan = JsonScanner::default();
         for (at, byte) in text.bytes().enumerate() {
             match scan.read(&[byte]) {
@@ -285,6 +313,9 @@ mod tests {
         }
         let deep = "[".repeat(DEPTH_MAX);
         assert_eq!(scan(&deep), Ok(Err(EofState::Truncated)));
-        assert_eq!(scan(&format!("{deep}[")), Err("invalid character '[' exceeded max depth".into()));
+        assert_eq!(
+            scan(&format!("{deep}[")),
+            Err("invalid character '[' exceeded max depth".into())
+        );
     }
 }

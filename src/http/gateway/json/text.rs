@@ -14,8 +14,12 @@ pub fn read(json: &[u8]) -> Result<(Cow<'_, str>, usize), ParseError> {
     let mut at = 0;
     loop {
         let rest = &json[at..];
-        let length = rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).ok_or(ParseError::Truncated)?;
-        let plain = std::str::from_utf8(&rest[..length]).map_err(|_| ParseError::syntax("invalid UTF-8 in string"))?;
+        let length = rest
+            .iter()
+            .position(|byte| matches!(byte, b'"' | b'\\'))
+            .ok_or(ParseError::Truncated)?;
+        let plain = std::str::from_utf8(&rest[..length])
+            .map_err(|_| ParseError::syntax("invalid UTF-8 in string"))?;
         if rest[length] == b'"' {
             let text = if at == 0 { Cow::Borrowed(plain) } else { Cow::Owned(whole + plain) };
             return Ok((text, at + length));

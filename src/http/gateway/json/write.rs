@@ -54,7 +54,16 @@ enum WriterState {
 impl JsonWriter {
     /// Creates a writer for messages of this type.
     pub fn new(message: usize, is_stream: bool) -> Self {
-        Self { message, is_stream, at: 0, levels: Vec::new(), step: WriterState::Head, number: 0, shift: 0, pending: Vec::new() }
+        Self {
+            message,
+            is_stream,
+            at: 0,
+            levels: Vec::new(),
+            step: WriterState::Head,
+            number: 0,
+            shift: 0,
+            pending: Vec::new(),
+        }
     }
 
     /// Whether a message is partly written.
@@ -68,13 +77,17 @@ impl JsonWriter {
             let needed = match self.step {
                 WriterState::Head => PREFIX_BYTES - self.pending.len(),
                 WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => 1,
-                WriterState::Text(left) | WriterState::Bytes(left) | WriterState::Skip(left) => left,
+                WriterState::Text(left) | WriterState::Bytes(left) | WriterState::Skip(left) => {
+                    left
+                }
             };
             let (now, later) = chunk.split_at(needed.min(chunk.len()));
             self.at += now.len();
             match self.step {
                 WriterState::Head => self.head(now, out),
-                WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => self.varint(*first, out),
+                WriterState::Key | WriterState::Length(_) | WriterState::Number(_) => {
+                    self.varint(*first, out)
+                }
                 WriterState::Text(left) => self.text(now, left - now.len(), out),
                 WriterState::Bytes(left) => self.bytes(now, left - now.len(), out),
                 WriterState::Skip(left) if now.len() == left => self.step = WriterState::Key,
@@ -99,13 +112,22 @@ impl JsonWriter {
 
     fn enter(&mut self, message: usize, length: usize, out: &mut Vec<u8>) {
         out.push(b'{');
-        self.levels.push(Level { message: &SCHEMA.messages[message], end: self.at + length, list: None, is_empty: true });
+        self.levels.push(Level {
+            message: &SCHEMA.messages[message],
+            end: self.at + length,
+            list: None,
+            is_empty: true,
+        });
         self.step = WriterState::Key;
     }
 
     /// Closes the messages that end here.
     fn close_finished_messages(&mut self, out: &mut Vec<u8>) {
-        while let Some(level) = self.levels.last().filter(|level| level.end == self.at && matches!(self.step, WriterState::Key)) {
+        while let Some(level) = self
+            .levels
+            .last()
+            .filter(|level| level.end == self.at && matches!(self.step, WriterState::Key))
+        {
             out.extend_from_slice(if level.list.is_some() { b"]}" } else { b"}" });
             self.levels.pop();
             if self.levels.is_empty() {
@@ -187,7 +209,11 @@ impl JsonWriter {
         self.pending.extend_from_slice(chunk);
         self.step = WriterState::Text(left);
         if left == 0 {
-            escape(&String::from_utf8_lossy(&std::mem::take(&mut self.pending)), self.is_stream, out);
+            escape(
+                &String::from_utf8_lossy(&std::mem::take(&mut self.pending)),
+                self.is_stream,
+                out,
+            );
             out.push(b'"');
             self.step = WriterState::Key;
         }
@@ -239,7 +265,8 @@ impl Level {
 fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     let begin = out.len();
     out.resize(begin + bytes.len().div_ceil(3) * 4, 0);
-    let written = STANDARD.encode_slice(bytes, &mut out[begin..]).expect("the buffer has the encoded size");
+    let written =
+        STANDARD.encode_slice(bytes, &mut out[begin..]).expect("the buffer has the encoded size");
     debug_assert_eq!(begin + written, out.len());
 }
 
@@ -254,7 +281,8 @@ pub fn escape(text: &str, is_stream: bool, out: &mut Vec<u8>) {
             '\r' => b'r',
             '\t' => b't',
             _ => {
-                let escapes_html = is_stream && matches!(character, '<' | '>' | '&' | '\u{2028}' | '\u{2029}');
+                let escapes_html =
+                    is_stream && matches!(character, '<' | '>' | '&' | '\u{2028}' | '\u{2029}');
                 if character < ' ' || escapes_html {
                     out.extend_from_slice(format!("\\u{:04x}", u32::from(character)).as_bytes());
                 } else {
@@ -271,7 +299,8 @@ pub fn escape(text: &str, is_stream: bool, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::{
-        AlarmMember, AlarmResponse, HashResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchResponse, response_op,
+        AlarmMember, AlarmResponse, HashResponse, RangeResponse, ResponseHeader, ResponseOp,
+        TxnResponse, WatchResponse, response_op,
     };
     use crate::pb::mvccpb::{Event, KeyValue};
     use prost::Message;
@@ -285,7 +314,8 @@ mod tests {
 
     /// Also checks that the output does not depend on chunk boundaries.
     fn json(service: &str, method: &str, messages: &[Vec<u8>], is_stream: bool) -> String {
-        let (kind, body) = (SCHEMA.method(service, method).expect("a method").response, messages.concat());
+        let (kind, body) =
+            (SCHEMA.method(service, method).expect("a method").response, messages.concat());
         let mut texts: Vec<String> = [1, 2, 3, 7, 64, body.len()]
             .iter()
             .map(|size| {
@@ -303,17 +333,32 @@ mod tests {
     #[test]
     fn a_range_has_etcds_form() {
         let header = ResponseHeader { cluster_id: u64::MAX, revision: -1, ..Default::default() };
-        let kv = |key: &'static str| KeyValue { key: key.into(), version: 1, value: vec![0xfb, 0xff].into(), ..Default::default() };
-        let range = RangeResponse { header: Some(header), kvs: vec![kv("a"), KeyValue::default(), kv("abc")], more: true, count: 3 };
+        let kv = |key: &'static str| KeyValue {
+            key: key.into(),
+            version: 1,
+            value: vec![0xfb, 0xff].into(),
+            ..Default::default()
+        };
+        let range = RangeResponse {
+            header: Some(header),
+            kvs: vec![kv("a"), KeyValue::default(), kv("abc")],
+            more: true,
+            count: 3,
+        };
         let expected = r#"{"header":{"cluster_id":"18446744073709551615","revision":"-1"},"kvs":[{"key":"YQ==","version":"1","value":"+/8="},{},{"key":"YWJj","version":"1","value":"+/8="}],"more":true,"count":"3"}"#;
         assert_eq!(json("etcdserverpb.KV", "Range", &[frame(&range)], false), expected);
-        assert_eq!(json("etcdserverpb.KV", "Range", &[frame(&RangeResponse::default())], false), "{}");
+        assert_eq!(
+            json("etcdserverpb.KV", "Range", &[frame(&RangeResponse::default())], false),
+            "{}"
+        );
     }
 
     #[test]
     fn lists_are_closed_and_empty_oneofs_are_written() {
         let responses = vec![
-            ResponseOp { response: Some(response_op::Response::ResponseRange(RangeResponse::default())) },
+            ResponseOp {
+                response: Some(response_op::Response::ResponseRange(RangeResponse::default())),
+            },
             ResponseOp { response: None },
         ];
         let txn = TxnResponse { succeeded: true, responses, ..Default::default() };
@@ -321,18 +366,30 @@ mod tests {
         assert_eq!(json("etcdserverpb.KV", "Txn", &[frame(&txn)], false), expected);
         let alarms = [1, 77].map(|alarm| AlarmMember { member_id: 5, alarm }).to_vec();
         let alarms = AlarmResponse { alarms, ..Default::default() };
-        let expected = r#"{"alarms":[{"memberID":"5","alarm":"NOSPACE"},{"memberID":"5","alarm":77}]}"#;
+        let expected =
+            r#"{"alarms":[{"memberID":"5","alarm":"NOSPACE"},{"memberID":"5","alarm":77}]}"#;
         assert_eq!(json("etcdserverpb.Maintenance", "Alarm", &[frame(&alarms)], false), expected);
         let hash = HashResponse { hash: u32::MAX, ..Default::default() };
-        assert_eq!(json("etcdserverpb.Maintenance", "Hash", &[frame(&hash)], false), r#"{"hash":4294967295}"#);
+        assert_eq!(
+            json("etcdserverpb.Maintenance", "Hash", &[frame(&hash)], false),
+            r#"{"hash":4294967295}"#
+        );
     }
 
     #[test]
     fn messages_of_a_stream_are_lines() {
-        let event = Event { r#type: 1, kv: Some(KeyValue { key: "k".into(), ..Default::default() }), prev_kv: None };
+        let event = Event {
+            r#type: 1,
+            kv: Some(KeyValue { key: "k".into(), ..Default::default() }),
+            prev_kv: None,
+        };
         let messages = [
             frame(&WatchResponse::default()),
-            frame(&WatchResponse { cancel_reason: "<\"é\u{2028}\n".into(), events: vec![event], ..Default::default() }),
+            frame(&WatchResponse {
+                cancel_reason: "<\"é\u{2028}\n".into(),
+                events: vec![event],
+                ..Default::default()
+            }),
         ];
         let expected = "{\"result\":{}}\n{\"result\":{\"cancel_reason\":\"\\u003c\\\"é\\u2028\\n\",\"events\":[{\"type\":\"DELETE\",\"kv\":{\"key\":\"aw==\"}}]}}\n";
         assert_eq!(json("etcdserverpb.Watch", "Watch", &messages, true), expected);

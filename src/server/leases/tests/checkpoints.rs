@@ -52,7 +52,11 @@ async fn a_final_checkpoint_does_not_shorten_a_later_grant_of_the_id() {
         after(0.3).await;
         futures::join!(fixture.leases.checkpoint_all(), async {
             after(0.005).await;
-            assert_eq!(fixture.cluster.in_flight.load(Ordering::SeqCst), 1, "the checkpoint is in flight");
+            assert_eq!(
+                fixture.cluster.in_flight.load(Ordering::SeqCst),
+                1,
+                "the checkpoint is in flight"
+            );
             fixture.grant(7, 600);
             fixture.cluster.lead(2);
         });
@@ -78,7 +82,9 @@ async fn a_revoked_lease_gets_no_checkpoint() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_lives_its_ttl_whatever_the_election_timeouts_of_its_leaders() {
     let timeouts = [100, 1000, 8000, 50_000].map(Duration::from_millis);
-    for (before, then) in timeouts.into_iter().flat_map(|before| timeouts.map(|then| (before, then))) {
+    for (before, then) in
+        timeouts.into_iter().flat_map(|before| timeouts.map(|then| (before, then)))
+    {
         let cluster = Arc::new(Cluster::default());
         cluster.lead(1);
         let first = Fixture::with_election_timeout(cluster.clone(), before);

@@ -9,7 +9,10 @@ async fn a_new_leader_extends_by_an_election_timeout() {
     after(100.1).await;
     fixture.cluster.lead(2);
     after(6.3).await;
-    assert!(fixture.cluster.alive(7), "its first tick is up to half a second away, then come 5 s and 1 s");
+    assert!(
+        fixture.cluster.alive(7),
+        "its first tick is up to half a second away, then come 5 s and 1 s"
+    );
     after(1.0).await;
     assert!(!fixture.cluster.alive(7));
     assert_eq!(fixture.cluster.log.lock()[0].0, 2);
@@ -104,7 +107,11 @@ async fn a_stale_term_is_ignored() {
     fixture.cluster.lead(3);
     fixture.grant(7, 5);
     let mut clock = fixture.leases.clock.lock();
-    for late in [Term { number: 1, ours: true }, Term { number: 2, ours: false }, Term { number: 3, ours: false }] {
+    for late in [
+        Term { number: 1, ours: true },
+        Term { number: 2, ours: false },
+        Term { number: 3, ours: false },
+    ] {
         assert!(!clock.enter_term(late));
     }
     assert_eq!((clock.term(), clock.leases.len()), (Some(3), 1));
@@ -122,7 +129,10 @@ async fn a_new_term_forgets_what_an_old_one_decided() {
     fixture.cluster.depose();
     after(0.3).await;
     let before = std::mem::take(&mut *fixture.cluster.lost.lock());
-    let revokes = before.iter().filter(|command| matches!(command, proposal::Command::LeaseExpire(_))).count();
+    let revokes = before
+        .iter()
+        .filter(|command| matches!(command, proposal::Command::LeaseExpire(_)))
+        .count();
     assert_eq!(revokes, 16, "the others waited");
     before.iter().for_each(|revoke| drop(fixture.cluster.apply(revoke)));
     fixture.cluster.stuck.store(false, Ordering::SeqCst);
@@ -161,7 +171,10 @@ async fn a_crash_barely_extends_an_idle_lease() {
     fixture.cluster.lead(2);
     after(1.0).await;
     let left = fixture.left(7).await;
-    assert!((5..=5 + 12 + 2).contains(&left), "{left} s left of 5: one interval more, and what rounding adds");
+    assert!(
+        (5..=5 + 12 + 2).contains(&left),
+        "{left} s left of 5: one interval more, and what rounding adds"
+    );
 }
 
 /// A keep-alive arrives while a checkpoint is in flight or in the log. The renewal must also hold
@@ -181,7 +194,11 @@ async fn no_acknowledged_keep_alive_is_undone_by_a_checkpoint() {
         assert_eq!(ttls, [10; 10]);
         fixture.cluster.lead(2);
         after(9.9).await;
-        assert_eq!(fixture.cluster.leases.lock().len(), 10, "renewed {millis} ms after the leader began to leave");
+        assert_eq!(
+            fixture.cluster.leases.lock().len(),
+            10,
+            "renewed {millis} ms after the leader began to leave"
+        );
     }
 }
 

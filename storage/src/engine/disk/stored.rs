@@ -32,7 +32,11 @@ impl Disk {
     pub fn open(path: &Path, options: &Options) -> Result<Self, StorageError> {
         let file_path = path.join("db");
         // Linux reports writeback errors to each descriptor open at the time, so keep this one.
-        let file = OpenOptions::new().read(true).write(!options.read_only).open(&file_path).map_err(failed("open", &file_path))?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(!options.read_only)
+            .open(&file_path)
+            .map_err(failed("open", &file_path))?;
         if !options.read_only {
             page_cache::sync_and_invalidate(&file, path).map_err(failed("sync", &file_path))?;
             readable::check(&file).map_err(failed("read", &file_path))?;
@@ -44,7 +48,12 @@ impl Disk {
             meta.insert(key.to_vec(), value.bytes.to_vec());
             Ok(())
         })?;
-        *disk.stored.get_mut() = Some(ReadOnlyDb { reader, synced: Synced::read(path)?, meta, frames: Default::default() });
+        *disk.stored.get_mut() = Some(ReadOnlyDb {
+            reader,
+            synced: Synced::read(path)?,
+            meta,
+            frames: Default::default(),
+        });
         Ok(disk)
     }
 
@@ -58,11 +67,20 @@ impl Disk {
     /// Reads what `put_meta` wrote in an earlier run.
     pub fn get_meta(&self, key: &str) -> Result<Option<Vec<u8>>, StorageError> {
         let stored = self.stored.read();
-        let Some(bytes) = stored.as_ref().and_then(|stored| stored.meta.get(key.as_bytes())) else { return Ok(None) };
-        let intact = bytes.split_first_chunk::<4>().filter(|(sum, rest)| u32::from_le_bytes(**sum) == crc32c::crc32c(rest));
-        let Some((sequence, value)) = intact.and_then(|(_, rest)| rest.split_first_chunk::<8>()) else {
+        let Some(bytes) = stored.as_ref().and_then(|stored| stored.meta.get(key.as_bytes())) else {
+            return Ok(None);
+        };
+        let intact = bytes
+            .split_first_chunk::<4>()
+            .filter(|(sum, rest)| u32::from_le_bytes(**sum) == crc32c::crc32c(rest));
+        let Some((sequence, value)) = intact.and_then(|(_, rest)| rest.split_first_chunk::<8>())
+        else {
             let detail = "its checksum does not match".into();
-            return Err(StorageError::Damaged { path: self.file_path(), what: format!("key {key}"), detail });
+            return Err(StorageError::Damaged {
+                path: self.file_path(),
+                what: format!("key {key}"),
+                detail,
+            });
         };
         self.observe_sequence(u64::from_le_bytes(*sequence), key != journal::KEY);
         Ok(Some(value.to_vec()))
@@ -70,7 +88,11 @@ impl Disk {
 
     /// The last slot of a ring, for progress reporting; 0 if there is none.
     pub fn last_slot(&self, ring: RingName) -> Result<u32, StorageError> {
-        let last = self.stored.read().as_ref().map_or(Ok(None), |stored| stored.reader.last_key(ring.tree()))?;
+        let last = self
+            .stored
+            .read()
+            .as_ref()
+            .map_or(Ok(None), |stored| stored.reader.last_key(ring.tree()))?;
         Ok(last.and_then(|key| <[u8; 4]>::try_from(key).ok()).map_or(0, u32::from_be_bytes))
     }
 
@@ -84,16 +106,19 @@ impl Disk {
         let Some(stored) = stored.as_ref() else { return Ok(()) };
         let mut frames = Vec::new();
         stored.reader.scan(ring.tree(), |key, value| {
-            let slot = <[u8; 4]>::try_from(key).map(u32::from_be_bytes).map_err(|_| StorageError::Damaged {
-                path: self.file_path(),
-                what: format!("key of the {ring:?} ring"),
-                detail: "not a slot number".into(),
+            let slot = <[u8; 4]>::try_from(key).map(u32::from_be_bytes).map_err(|_| {
+                StorageError::Damaged {
+                    path: self.file_path(),
+                    what: format!("key of the {ring:?} ring"),
+                    detail: "not a slot number".into(),
+                }
             })?;
             if let Some(sequence) = frame::decode_marker(&value.bytes) {
                 self.observe_sequence(sequence, true);
                 return visit(slot, None);
             }
-            let (header, body) = frame::decode(&value.bytes).map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
+            let (header, body) = frame::decode(&value.bytes)
+                .map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
             self.observe_sequence(frame::sequence(&value.bytes), true);
             frames.push((slot, value.offset, value.bytes.len()));
             visit(slot, Some((header, value.bytes.slice(body..))))
@@ -103,9 +128,15 @@ impl Disk {
     }
 
     /// The frame that the scan has found in a slot, not verified again.
-    pub(super) fn stored_value(&self, ring: RingName, slot: u32) -> Result<Option<Vec<u8>>, StorageError> {
+    pub(super) fn stored_value(
+        &self,
+        ring: RingName,
+        slot: u32,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
         let stored = self.stored.read();
-        let Some((stored, frames)) = stored.as_ref().and_then(|stored| Some((stored, stored.frames[ring as usize].get()?))) else {
+        let Some((stored, frames)) =
+            stored.as_ref().and_then(|stored| Some((stored, stored.frames[ring as usize].get()?)))
+        else {
             return Ok(None);
         };
         let found = frames.binary_search_by_key(&slot, |frame| frame.0).ok().map(|at| frames[at]);

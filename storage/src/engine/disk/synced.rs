@@ -46,7 +46,9 @@ impl Synced {
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let (path, mut bytes) = (directory.join("SYNCED"), Vec::new());
         match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("read", &path)(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(failed("read", &path)(error));
+            }
             _ => {}
         }
         let sequence = field(&bytes, DATA_SEQUENCE_AT);
@@ -63,7 +65,9 @@ impl Synced {
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u64; N]> {
     let (numbers, checksum) = bytes.get(at..at + N * 8 + 4)?.split_at(N * 8);
-    let number = |at: usize| u64::from_le_bytes(numbers[at * 8..at * 8 + 8].try_into().expect("eight bytes"));
+    let number = |at: usize| {
+        u64::from_le_bytes(numbers[at * 8..at * 8 + 8].try_into().expect("eight bytes"))
+    };
     (checksum == crc32c::crc32c(numbers).to_le_bytes()).then(|| std::array::from_fn(number))
 }
 
@@ -108,14 +112,24 @@ impl Disk {
     /// after reading both rings and all keys.
     pub fn check_watermark(&self) -> Result<(), StorageError> {
         let found = self.sequence.load(Ordering::Relaxed);
-        let foreign = self.stored.read().as_ref().and_then(|stored| stored.reader.foreign_snapshots().first().cloned());
+        let foreign = self
+            .stored
+            .read()
+            .as_ref()
+            .and_then(|stored| stored.reader.foreign_snapshots().first().cloned());
         let detail = match (self.synced().sequence, foreign) {
-            (Some(synced), _) if found < synced => format!("{synced} changes were durable, the newest that can be read is {found}"),
+            (Some(synced), _) if found < synced => {
+                format!("{synced} changes were durable, the newest that can be read is {found}")
+            }
             // Only SYNCED distinguishes an older copy of the directory from a truncated file.
             (None, Some(foreign)) => format!("{} lists pages that aren't there", foreign.display()),
             _ => return Ok(()),
         };
-        Err(StorageError::Damaged { path: self.file_path(), what: "the newest frames".into(), detail })
+        Err(StorageError::Damaged {
+            path: self.file_path(),
+            what: "the newest frames".into(),
+            detail,
+        })
     }
 
     /// Writes the newest sequence numbers to `SYNCED`. Call it after a sync and before the next

@@ -40,8 +40,12 @@ impl Disk {
         let mut stored = self.stored.write();
         let Some(reader) = stored.as_ref().map(|stored| &stored.reader) else { return Ok(()) };
         page_cache::clear_clean_shutdown(&self.path).map_err(failed("write", &self.path))?;
-        let entries = fs::read_dir(&*self.path).map_err(failed("list", &self.path))?.flatten().map(|entry| entry.path());
-        let unfinished = entries.filter(|path| path.extension().is_some_and(|extension| extension == "generating"));
+        let entries = fs::read_dir(&*self.path)
+            .map_err(failed("list", &self.path))?
+            .flatten()
+            .map(|entry| entry.path());
+        let unfinished = entries
+            .filter(|path| path.extension().is_some_and(|extension| extension == "generating"));
         for path in unfinished.chain(reader.foreign_snapshots().iter().cloned()) {
             fs::remove_file(&path).map_err(failed("remove", &path))?;
         }
@@ -57,15 +61,25 @@ impl Disk {
         let config = config.segment_size(SEGMENT_BYTES).flush_every_ms(None);
         let (db, log, state) = guarded(&self.path, "database", || {
             let db = open_unlocked(&config)?;
-            let (log, state) = (db.open_tree(RingName::Log.tree())?, db.open_tree(RingName::State.tree())?);
+            let (log, state) =
+                (db.open_tree(RingName::Log.tree())?, db.open_tree(RingName::State.tree())?);
             db.flush()?;
             Ok((db, log, state))
         })?;
         let path = self.path.join("SYNCED");
-        let watermark = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(failed("open", &path))?;
+        let watermark = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)
+            .map_err(failed("open", &path))?;
         self.writable.get_or_init(|| Writable { db, log, state, watermark: Arc::new(watermark) });
         keep_owner(&self.path);
-        fs::read_dir(&*self.path).into_iter().flatten().flatten().for_each(|entry| keep_owner(&entry.path()));
+        fs::read_dir(&*self.path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|entry| keep_owner(&entry.path()));
         self.sync_after_open()
     }
 
@@ -76,7 +90,11 @@ impl Disk {
             file.sync_all().map_err(failed("sync", &self.path))?;
         }
         let blobs = self.path.join("blobs");
-        for directory in [Some(&*blobs).filter(|blobs| blobs.exists()), Some(&*self.path), self.path.parent()].into_iter().flatten() {
+        for directory in
+            [Some(&*blobs).filter(|blobs| blobs.exists()), Some(&*self.path), self.path.parent()]
+                .into_iter()
+                .flatten()
+        {
             sync_directory(directory).map_err(failed("sync", directory))?;
         }
         Ok(())
@@ -90,7 +108,8 @@ pub fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
     for _ in 0..MAX_LOCK_ATTEMPTS {
         match config.open() {
             Err(sled::Error::Io(error))
-                if error.kind() == std::io::ErrorKind::Other && error.to_string().contains("could not acquire lock") =>
+                if error.kind() == std::io::ErrorKind::Other
+                    && error.to_string().contains("could not acquire lock") =>
             {
                 std::thread::sleep(LOCK_RETRY_DELAY);
             }

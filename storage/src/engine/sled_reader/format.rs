@@ -128,7 +128,8 @@ pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
         3 | 7 | 9 | 11 => Kind::Unsupported,
         _ => return None,
     };
-    let (length, segment, page) = (usize::try_from(cursor.number()?).ok()?, cursor.number()?, cursor.number()?);
+    let (length, segment, page) =
+        (usize::try_from(cursor.number()?).ok()?, cursor.number()?, cursor.number()?);
     if !segments.contains(&segment) {
         return None;
     }
@@ -136,7 +137,11 @@ pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(cursor.take(length)?);
     hasher.update(&bytes[4..header]);
-    (checksum == u64::from(!hasher.finalize())).then_some(Message { kind, page, body: header..cursor.at })
+    (checksum == u64::from(!hasher.finalize())).then_some(Message {
+        kind,
+        page,
+        body: header..cursor.at,
+    })
 }
 
 /// The number of the segment that holds an LSN, as [`message`] takes it.
@@ -182,7 +187,10 @@ pub(super) fn snapshot(file: &[u8]) -> Option<Snapshot> {
         if count == 0 {
             inline(&mut cursor)?;
         }
-        let pointer = |_| inline(&mut cursor).and_then(|(lsn, offset)| Some(Pointer { lsn, offset, bytes: cursor.number()? }));
+        let pointer = |_| {
+            inline(&mut cursor)
+                .and_then(|(lsn, offset)| Some(Pointer { lsn, offset, bytes: cursor.number()? }))
+        };
         pages.push((0..count).map(pointer).collect::<Option<Page>>()?);
     }
     Some(Snapshot { lsn, pages })

@@ -49,7 +49,12 @@ impl SledReader {
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
         check_settings(&directory.join("conf"))?;
         let file = DataFile::open(directory.join("db"))?;
-        let mut reader = Self { directory: directory.into(), file, pages: Vec::new(), foreign_snapshots: Vec::new() };
+        let mut reader = Self {
+            directory: directory.into(),
+            file,
+            pages: Vec::new(),
+            foreign_snapshots: Vec::new(),
+        };
         reader.load()?;
         reader.page(COUNTER_PAGE)?;
         Ok(reader)
@@ -88,7 +93,8 @@ impl SledReader {
 
     /// Checks that sled, which has just opened the database, has recovered the same pages.
     pub fn check_recovery(&self) -> Result<(), StorageError> {
-        let recovered = snapshot_paths(&self.directory)?.last().map(|path| read_snapshot(path)).transpose()?;
+        let recovered =
+            snapshot_paths(&self.directory)?.last().map(|path| read_snapshot(path)).transpose()?;
         if recovered.is_some_and(|recovered| recovered.pages == self.pages) {
             return Ok(());
         }
@@ -106,9 +112,18 @@ impl SledReader {
 
     /// The bodies of the messages of a page, verified.
     fn page(&self, id: u64) -> Result<Vec<Value>, StorageError> {
-        let page = usize::try_from(id).ok().and_then(|id| self.pages.get(id)).ok_or_else(|| self.file.damaged_page(id, "it is missing"))?;
-        let unreadable = |offset| self.file.damaged(offset, "the checksum or the position of this message does not match");
-        page.iter().map(|pointer| self.file.message(id, *pointer)?.ok_or_else(|| unreadable(pointer.offset))).collect()
+        let page = usize::try_from(id)
+            .ok()
+            .and_then(|id| self.pages.get(id))
+            .ok_or_else(|| self.file.damaged_page(id, "it is missing"))?;
+        let unreadable = |offset| {
+            self.file.damaged(offset, "the checksum or the position of this message does not match")
+        };
+        page.iter()
+            .map(|pointer| {
+                self.file.message(id, *pointer)?.ok_or_else(|| unreadable(pointer.offset))
+            })
+            .collect()
     }
 }
 
@@ -137,29 +152,46 @@ impl DataFile {
         let mut bytes = Vec::new();
         self.read(pointer.offset, pointer.bytes.min(SEGMENT) as usize, &mut bytes)?;
         let found = format::message(&bytes, format::segment_of(pointer.lsn));
-        let message = found.filter(|found| (found.page, found.body.end as u64) == (page, pointer.bytes));
+        let message =
+            found.filter(|found| (found.page, found.body.end as u64) == (page, pointer.bytes));
         Ok(message.map(|message| {
             bytes.resize(message.body.end, 0);
-            Value { offset: pointer.offset + message.body.start as u64, bytes: Bytes::from(bytes).slice(message.body) }
+            Value {
+                offset: pointer.offset + message.body.start as u64,
+                bytes: Bytes::from(bytes).slice(message.body),
+            }
         }))
     }
 
     fn damaged(&self, offset: u64, detail: &str) -> StorageError {
-        StorageError::Damaged { path: self.path.clone(), what: format!("byte {offset}"), detail: detail.into() }
+        StorageError::Damaged {
+            path: self.path.clone(),
+            what: format!("byte {offset}"),
+            detail: detail.into(),
+        }
     }
 
     fn damaged_page(&self, id: u64, detail: &str) -> StorageError {
-        StorageError::Damaged { path: self.path.clone(), what: format!("page {id}"), detail: detail.into() }
+        StorageError::Damaged {
+            path: self.path.clone(),
+            what: format!("page {id}"),
+            detail: detail.into(),
+        }
     }
 }
 
 /// Refuses settings with which sled wouldn't open the database. sled rewrites a file that is
 /// missing or nearly empty, and ignores the checksum in its last four bytes.
 fn check_settings(path: &Path) -> Result<(), StorageError> {
-    let expected = format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
+    let expected =
+        format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
     match fs::read(path) {
         Ok(found) if found.len() <= 8 || found[..found.len() - 4] == *expected.as_bytes() => Ok(()),
-        Ok(_) => Err(StorageError::Damaged { path: path.into(), what: "settings".into(), detail: "they differ from rusd's".into() }),
+        Ok(_) => Err(StorageError::Damaged {
+            path: path.into(),
+            what: "settings".into(),
+            detail: "they differ from rusd's".into(),
+        }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(failed("read", path)(error)),
     }
@@ -171,7 +203,10 @@ fn snapshot_paths(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
         let entry = entry.map_err(failed("list", directory))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with("snap.") && !name.ends_with(".generating") && !name.ends_with(".in___motion") {
+        if name.starts_with("snap.")
+            && !name.ends_with(".generating")
+            && !name.ends_with(".in___motion")
+        {
             paths.push(entry.path());
         }
     }
@@ -180,6 +215,10 @@ fn snapshot_paths(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
 }
 
 fn read_snapshot(path: &Path) -> Result<Snapshot, StorageError> {
-    let damaged = || StorageError::Damaged { path: path.into(), what: "page table".into(), detail: "it can't be decoded".into() };
+    let damaged = || StorageError::Damaged {
+        path: path.into(),
+        what: "page table".into(),
+        detail: "it can't be decoded".into(),
+    };
     format::snapshot(&fs::read(path).map_err(failed("read", path))?).ok_or_else(damaged)
 }

@@ -7,7 +7,9 @@
 //! | an older segment that a page uses | corruption, which sled would skip silently | rejected |
 
 use super::DataFile;
-use super::format::{self, Kind, MESSAGE_HEADER_MAX, Page, Pointer, SEGMENT, SEGMENT_BYTES, SEGMENT_HEADER, Snapshot};
+use super::format::{
+    self, Kind, MESSAGE_HEADER_MAX, Page, Pointer, SEGMENT, SEGMENT_BYTES, SEGMENT_HEADER, Snapshot,
+};
 use crate::error::StorageError;
 use std::collections::BTreeMap;
 
@@ -30,7 +32,9 @@ fn segments(file: &DataFile, first: u64) -> Result<Segments, StorageError> {
             Some((lsn, header_stable)) => {
                 stable = stable.max(header_stable);
                 if !lsn.is_multiple_of(SEGMENT) || offsets.insert(lsn, offset).is_some() {
-                    return Err(file.damaged(offset, "this segment has an impossible position in the log"));
+                    return Err(
+                        file.damaged(offset, "this segment has an impossible position in the log")
+                    );
                 }
             }
             None if *header == [0; SEGMENT_HEADER] => {}
@@ -58,25 +62,41 @@ struct Replay<'a> {
 impl Replay<'_> {
     /// Applies the messages of a segment. Returns the LSN at which they end, and whether the log
     /// continues in the next segment.
-    fn segment(&mut self, lsn: u64, offset: u64, bytes: &[u8]) -> Result<(u64, bool), StorageError> {
+    fn segment(
+        &mut self,
+        lsn: u64,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(u64, bool), StorageError> {
         let mut at = SEGMENT_HEADER;
         while at <= SEGMENT_BYTES - MESSAGE_HEADER_MAX {
-            let found = bytes.get(at..).and_then(|rest| format::message(rest, format::segment_of(lsn)));
-            let Some(message) = found.filter(|message| at + message.body.end <= SEGMENT_BYTES) else {
+            let found =
+                bytes.get(at..).and_then(|rest| format::message(rest, format::segment_of(lsn)));
+            let Some(message) = found.filter(|message| at + message.body.end <= SEGMENT_BYTES)
+            else {
                 return Ok((lsn + at as u64, false));
             };
-            let pointer = Pointer { lsn: lsn + at as u64, offset: offset + at as u64, bytes: message.body.end as u64 };
+            let pointer = Pointer {
+                lsn: lsn + at as u64,
+                offset: offset + at as u64,
+                bytes: message.body.end as u64,
+            };
             match message.kind {
                 Kind::Cap => break,
-                Kind::Unsupported => return Err(self.file.damaged(pointer.offset, "unsupported message type")),
+                Kind::Unsupported => {
+                    return Err(self.file.damaged(pointer.offset, "unsupported message type"));
+                }
                 _ if pointer.lsn < self.from => {}
                 Kind::Canceled => {}
                 Kind::Free => drop(self.pages.insert(message.page, Page::new())),
                 Kind::Base => drop(self.pages.insert(message.page, vec![pointer])),
                 // Without a base the page was rewritten later, and its old segment is gone.
-                Kind::Delta => {
-                    self.pages.get_mut(&message.page).filter(|page| !page.is_empty()).into_iter().for_each(|page| page.push(pointer))
-                }
+                Kind::Delta => self
+                    .pages
+                    .get_mut(&message.page)
+                    .filter(|page| !page.is_empty())
+                    .into_iter()
+                    .for_each(|page| page.push(pointer)),
             }
             at += message.body.end;
         }
@@ -86,25 +106,39 @@ impl Replay<'_> {
     /// Whether a broken segment has a message that no later one has replaced, before the break or
     /// after it.
     fn uses(&self, lsn: u64, bytes: &[u8]) -> bool {
-        let is_replaced = |page| self.pages.get(&page).is_some_and(|page| page.first().is_none_or(|base| base.lsn >= lsn + SEGMENT));
-        let mut messages = (SEGMENT_HEADER..bytes.len()).filter_map(|at| format::message(&bytes[at..], format::segment_of(lsn)));
-        messages.any(|message| matches!(message.kind, Kind::Base | Kind::Delta) && !is_replaced(message.page))
+        let is_replaced = |page| {
+            self.pages
+                .get(&page)
+                .is_some_and(|page| page.first().is_none_or(|base| base.lsn >= lsn + SEGMENT))
+        };
+        let mut messages = (SEGMENT_HEADER..bytes.len())
+            .filter_map(|at| format::message(&bytes[at..], format::segment_of(lsn)));
+        messages.any(|message| {
+            matches!(message.kind, Kind::Base | Kind::Delta) && !is_replaced(message.page)
+        })
     }
 }
 
 /// Returns the page table at the end of the log, or `None` if the log ends before the snapshot.
-pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<Page>>, StorageError> {
+pub(super) fn rebuild(
+    file: &DataFile,
+    snapshot: Snapshot,
+) -> Result<Option<Vec<Page>>, StorageError> {
     let Segments { offsets, tail } = segments(file, snapshot.lsn - snapshot.lsn % SEGMENT)?;
     if !offsets.contains_key(&tail) {
         // sled replays nothing then. That is right if the snapshot ends with a full segment.
-        let newest = (0..).zip(&snapshot.pages).filter_map(|(id, page)| Some((id, *page.last()?))).max_by_key(|(_, pointer)| pointer.lsn);
+        let newest = (0..)
+            .zip(&snapshot.pages)
+            .filter_map(|(id, page)| Some((id, *page.last()?)))
+            .max_by_key(|(_, pointer)| pointer.lsn);
         let exists = match newest {
             Some((id, pointer)) => file.message(id, pointer)?.is_some(),
             None => true,
         };
         return Ok(exists.then_some(snapshot.pages));
     }
-    let mut replay = Replay { file, from: snapshot.lsn, pages: (0..).zip(snapshot.pages).collect() };
+    let mut replay =
+        Replay { file, from: snapshot.lsn, pages: (0..).zip(snapshot.pages).collect() };
     let (mut end, mut next, mut broken) = (0, tail, Vec::new());
     let mut bytes = Vec::new();
     for (lsn, offset) in offsets {
@@ -130,7 +164,9 @@ pub(super) fn rebuild(file: &DataFile, snapshot: Snapshot) -> Result<Option<Vec<
             return Err(file.damaged(offset + at, "the log breaks off in a segment that is in use"));
         }
     }
-    if let Some((missing, _)) = (0..).zip(replay.pages.keys()).find(|(expected, id)| expected != *id) {
+    if let Some((missing, _)) =
+        (0..).zip(replay.pages.keys()).find(|(expected, id)| expected != *id)
+    {
         return Err(file.damaged_page(missing, "it is missing"));
     }
     Ok(Some(replay.pages.into_values().collect()))

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open_sled(directory: &Path) -> sled::Db {
-    let config = sled::Config::new().path(directory).segment_size(SEGMENT_BYTES).flush_every_ms(None);
+    let config =
+        sled::Config::new().path(directory).segment_size(SEGMENT_BYTES).flush_every_ms(None);
     crate::engine::disk::open_unlocked(&config).expect("sled opens it")
 }
 
@@ -26,7 +27,8 @@ fn it_finds_what_sled_finds() {
     let mut state = u64::from(std::process::id());
     println!("seed {state}");
     let mut below = |limit: u32| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 32) as u32 % limit
     };
     let (directory, mut written) = (tempfile::tempdir().expect("a directory"), Content::new());
@@ -45,7 +47,10 @@ fn it_finds_what_sled_finds() {
         drop(db);
         let (reader, found) = read(directory.path()).expect("it is intact");
         assert!(found == written, "round {round}");
-        assert_eq!(reader.last_key(DEFAULT_TREE).expect("it is intact").as_ref(), written.keys().next_back());
+        assert_eq!(
+            reader.last_key(DEFAULT_TREE).expect("it is intact").as_ref(),
+            written.keys().next_back()
+        );
         db = open_sled(directory.path());
         reader.check_recovery().expect("the same pages");
     }
@@ -68,7 +73,8 @@ fn damage_before_the_tail_is_refused() {
     let intact = fs::read(&path).expect("it reads");
     assert!(intact.len() > 3 * SEGMENT_BYTES, "{}", intact.len());
     assert_eq!(read(directory.path()).expect("it is intact").1.len(), 1);
-    let value = intact.windows(12).position(|bytes| bytes == b"marked value").expect("it is stored");
+    let value =
+        intact.windows(12).position(|bytes| bytes == b"marked value").expect("it is stored");
     let file = File::options().write(true).open(&path).expect("it opens");
     // A value, the header of the first segment, and the first message of the second.
     for at in [value, 5, SEGMENT_BYTES + 21] {

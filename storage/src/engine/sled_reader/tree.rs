@@ -35,18 +35,26 @@ impl Node {
         let (_merging_child, _merging, prefix) = (cursor.number()?, cursor.byte()?, cursor.byte()?);
         let (low, high) = (cursor.string()?.to_vec(), cursor.string()?.to_vec());
         let prefix = low.get(..prefix.into())?.to_vec();
-        let mut node = Self { next, low, high, prefix, children: Vec::new(), values: BTreeMap::new() };
+        let mut node =
+            Self { next, low, high, prefix, children: Vec::new(), values: BTreeMap::new() };
         let (is_leaf, count) = (cursor.byte()? == 0, cursor.number()?);
         let keys: Vec<&[u8]> = (0..count).map(|_| cursor.string()).collect::<Option<_>>()?;
         for key in keys {
-            if is_leaf { node.set(key, base, &mut cursor)? } else { node.children.push(cursor.number()?) }
+            if is_leaf {
+                node.set(key, base, &mut cursor)?
+            } else {
+                node.children.push(cursor.number()?)
+            }
         }
         (is_leaf || count > 0).then_some(node)
     }
 
     fn set(&mut self, key: &[u8], message: &Value, cursor: &mut Cursor<'_>) -> Option<()> {
         let range = cursor.range()?;
-        let value = Value { offset: message.offset + range.start as u64, bytes: message.bytes.slice(range) };
+        let value = Value {
+            offset: message.offset + range.start as u64,
+            bytes: message.bytes.slice(range),
+        };
         self.values.insert([&self.prefix, key].concat(), value);
         Some(())
     }
@@ -66,9 +74,14 @@ impl SledReader {
     fn root(&self, tree: &str) -> Result<u64, StorageError> {
         let find = |meta: &Value| {
             let mut cursor = Cursor::new(&meta.bytes);
-            std::iter::from_fn(|| cursor.string().zip(cursor.number())).find(|(name, _)| *name == tree.as_bytes()).map(|(_, root)| root)
+            std::iter::from_fn(|| cursor.string().zip(cursor.number()))
+                .find(|(name, _)| *name == tree.as_bytes())
+                .map(|(_, root)| root)
         };
-        self.page(META_PAGE)?.first().and_then(find).ok_or_else(|| self.file.damaged_page(META_PAGE, &format!("it lacks the tree {tree}")))
+        self.page(META_PAGE)?
+            .first()
+            .and_then(find)
+            .ok_or_else(|| self.file.damaged_page(META_PAGE, &format!("it lacks the tree {tree}")))
     }
 
     fn node(&self, id: u64) -> Result<Node, StorageError> {
@@ -81,13 +94,19 @@ impl SledReader {
     }
 
     /// Reads every node of a tree and passes keys and values to `visit` in key order.
-    pub fn scan(&self, tree: &str, mut visit: impl FnMut(&[u8], Value) -> Result<(), StorageError>) -> Result<(), StorageError> {
+    pub fn scan(
+        &self,
+        tree: &str,
+        mut visit: impl FnMut(&[u8], Value) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         let (mut next, mut below, mut low) = (Some(self.root(tree)?), None, Vec::new());
         let mut left = self.pages.len();
         while let Some(id) = next {
             let node = self.node(id)?;
             if left == 0 || node.low != low || node.next.is_some() == node.high.is_empty() {
-                return Err(self.file.damaged_page(id, "its key range is not adjacent to its neighbours'"));
+                return Err(self
+                    .file
+                    .damaged_page(id, "its key range is not adjacent to its neighbours'"));
             }
             below = below.or(node.children.first().copied());
             (next, low, left) = (node.next.or_else(|| below.take()), node.high, left - 1);

@@ -19,7 +19,8 @@ impl Writer {
         if self.packed_span.is_none() {
             self.packed_from = self.appending;
         }
-        self.packed_span = Some((self.packed_span.map_or(entry.position, |span| span.0), entry.position));
+        self.packed_span =
+            Some((self.packed_span.map_or(entry.position, |span| span.0), entry.position));
         encode_entry(&mut self.packed, entry);
         if self.packed.len() - HEADER > FRAME_BYTES_MAX { self.flush_packed() } else { Ok(()) }
     }
@@ -29,12 +30,26 @@ impl Writer {
         let begun = Instant::now();
         let mut packed = std::mem::take(&mut self.packed);
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
-        let committed = self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at });
+        let committed =
+            self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at });
         let span = Span { first, last, ..Span::default() };
-        let header = Header { kind: FrameKind::Log, id, part: 0, parts: 1, span, committed, replaced: Vec::new() };
+        let header = Header {
+            kind: FrameKind::Log,
+            id,
+            part: 0,
+            parts: 1,
+            span,
+            committed,
+            replaced: Vec::new(),
+        };
         let slots = if packed.len() - HEADER <= FRAME_BYTES_MAX {
             self.count(packed.len())?;
-            vec![self.disk.insert_in_place(RingName::Log, &mut self.log_slots, &header, &mut packed)?]
+            vec![self.disk.insert_in_place(
+                RingName::Log,
+                &mut self.log_slots,
+                &header,
+                &mut packed,
+            )?]
         } else {
             self.insert_run(RingName::Log, header, &packed[HEADER..])?
         };
@@ -56,7 +71,12 @@ impl Writer {
         }
     }
 
-    fn insert_run(&mut self, ring: RingName, mut header: Header, body: &[u8]) -> Result<Vec<u32>, StorageError> {
+    fn insert_run(
+        &mut self,
+        ring: RingName,
+        mut header: Header,
+        body: &[u8],
+    ) -> Result<Vec<u32>, StorageError> {
         let parts = body.len().div_ceil(FRAME_BYTES_MAX).max(1);
         header.parts = u32::try_from(parts).expect("a run has few parts");
         let mut slots = Vec::with_capacity(parts);
@@ -68,7 +88,12 @@ impl Writer {
                 RingName::Log => &mut self.log_slots,
                 RingName::State => &mut self.state_slots,
             };
-            slots.push(self.disk.insert(ring, free, &header, &body[part * FRAME_BYTES_MAX..end])?);
+            slots.push(self.disk.insert(
+                ring,
+                free,
+                &header,
+                &body[part * FRAME_BYTES_MAX..end],
+            )?);
         }
         Ok(slots)
     }
@@ -92,13 +117,25 @@ impl Writer {
     }
 
     fn shorten(&mut self, frame: LogFrame, from: u64) -> Result<(), StorageError> {
-        let kept: Vec<LogEntry> =
-            self.shared.read_frame(&self.disk, &frame)?.into_iter().filter(|entry| entry.position.index < from).collect();
+        let kept: Vec<LogEntry> = self
+            .shared
+            .read_frame(&self.disk, &frame)?
+            .into_iter()
+            .filter(|entry| entry.position.index < from)
+            .collect();
         let last = kept.last().expect("the frame begins before the cut").position;
         let mut body = Vec::new();
         kept.iter().for_each(|entry| encode_entry(&mut body, entry));
         let span = Span { first: frame.first, last, ..Span::default() };
-        let header = Header { kind: FrameKind::Log, id: frame.id, part: 0, parts: 1, span, committed: None, replaced: Vec::new() };
+        let header = Header {
+            kind: FrameKind::Log,
+            id: frame.id,
+            part: 0,
+            parts: 1,
+            span,
+            committed: None,
+            replaced: Vec::new(),
+        };
         self.count(body.len() + HEADER)?;
         // The lock is held over both changes; otherwise a reader could mistake the slot's new
         // content for corruption.
@@ -128,8 +165,15 @@ impl Writer {
     pub(super) fn purge(&mut self, upto: LogPosition) -> Result<(), StorageError> {
         let covered = self.state_upto.is_some_and(|state| state.index >= upto.index);
         if !covered && !self.shared.options.any_order {
-            let detail = format!("purge up to {upto:?} was asked for, state frames reach {:?}", self.state_upto);
-            return Err(StorageError::Damaged { path: self.disk.file_path(), what: "order of purge and state".into(), detail });
+            let detail = format!(
+                "purge up to {upto:?} was asked for, state frames reach {:?}",
+                self.state_upto
+            );
+            return Err(StorageError::Damaged {
+                path: self.disk.file_path(),
+                what: "order of purge and state".into(),
+                detail,
+            });
         }
         self.count(INSERTED_BYTES_MIN)?;
         self.disk.put_meta("floor", &encode_position(upto))?;
@@ -147,8 +191,21 @@ impl Writer {
         }
     }
 
-    pub(super) fn put_state(&mut self, id: FrameId, frame: &StateFrame, replaced: Vec<u64>) -> Result<(), StorageError> {
-        let header = Header { kind: FrameKind::State, id: id.0, part: 0, parts: 1, span: frame.span, committed: None, replaced };
+    pub(super) fn put_state(
+        &mut self,
+        id: FrameId,
+        frame: &StateFrame,
+        replaced: Vec<u64>,
+    ) -> Result<(), StorageError> {
+        let header = Header {
+            kind: FrameKind::State,
+            id: id.0,
+            part: 0,
+            parts: 1,
+            span: frame.span,
+            committed: None,
+            replaced,
+        };
         let slots = self.insert_run(RingName::State, header, &frame.body)?;
         self.state_upto = self.state_upto.max(Some(frame.span.last));
         let bytes = frame.body.len() as u64;
@@ -159,7 +216,11 @@ impl Writer {
 
     /// Writes the copy before the markers, so that after a crash exactly one of the copy and the
     /// old frames is valid.
-    pub(super) fn replace(&mut self, new: Option<(FrameId, StateFrame)>, old: Vec<FrameId>) -> Result<(), StorageError> {
+    pub(super) fn replace(
+        &mut self,
+        new: Option<(FrameId, StateFrame)>,
+        old: Vec<FrameId>,
+    ) -> Result<(), StorageError> {
         if let Some((id, frame)) = new {
             self.put_state(id, &frame, old.iter().map(|id| id.0).collect())?;
         }

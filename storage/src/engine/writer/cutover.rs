@@ -5,7 +5,7 @@ use super::{Writer, encode_position};
 use crate::engine::copy::DbCopy;
 use crate::engine::journal::{self, Journal};
 use crate::engine::log::LogFrame;
-use crate::engine::state::{ReadyDb, FrameLocation};
+use crate::engine::state::{FrameLocation, ReadyDb};
 use crate::error::StorageError;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,13 +14,18 @@ use std::sync::atomic::Ordering;
 impl Writer {
     /// Makes the last pass and switches to the copy. The outer error is fatal; after the inner one
     /// the store continues with the old file.
-    pub(super) fn cut_over(&mut self, mut copy: DbCopy) -> Result<Result<(), StorageError>, StorageError> {
+    pub(super) fn cut_over(
+        &mut self,
+        mut copy: DbCopy,
+    ) -> Result<Result<(), StorageError>, StorageError> {
         if copy.source_db != self.shared.current_db.load(Ordering::Acquire) {
             return Ok(Err(StorageError::Abandoned("a snapshot was installed meanwhile")));
         }
         self.step("move: begun")?;
-        let (shared, disk, source_db) = (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.source_db);
-        let copied = copy.catch_up(&shared, &disk, &|_| ()).and_then(|_| copy.incoming.reserve(&shared));
+        let (shared, disk, source_db) =
+            (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.source_db);
+        let copied =
+            copy.catch_up(&shared, &disk, &|_| ()).and_then(|_| copy.incoming.reserve(&shared));
         let ready = match copied.and_then(|()| self.complete(copy)) {
             Ok(ready) => ready,
             Err(error) => return Ok(Err(error)),
@@ -29,11 +34,16 @@ impl Writer {
         self.step("move: synced")?;
         if let Err(error) = shared.directory.point_to(number) {
             // If there was no space to rewrite CURRENT, the old pointer and file remain valid.
-            return if shared.directory.is_current(source_db) { Ok(Err(error)) } else { Err(error) };
+            return if shared.directory.is_current(source_db) {
+                Ok(Err(error))
+            } else {
+                Err(error)
+            };
         }
         self.step("move: pointed")?;
         self.journal.iter_mut().for_each(Journal::start_epoch);
-        (self.disk, self.state_slots, self.log_slots, self.unsynced) = (disk, slots, log_slots, unsynced);
+        (self.disk, self.state_slots, self.log_slots, self.unsynced) =
+            (disk, slots, log_slots, unsynced);
         shared.swap_db(number, Arc::clone(&self.disk), states, frames, None);
         drop(live);
         self.step("move: done")?;
@@ -45,9 +55,21 @@ impl Writer {
         let DbCopy { incoming, mut log, .. } = copy;
         let frames: Vec<u64> = self.shared.log.lock().frames.iter().map(|frame| frame.id).collect();
         let missing = || StorageError::Abandoned("a frame of the log is missing in the copy");
-        let frames = frames.iter().map(|id| log.remove(id).ok_or_else(missing)).collect::<Result<VecDeque<LogFrame>, _>>()?;
-        let written = |(id, stored): (&u64, &FrameLocation)| matches!(stored, FrameLocation::Slots { .. }).then_some(*id);
-        if self.shared.state.lock().iter().filter_map(written).any(|id| !incoming.states.contains_key(&id)) {
+        let frames = frames
+            .iter()
+            .map(|id| log.remove(id).ok_or_else(missing))
+            .collect::<Result<VecDeque<LogFrame>, _>>()?;
+        let written = |(id, stored): (&u64, &FrameLocation)| {
+            matches!(stored, FrameLocation::Slots { .. }).then_some(*id)
+        };
+        if self
+            .shared
+            .state
+            .lock()
+            .iter()
+            .filter_map(written)
+            .any(|id| !incoming.states.contains_key(&id))
+        {
             return Err(StorageError::Abandoned("a frame of the state is missing in the copy"));
         }
         let mut ready = incoming.into_ready()?;

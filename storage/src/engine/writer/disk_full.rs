@@ -19,13 +19,19 @@ impl Writer {
         let mut waits_since = None;
         // Do not block journal replay: it is small, and reads depend on it.
         let is_open = shared.is_open.load(Ordering::Relaxed);
-        while is_open && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Exhausted {
+        while is_open
+            && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Exhausted
+        {
             if waits_since.is_none() {
                 waits_since = Some(Instant::now());
-                let (path, free) = (shared.directory.path(), disk_space(shared.directory.path()).map_or(0, |space| space.free));
+                let (path, free) = (
+                    shared.directory.path(),
+                    disk_space(shared.directory.path()).map_or(0, |space| space.free),
+                );
                 tracing::error!(
                     path = %path.display(),
-                    "the disk is full: writes are blocked ({} free). Delete other files on that disk; the member then resumes automatically",
+                    "the disk is full: writes are blocked ({} free). Delete other files on that \
+                     disk; the member then resumes automatically",
                     format_mib(free)
                 );
                 shared.metrics.syncing();
@@ -34,8 +40,13 @@ impl Writer {
             let moves = take_moves(&mut self.pending).into_iter().chain(shared.queue.take_moves());
             moves.for_each(|copy| copy.fail(&StorageError::DiskFull("the disk is full")));
             if shared.queue.is_closed() {
-                let detail = "no space left on device. Make room on that disk, nothing is lost".into();
-                return Err(StorageError::Io { action: "write", path: shared.directory.path().to_path_buf(), detail });
+                let detail =
+                    "no space left on device. Make room on that disk, nothing is lost".into();
+                return Err(StorageError::Io {
+                    action: "write",
+                    path: shared.directory.path().to_path_buf(),
+                    detail,
+                });
             }
             std::thread::sleep(POLL_INTERVAL);
         }

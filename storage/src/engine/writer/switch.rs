@@ -4,7 +4,7 @@ use super::{Writer, encode_position};
 use crate::engine::headroom::free_reserve;
 use crate::engine::log::LogFrame;
 use crate::engine::queue::SwitchPositions;
-use crate::engine::state::{IncomingDb, ReadyDb, FrameLocation};
+use crate::engine::state::{FrameLocation, IncomingDb, ReadyDb};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,13 +15,31 @@ const POINTER_MIN_FREE_BYTES: u64 = 1 << 20;
 impl Writer {
     /// Makes a received Db the current one. Raft requires the vote, the floor and the log entries
     /// after the snapshot to survive, so they are copied into it before CURRENT names it.
-    pub(super) fn switch(&mut self, incoming: IncomingDb, SwitchPositions { applied, floor }: SwitchPositions) -> Result<(), StorageError> {
+    pub(super) fn switch(
+        &mut self,
+        incoming: IncomingDb,
+        SwitchPositions { applied, floor }: SwitchPositions,
+    ) -> Result<(), StorageError> {
         self.sync()?;
-        let ReadyDb { disk, states, number, slots, log_slots, unsynced, live } = incoming.into_ready()?;
-        let frames: Vec<LogFrame> = self.shared.log.lock().frames.iter().filter(|frame| frame.last.index > floor.index).cloned().collect();
+        let ReadyDb { disk, states, number, slots, log_slots, unsynced, live } =
+            incoming.into_ready()?;
+        let frames: Vec<LogFrame> = self
+            .shared
+            .log
+            .lock()
+            .frames
+            .iter()
+            .filter(|frame| frame.last.index > floor.index)
+            .cloned()
+            .collect();
         let mut kept = Vec::new();
         for frame in &frames {
-            kept.extend(self.shared.read_frame(&self.disk, frame)?.into_iter().filter(|entry| entry.position.index > floor.index));
+            kept.extend(
+                self.shared
+                    .read_frame(&self.disk, frame)?
+                    .into_iter()
+                    .filter(|entry| entry.position.index > floor.index),
+            );
         }
         let old = std::mem::replace(&mut self.disk, disk);
         self.log_slots = log_slots;
@@ -49,14 +67,21 @@ impl Writer {
         }
         self.shared.directory.point_to(number)?;
         self.step("switch: pointed")?;
-        self.shared.swap_db(number, Arc::clone(&self.disk), states, std::mem::take(&mut self.framed), Some(floor));
+        self.shared.swap_db(
+            number,
+            Arc::clone(&self.disk),
+            states,
+            std::mem::take(&mut self.framed),
+            Some(floor),
+        );
         self.step("switch: done")?;
         // Complete first: reads fail until the state is replaced too, and removing a large file is
         // slow.
         self.complete_waiting();
         drop((old, live));
         if let Err(error) = self.shared.directory.remove_partial(|| number) {
-            tracing::warn!(%error, "cannot remove the database that the snapshot replaced; the next start or snapshot removes it");
+            tracing::warn!(%error, "cannot remove the database that the snapshot replaced; the next start or \
+                 snapshot removes it");
         }
         self.wait_for_disk_space()
     }

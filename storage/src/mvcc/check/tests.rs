@@ -40,7 +40,9 @@ impl Fixture {
         let fixture = Self::new();
         (0..keys).for_each(|number| fixture.put(number * 7919 % keys));
         for from in (0..keys).step_by(40) {
-            fixture.write(|txn| drop(txn.delete_range(&delete(from + 1, from + 40)).expect("storage")));
+            fixture.write(|txn| {
+                drop(txn.delete_range(&delete(from + 1, from + 40)).expect("storage"))
+            });
         }
         fixture.store.compact(fixture.store.revision()).expect("valid");
         while fixture.store.compact_step().expect("storage") {}
@@ -75,20 +77,39 @@ type Fault<'a> = &'a dyn Fn(&Fixture);
 #[test]
 fn injected_faults_are_found() {
     let other = |number, main| {
-        let kv = KeyValue { key: key(number).into(), value: "other".into(), mod_revision: main, ..KeyValue::default() };
+        let kv = KeyValue {
+            key: key(number).into(),
+            value: "other".into(),
+            mod_revision: main,
+            ..KeyValue::default()
+        };
         Record { revision: Revision::new(main, 0), tombstone: false, kv }
     };
     let faults: [(&str, Fault<'_>); 7] = [
-        ("a key is missing from the index", &|fixture| drop(fixture.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))),
-        ("a separator is missing from the index", &|fixture| fixture.store.index.write().tree.lose_bound()),
-        ("a key was never written", &|fixture| fixture.store.index.write().apply(&other(999_999, 99_999))),
+        ("a key is missing from the index", &|fixture| {
+            drop(fixture.store.index.write().tree.remove(key(4000).as_bytes()).expect("there"))
+        }),
+        ("a separator is missing from the index", &|fixture| {
+            fixture.store.index.write().tree.lose_bound()
+        }),
+        ("a key was never written", &|fixture| {
+            fixture.store.index.write().apply(&other(999_999, 99_999))
+        }),
         ("an entry differs from its record", &|fixture| {
-            let another = |entry: &mut IndexEntry| entry.item = PackedKv::new(&other(4000, entry.item.main()), true);
+            let another = |entry: &mut IndexEntry| {
+                entry.item = PackedKv::new(&other(4000, entry.item.main()), true)
+            };
             fixture.store.index.write().tree.update(key(4000).as_bytes(), another).expect("there");
         }),
         ("the frame table has lost a frame", &|fixture| fixture.log.lose_frame()),
         ("the disk has lost a frame", &|fixture| fixture.frames.lose()),
-        ("a dead record was counted twice", &|fixture| fixture.log.mark_dead(key(4000).as_bytes(), Revision::new(fixture.store.revision() / 2, 0), false)),
+        ("a dead record was counted twice", &|fixture| {
+            fixture.log.mark_dead(
+                key(4000).as_bytes(),
+                Revision::new(fixture.store.revision() / 2, 0),
+                false,
+            )
+        }),
     ];
     for (what, inject) in faults {
         let fixture = Fixture::of_size(9000);
@@ -96,7 +117,10 @@ fn injected_faults_are_found() {
         fixture.pass().expect("all is well");
         inject(&fixture);
         let error = fixture.pass().expect_err(what).to_string();
-        assert!(error.contains("contradicts the records on disk") || error.contains("is damaged"), "{what}: {error}");
+        assert!(
+            error.contains("contradicts the records on disk") || error.contains("is damaged"),
+            "{what}: {error}"
+        );
         assert_eq!(fixture.store.measures().checks.passes.get(), 1, "{what}");
     }
 }
@@ -106,7 +130,19 @@ fn injected_faults_are_found() {
 fn a_lost_separator_between_merged_nodes_is_detected() {
     let fixture = Fixture::of_size(9000);
     let live = fixture.store.key_count();
-    let found = || (0..9000).filter(|number| fixture.store.index.read().tree.get(key(*number).as_bytes()).is_some_and(IndexEntry::live)).count();
+    let found = || {
+        (0..9000)
+            .filter(|number| {
+                fixture
+                    .store
+                    .index
+                    .read()
+                    .tree
+                    .get(key(*number).as_bytes())
+                    .is_some_and(IndexEntry::live)
+            })
+            .count()
+    };
     assert_eq!(found(), live);
     fixture.store.index.write().tree.lose_bound();
     assert!(found() < live, "acknowledged keys have vanished");
@@ -127,13 +163,18 @@ fn many_passes_under_load_find_nothing() {
         });
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                fixture.pass().inspect_err(|_| done.store(true, Ordering::Relaxed)).expect("nothing is wrong");
+                fixture
+                    .pass()
+                    .inspect_err(|_| done.store(true, Ordering::Relaxed))
+                    .expect("nothing is wrong");
                 passes.fetch_add(1, Ordering::Relaxed);
             }
         });
         let mut seed = 1u64;
         let mut random = |below: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            seed = seed
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
         for write in 0..12_000 {
@@ -146,7 +187,9 @@ fn many_passes_under_load_find_nothing() {
             match random(200) {
                 0 => {
                     let from = random(9000);
-                    fixture.write(|txn| drop(txn.delete_range(&delete(from, from + random(2000))).expect("storage")));
+                    fixture.write(|txn| {
+                        drop(txn.delete_range(&delete(from, from + random(2000))).expect("storage"))
+                    });
                 }
                 1 => {
                     let revision = fixture.store.revision() - random(300) as i64;

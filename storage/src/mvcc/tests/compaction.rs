@@ -13,12 +13,14 @@ fn a_cursor_keeps_its_revision_through_a_compaction() {
         }
     }
     let mut cursor_at = fixture.revision;
-    let store = std::mem::replace(&mut fixture.store, StoreBuilder::new(0).finish(fixture.log.clone(), -1));
+    let store =
+        std::mem::replace(&mut fixture.store, StoreBuilder::new(0).finish(fixture.log.clone(), -1));
     let mut cursor = store.cursor(&range("k", "l")).expect("readable");
     let first = cursor.next(5).expect("readable");
     fixture.log.begin(LogPosition { term: 1, index: 1000 });
     let mut txn = store.write();
-    txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false }).expect("storage");
+    txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false })
+        .expect("storage");
     cursor_at += 1;
     assert_eq!(txn.publish(), cursor_at);
     fixture.log.end();
@@ -37,13 +39,18 @@ fn history_is_retained_for_the_watch_dispatcher() {
     let mut fixture = Fixture::new(1 << 20);
     (0..9).for_each(|value| fixture.put("a", &value.to_string()));
     let left = |fixture: &Fixture, from| {
-        let records = fixture.store.remaining_history(from, 10, usize::MAX).map(|(records, _)| records.len());
+        let records =
+            fixture.store.remaining_history(from, 10, usize::MAX).map(|(records, _)| records.len());
         records.map_err(|error| assert!(matches!(error, ReadError::Rejected(Rejection::Compacted))))
     };
     fixture.store.keep_from(6);
     fixture.compact(5);
     fixture.work();
-    assert_eq!((fixture.store.oldest(), fixture.store.waits_for_hub()), (5, false), "the dispatcher has read that");
+    assert_eq!(
+        (fixture.store.oldest(), fixture.store.waits_for_hub()),
+        (5, false),
+        "the dispatcher has read that"
+    );
     fixture.compact(10);
     fixture.work();
     assert!(fixture.store.history(6, 10, usize::MAX).is_err(), "it is hidden from all others");
@@ -78,7 +85,9 @@ fn hashes_do_not_depend_on_the_pace_of_compaction() {
             }
         }
         fixture.work();
-        (21..=31).map(|revision| fixture.store.hash_kv(revision).expect("readable")).collect::<Vec<_>>()
+        (21..=31)
+            .map(|revision| fixture.store.hash_kv(revision).expect("readable"))
+            .collect::<Vec<_>>()
     };
     assert_eq!(hashes(true), hashes(false));
 }
@@ -110,7 +119,8 @@ fn compaction_frees_frames_and_erases_tombstones() {
     fixture.index += 1;
     fixture.log.begin(LogPosition { term: 1, index: fixture.index });
     let mut txn = fixture.store.write();
-    txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false }).expect("storage");
+    txn.delete_range(&DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false })
+        .expect("storage");
     fixture.revision = txn.publish();
     fixture.log.end();
     for _ in 0..3 {
@@ -127,7 +137,9 @@ fn compaction_frees_frames_and_erases_tombstones() {
     let count = |tombstone: bool| -> usize {
         let mut found = 0;
         for (id, frame) in fixture.frames.all() {
-            Recovery::new().frame(id, frame, &mut |record| found += usize::from(record.tombstone == tombstone)).expect("sound");
+            Recovery::new()
+                .frame(id, frame, &mut |record| found += usize::from(record.tombstone == tombstone))
+                .expect("sound");
         }
         found
     };
@@ -147,7 +159,11 @@ fn read_concurrently(store: &Store, started: &Barrier, done: &std::sync::atomic:
             Ok(result) => {
                 assert_eq!(result.kvs.len(), usize::try_from(result.count).expect("a count"));
                 assert!(
-                    result.kvs.iter().all(|kv| kv.value.starts_with(&kv.mod_revision.to_be_bytes()) && kv.mod_revision <= result.revision)
+                    result
+                        .kvs
+                        .iter()
+                        .all(|kv| kv.value.starts_with(&kv.mod_revision.to_be_bytes())
+                            && kv.mod_revision <= result.revision)
                 );
             }
             Err(ReadError::Rejected(Rejection::Compacted)) => {}
@@ -160,9 +176,13 @@ fn read_concurrently(store: &Store, started: &Barrier, done: &std::sync::atomic:
 #[test]
 fn readers_writer_and_compaction_run_concurrently() {
     let fixture = Fixture::new(20_000);
-    let (store, done, started) = (&fixture.store, &std::sync::atomic::AtomicBool::new(false), &Barrier::new(3));
+    let (store, done, started) =
+        (&fixture.store, &std::sync::atomic::AtomicBool::new(false), &Barrier::new(3));
     std::thread::scope(|scope| {
-        let readers = [scope.spawn(|| read_concurrently(store, started, done)), scope.spawn(|| read_concurrently(store, started, done))];
+        let readers = [
+            scope.spawn(|| read_concurrently(store, started, done)),
+            scope.spawn(|| read_concurrently(store, started, done)),
+        ];
         started.wait();
         let compactor = scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
@@ -174,12 +194,16 @@ fn readers_writer_and_compaction_run_concurrently() {
         for index in 1..1500u64 {
             fixture.log.begin(LogPosition { term: 1, index });
             let mut txn = store.write();
-            let (key, mut value) = (format!("k{}", index * 7 % 100), txn.revision().to_be_bytes().to_vec());
+            let (key, mut value) =
+                (format!("k{}", index * 7 % 100), txn.revision().to_be_bytes().to_vec());
             value.resize(1000, 0);
             if index % 5 == 0 {
-                txn.delete_range(&DeleteRange { key: key.into(), ..DeleteRange::default() }).expect("storage");
+                txn.delete_range(&DeleteRange { key: key.into(), ..DeleteRange::default() })
+                    .expect("storage");
             } else {
-                txn.put(&Put { key: key.into(), value: value.into(), ..Put::default() }).expect("storage").expect("accepted");
+                txn.put(&Put { key: key.into(), value: value.into(), ..Put::default() })
+                    .expect("storage")
+                    .expect("accepted");
             }
             let revision = txn.publish();
             if index % 40 == 0 {

@@ -3,7 +3,7 @@
 
 #[cfg(test)]
 use super::KeyTotals;
-use super::{Child, IndexEntry, FANOUT, Node, KeyTree, child_of};
+use super::{Child, FANOUT, IndexEntry, KeyTree, Node, child_of};
 
 /// Describes a violated invariant.
 pub type Violation = String;
@@ -22,7 +22,11 @@ impl KeyTree {
     /// must be right.
     pub fn checked_leaf(&self, key: &[u8]) -> Result<CheckedLeaf<'_>, Violation> {
         if self.root.live() != self.live() {
-            return Err(format!("the tree counts {} live keys, its root {}", self.live(), self.root.live()));
+            return Err(format!(
+                "the tree counts {} live keys, its root {}",
+                self.live(),
+                self.root.live()
+            ));
         }
         let (mut low, mut high): (&[u8], Option<&[u8]>) = (&[], None);
         let (mut node, mut depth) = (&self.root, 0);
@@ -31,16 +35,25 @@ impl KeyTree {
             let at = child_of(children, key);
             let child = &children[at];
             if child.sum.keys != child.node.live() {
-                return Err(format!("a node has {} live keys, but its parent counts {}", child.node.live(), child.sum.keys));
+                return Err(format!(
+                    "a node has {} live keys, but its parent counts {}",
+                    child.node.live(),
+                    child.sum.keys
+                ));
             }
             low = if at == 0 { low } else { &child.low };
             high = children.get(at + 1).map_or(high, |next| Some(&next.low));
             (node, depth) = (&child.node, depth + 1);
         }
         if depth != self.depth() {
-            return Err(format!("a leaf is at depth {depth}, but the first leaf at depth {}", self.depth()));
+            return Err(format!(
+                "a leaf is at depth {depth}, but the first leaf at depth {}",
+                self.depth()
+            ));
         }
-        let Node::Leaf(leaf) = node else { return Err("a path from the root ends before a leaf".into()) };
+        let Node::Leaf(leaf) = node else {
+            return Err("a path from the root ends before a leaf".into());
+        };
         let entries = leaf.entries();
         let mut least = low;
         for (at, entry) in entries.iter().enumerate() {
@@ -69,7 +82,9 @@ impl KeyTree {
     pub fn verify(&self) {
         let (mut next, mut len, mut live) = (Some(Vec::new()), 0, 0);
         while let Some(from) = next.take() {
-            let leaf = self.checked_leaf(&from).unwrap_or_else(|violation| panic!("{violation}, from {from:?} on"));
+            let leaf = self
+                .checked_leaf(&from)
+                .unwrap_or_else(|violation| panic!("{violation}, from {from:?} on"));
             len += leaf.entries.len();
             live += leaf.entries.iter().filter(|entry| entry.live()).count();
             next = leaf.next.map(<[u8]>::to_vec);
@@ -128,5 +143,9 @@ fn check_bounds(children: &[Child], low: &[u8], high: Option<&[u8]>) -> Result<(
         }
         below = &child.low;
     }
-    if high.is_some_and(|high| below >= high) { Err("a node's key range overlaps the next node's".into()) } else { Ok(()) }
+    if high.is_some_and(|high| below >= high) {
+        Err("a node's key range overlaps the next node's".into())
+    } else {
+        Ok(())
+    }
 }

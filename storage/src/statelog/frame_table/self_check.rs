@@ -32,7 +32,8 @@ impl FrameTable {
             if passed == count {
                 return Ok(false);
             }
-            self.check(*index, info, before, totals.last_revision).map_err(|violation| format!("frame {} of the state {violation}", info.id.0))?;
+            self.check(*index, info, before, totals.last_revision)
+                .map_err(|violation| format!("frame {} of the state {violation}", info.id.0))?;
             totals.records += info.records;
             totals.dead += info.dead;
             if info.span.first_revision > 0 {
@@ -45,10 +46,20 @@ impl FrameTable {
         if totals.revisions == self.revisions.len() {
             return Ok(true);
         }
-        Err(format!("{} frames are found by their revision, {} hold any", self.revisions.len(), totals.revisions))
+        Err(format!(
+            "{} frames are found by their revision, {} hold any",
+            self.revisions.len(),
+            totals.revisions
+        ))
     }
 
-    fn check(&self, index: u64, info: &FrameInfo, before: Option<&FrameInfo>, last_revision: i64) -> Result<(), &'static str> {
+    fn check(
+        &self,
+        index: u64,
+        info: &FrameInfo,
+        before: Option<&FrameInfo>,
+        last_revision: i64,
+    ) -> Result<(), &'static str> {
         let span = &info.span;
         let follows = before.is_none_or(|before| before.span.last.index < span.first.index);
         if index != span.first.index || span.last.index < index || !follows {
@@ -63,7 +74,11 @@ impl FrameTable {
         if span.first_revision <= last_revision || span.last_revision < span.first_revision {
             return Err("overlaps another one in revisions");
         }
-        if self.revisions.get(&span.first_revision) == Some(&index) { Ok(()) } else { Err("isn't found by its revision") }
+        if self.revisions.get(&span.first_revision) == Some(&index) {
+            Ok(())
+        } else {
+            Err("isn't found by its revision")
+        }
     }
 
     /// Checks the whole table, and panics if anything doesn't hold.

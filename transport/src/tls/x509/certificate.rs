@@ -73,8 +73,11 @@ impl Eq for Certificate {}
 impl Certificate {
     /// Returns the subject, as `CN=a,O=b`; or the hosts and addresses, if the subject is empty.
     pub fn subject(&self) -> String {
-        let hosts = self.hosts.iter().cloned().chain(self.addresses.iter().map(ToString::to_string));
-        Some(names::format_name(&self.subject)).filter(|subject| !subject.is_empty()).unwrap_or_else(|| names::join_truncated(hosts))
+        let hosts =
+            self.hosts.iter().cloned().chain(self.addresses.iter().map(ToString::to_string));
+        Some(names::format_name(&self.subject))
+            .filter(|subject| !subject.is_empty())
+            .unwrap_or_else(|| names::join_truncated(hosts))
     }
 
     /// Returns the issuer, as `CN=ca,O=b`.
@@ -116,12 +119,16 @@ impl Certificate {
         }
         let begin = whole.len() - parts.0.len();
         let signed = parts.field(SEQUENCE).ok_or(Malformed("malformed tbs certificate"))?;
-        let algorithm = parts.content(SEQUENCE).ok_or(Malformed("malformed algorithm identifier"))?;
+        let algorithm =
+            parts.content(SEQUENCE).ok_or(Malformed("malformed algorithm identifier"))?;
         let signature = parts.bits().ok_or(Malformed("malformed signature"))?;
 
         let body = &mut Fields(signed.content);
         let version = match body.optional(compound(0)).ok_or(Malformed("malformed version"))? {
-            Some(explicit) => Fields(explicit).content(INTEGER).and_then(der::small).ok_or(Malformed("malformed version"))?,
+            Some(explicit) => Fields(explicit)
+                .content(INTEGER)
+                .and_then(der::small)
+                .ok_or(Malformed("malformed version"))?,
             None => 0,
         };
         if version > 2 {
@@ -193,27 +200,46 @@ impl Certificate {
             }
             match self.read_extension(id, is_critical, Fields(value)) {
                 Some(is_known) => self.has_unknown_critical_extension |= is_critical && !is_known,
-                None => return Some(Err(Malformed("an extension is malformed, or critical though it may not be"))),
+                None => {
+                    return Some(Err(Malformed(
+                        "an extension is malformed, or critical though it may not be",
+                    )));
+                }
             }
         }
         Some(Ok(()))
     }
 
     /// Returns whether the extension is known; `None` if it is malformed.
-    fn read_extension(&mut self, id: &[u8], is_critical: bool, mut value: Fields<'_>) -> Option<bool> {
-        let [first, second, kind] = *id else { return (id != AUTHORITY_ACCESS || !is_critical).then_some(id == AUTHORITY_ACCESS) };
+    fn read_extension(
+        &mut self,
+        id: &[u8],
+        is_critical: bool,
+        mut value: Fields<'_>,
+    ) -> Option<bool> {
+        let [first, second, kind] = *id else {
+            return (id != AUTHORITY_ACCESS || !is_critical).then_some(id == AUTHORITY_ACCESS);
+        };
         if [first, second] != EXTENSION {
             return Some(false);
         }
         match kind {
             14 if !is_critical => self.key_id = value.content(OCTETS)?.to_vec(),
             // An empty key usage allows everything. `keyCertSign` is the sixth bit.
-            15 => self.may_sign = value.bits().map(|bits| bits.iter().all(|byte| *byte == 0) || bits[0] & 4 != 0)?,
+            15 => {
+                self.may_sign = value
+                    .bits()
+                    .map(|bits| bits.iter().all(|byte| *byte == 0) || bits[0] & 4 != 0)?
+            }
             17 => return self.read_names(value),
             19 => {
                 let constraints = &mut value.inside(SEQUENCE)?;
                 let is_ca = constraints.optional(BOOLEAN)?.map_or(Some(false), der::boolean)?;
-                let max_path_len = constraints.optional(INTEGER)?.map(|max_path_len| der::small(max_path_len).ok_or(())).transpose().ok()?;
+                let max_path_len = constraints
+                    .optional(INTEGER)?
+                    .map(|max_path_len| der::small(max_path_len).ok_or(()))
+                    .transpose()
+                    .ok()?;
                 self.basic_constraints = Some((is_ca, max_path_len));
             }
             30 => {
@@ -224,7 +250,10 @@ impl Certificate {
             // CRL distribution points. etcd uses a CRL file instead.
             31 => {}
             32 | 33 | 36 | 54 => self.policies.read(kind, value)?,
-            35 if !is_critical => self.issuer_key_id = value.inside(SEQUENCE)?.optional(simple(0))?.unwrap_or_default().to_vec(),
+            35 if !is_critical => {
+                self.issuer_key_id =
+                    value.inside(SEQUENCE)?.optional(simple(0))?.unwrap_or_default().to_vec()
+            }
             37 => {
                 let extended_key_usages = &mut value.inside(SEQUENCE)?;
                 while !extended_key_usages.is_empty() {
@@ -242,7 +271,9 @@ impl Certificate {
         let names = &mut value.inside(SEQUENCE)?;
         while !names.is_empty() {
             let name = names.any()?;
-            let text = || name.content.is_ascii().then(|| String::from_utf8_lossy(name.content).into_owned());
+            let text = || {
+                name.content.is_ascii().then(|| String::from_utf8_lossy(name.content).into_owned())
+            };
             // The tag is [1] to [8], and 7 is an address.
             match name.tag ^ 0x80 {
                 1 => self.emails.push(text()?),
@@ -252,7 +283,12 @@ impl Certificate {
                 _ => {}
             }
         }
-        Some(!(self.emails.is_empty() && self.hosts.is_empty() && self.uris.is_empty() && self.addresses.is_empty()))
+        Some(
+            !(self.emails.is_empty()
+                && self.hosts.is_empty()
+                && self.uris.is_empty()
+                && self.addresses.is_empty()),
+        )
     }
 
     /// Whether it is valid at that time.

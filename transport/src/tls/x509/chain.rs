@@ -64,7 +64,13 @@ impl Roots {
 
 /// Checks that a certificate chains to a trust anchor through the intermediates that were `sent`
 /// with it. With a host it is verified as a server's, otherwise as a client's.
-pub fn verify(leaf: &Certificate, sent: &[Certificate], roots: &Roots, host: Option<&str>, now_secs: i64) -> Result<(), ChainError> {
+pub fn verify(
+    leaf: &Certificate,
+    sent: &[Certificate],
+    roots: &Roots,
+    host: Option<&str>,
+    now_secs: i64,
+) -> Result<(), ChainError> {
     leaf.is_usable(now_secs)?;
     if let Some(host) = host.filter(|host| !leaf.matches_host(host)) {
         return Err(ChainError::Host(leaf.host_mismatch_error(host)));
@@ -74,8 +80,19 @@ pub fn verify(leaf: &Certificate, sent: &[Certificate], roots: &Roots, host: Opt
     if roots.listed.contains(&leaf.whole) {
         return check_chain(&[leaf], usage);
     }
-    let mut search = PathBuilder { sent, roots, usage, now_secs, tries_left: MAX_SIGNATURE_CHECKS, refusal: None };
-    if search.extend_to_root(&mut vec![leaf]) { Ok(()) } else { Err(search.refusal.unwrap_or(ChainError::UnknownAuthority)) }
+    let mut search = PathBuilder {
+        sent,
+        roots,
+        usage,
+        now_secs,
+        tries_left: MAX_SIGNATURE_CHECKS,
+        refusal: None,
+    };
+    if search.extend_to_root(&mut vec![leaf]) {
+        Ok(())
+    } else {
+        Err(search.refusal.unwrap_or(ChainError::UnknownAuthority))
+    }
 }
 
 struct PathBuilder<'a> {
@@ -94,7 +111,8 @@ impl<'a> PathBuilder<'a> {
         let Some(last) = chain.last().copied() else { return false };
         let trusted = self.roots.by_subject.get(&last.issuer).into_iter().flatten();
         let sent = self.sent.iter().filter(|sent| sent.subject == last.issuer);
-        let mut issuers: Vec<(bool, &Certificate)> = trusted.map(|root| (true, root)).chain(sent.map(|sent| (false, sent))).collect();
+        let mut issuers: Vec<(bool, &Certificate)> =
+            trusted.map(|root| (true, root)).chain(sent.map(|sent| (false, sent))).collect();
         // Among issuers with the same name, try the one with the matching key id first.
         issuers.sort_by_key(|(is_root, issuer)| {
             let lacks_key_id = issuer.key_id.is_empty() || last.issuer_key_id.is_empty();
@@ -135,7 +153,11 @@ impl Certificate {
         // Only a version 3 certificate can have basic constraints.
         let is_ca = self.basic_constraints.map_or(self.version < 3, |(is_ca, _)| is_ca);
         let signed = &other.whole[other.signed.clone()];
-        is_ca && self.may_sign && other.scheme.is_some_and(|scheme| self.key.has_signed(signed, scheme, &other.signature))
+        is_ca
+            && self.may_sign
+            && other
+                .scheme
+                .is_some_and(|scheme| self.key.has_signed(signed, scheme, &other.signature))
     }
 
     /// The checks that apply to every certificate of a chain.
@@ -161,19 +183,30 @@ impl Certificate {
 
 /// Loop detection for cross-signed CAs. Certificates count as the same if their names and key are.
 fn is_in(issuer: &Certificate, chain: &[&Certificate]) -> bool {
-    chain.iter().any(|one| one.subject == issuer.subject && one.encoded_key == issuer.encoded_key && one.names == issuer.names)
+    chain.iter().any(|one| {
+        one.subject == issuer.subject
+            && one.encoded_key == issuer.encoded_key
+            && one.names == issuer.names
+    })
 }
 
 /// The checks that apply to a whole chain, which ends at a trust anchor.
 fn check_chain(chain: &[&Certificate], usage: &[u8]) -> Result<(), ChainError> {
-    let allows =
-        |certificate: &&Certificate| certificate.extended_key_usages.is_empty() || certificate.extended_key_usages.iter().any(|own| own == usage || own == ANY_USAGE);
-    let limited = chain.iter().enumerate().filter_map(|(at, above)| above.name_constraints.as_ref().map(|limits| (&chain[..at], limits)));
+    let allows = |certificate: &&Certificate| {
+        certificate.extended_key_usages.is_empty()
+            || certificate.extended_key_usages.iter().any(|own| own == usage || own == ANY_USAGE)
+    };
+    let limited = chain.iter().enumerate().filter_map(|(at, above)| {
+        above.name_constraints.as_ref().map(|limits| (&chain[..at], limits))
+    });
     if !policies::are_valid(chain) {
         Err(ChainError::Policies)
     } else if !chain.iter().all(allows) {
         Err(ChainError::Usage)
-    } else if !limited.into_iter().all(|(below, limits)| below.iter().all(|certificate| limits.allow(certificate))) {
+    } else if !limited
+        .into_iter()
+        .all(|(below, limits)| below.iter().all(|certificate| limits.allow(certificate)))
+    {
         Err(ChainError::NameConstraints)
     } else {
         Ok(())

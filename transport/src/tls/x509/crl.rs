@@ -2,7 +2,7 @@
 //! numbers.
 
 use super::Malformed;
-use super::der::{Fields, INTEGER, GENERALIZED_TIME, SEQUENCE, UTC_TIME};
+use super::der::{Fields, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME};
 
 /// Returns the serial numbers of a CRL of version 1 (openssl's default) or 2.
 pub fn revoked(list: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
@@ -14,7 +14,8 @@ fn serials(parts: &mut Fields<'_>) -> Option<Vec<Vec<u8>>> {
     let body = &mut parts.inside(SEQUENCE)?;
     // A version 1 CRL has no version field.
     body.optional(INTEGER)?;
-    let (_algorithm, _issuer, _made) = (body.inside(SEQUENCE)?, body.inside(SEQUENCE)?, body.time()?);
+    let (_algorithm, _issuer, _made) =
+        (body.inside(SEQUENCE)?, body.inside(SEQUENCE)?, body.time()?);
     for kind in [UTC_TIME, GENERALIZED_TIME] {
         body.optional(kind)?;
     }

@@ -77,7 +77,9 @@ impl<'a> Fields<'a> {
     /// An encoded object identifier (OID).
     pub fn identifier(&mut self) -> Option<&'a [u8]> {
         // Arcs below 2^31, minimally encoded in groups of seven bits.
-        let fits = |number: &[u8]| number[0] != 0x80 && (number.len() < 5 || number.len() == 5 && number[0] < 0x88);
+        let fits = |number: &[u8]| {
+            number[0] != 0x80 && (number.len() < 5 || number.len() == 5 && number[0] < 0x88)
+        };
         let found = self.content(IDENTIFIER)?;
         let is_whole = found.last().is_some_and(|last| last & 0x80 == 0);
         (is_whole && found.split_inclusive(|byte| byte & 0x80 == 0).all(fits)).then_some(found)
@@ -96,24 +98,48 @@ impl<'a> Fields<'a> {
         let Field { tag, content, .. } = self.any()?;
         let zone_at = content.iter().position(|byte| !byte.is_ascii_digit())?;
         let (digits, zone) = content.split_at(zone_at);
-        let pair = |pairs: &[u8], at: usize| Some((pairs.get(at)? - b'0') * 10 + (pairs.get(at + 1)? - b'0'));
+        let pair = |pairs: &[u8], at: usize| {
+            Some((pairs.get(at)? - b'0') * 10 + (pairs.get(at + 1)? - b'0'))
+        };
         let (year, rest) = match (tag, digits.len()) {
             // 50 to 99 are years of the last century.
-            (UTC_TIME, 10 | 12) => (pair(digits, 0).map(|year| i32::from(year) + if year < 50 { 2000 } else { 1900 })?, &digits[2..]),
-            (GENERALIZED_TIME, 14) => (i32::from(pair(digits, 0)?) * 100 + i32::from(pair(digits, 2)?), &digits[4..]),
+            (UTC_TIME, 10 | 12) => (
+                pair(digits, 0)
+                    .map(|year| i32::from(year) + if year < 50 { 2000 } else { 1900 })?,
+                &digits[2..],
+            ),
+            (GENERALIZED_TIME, 14) => {
+                (i32::from(pair(digits, 0)?) * 100 + i32::from(pair(digits, 2)?), &digits[4..])
+            }
             _ => return None,
         };
         let east = match zone {
             b"Z" => UtcOffset::UTC,
-            [sign @ (b'+' | b'-'), offset @ ..] if offset.len() == 4 && offset != b"0000" && offset.iter().all(u8::is_ascii_digit) => {
-                let (hours, minutes) = (pair(offset, 0)?.cast_signed(), pair(offset, 2)?.cast_signed());
-                if *sign == b'-' { UtcOffset::from_hms(-hours, -minutes, 0).ok()? } else { UtcOffset::from_hms(hours, minutes, 0).ok()? }
+            [sign @ (b'+' | b'-'), offset @ ..]
+                if offset.len() == 4
+                    && offset != b"0000"
+                    && offset.iter().all(u8::is_ascii_digit) =>
+            {
+                let (hours, minutes) =
+                    (pair(offset, 0)?.cast_signed(), pair(offset, 2)?.cast_signed());
+                if *sign == b'-' {
+                    UtcOffset::from_hms(-hours, -minutes, 0).ok()?
+                } else {
+                    UtcOffset::from_hms(hours, minutes, 0).ok()?
+                }
             }
             _ => return None,
         };
-        let date = Date::from_calendar_date(year, Month::try_from(pair(rest, 0)?).ok()?, pair(rest, 2)?).ok()?;
+        let date =
+            Date::from_calendar_date(year, Month::try_from(pair(rest, 0)?).ok()?, pair(rest, 2)?)
+                .ok()?;
         let seconds = if rest.len() == 8 { 0 } else { pair(rest, 8)? };
-        Some(date.with_hms(pair(rest, 4)?, pair(rest, 6)?, seconds).ok()?.assume_offset(east).unix_timestamp())
+        Some(
+            date.with_hms(pair(rest, 4)?, pair(rest, 6)?, seconds)
+                .ok()?
+                .assume_offset(east)
+                .unix_timestamp(),
+        )
     }
 }
 
@@ -144,7 +170,11 @@ pub fn boolean(content: &[u8]) -> Option<bool> {
 /// Reads a string of a distinguished name, in any of its string types.
 pub fn text(field: &Field<'_>) -> Option<String> {
     let all = |allowed: fn(&u8) -> bool| {
-        field.content.iter().all(allowed).then(|| field.content.iter().map(|byte| char::from(*byte)).collect::<String>())
+        field
+            .content
+            .iter()
+            .all(allowed)
+            .then(|| field.content.iter().map(|byte| char::from(*byte)).collect::<String>())
     };
     match field.tag {
         0x0c => String::from_utf8(field.content.to_vec()).ok(),
@@ -169,5 +199,8 @@ pub fn text(field: &Field<'_>) -> Option<String> {
 
 /// Reads an IP address.
 pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    <[u8; 4]>::try_from(bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
 }

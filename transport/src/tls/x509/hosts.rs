@@ -23,12 +23,18 @@ impl Certificate {
         let is_address = host.parse::<IpAddr>().is_ok();
         let addresses = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
         let names = if is_address { addresses.join(", ") } else { self.hosts.join(", ") };
-        if self.names.is_none() && is_host(&self.common_name, true) && matches(&self.common_name, host) {
+        if self.names.is_none()
+            && is_host(&self.common_name, true)
+            && matches(&self.common_name, host)
+        {
             "x509: certificate relies on legacy Common Name field, use SANs instead".into()
         } else if !names.is_empty() {
             format!("x509: certificate is valid for {names}, not {host}")
         } else if is_address {
-            format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs")
+            format!(
+                "x509: cannot validate certificate for {host} because it doesn't contain any IP \
+                 SANs"
+            )
         } else {
             format!("x509: certificate is not valid for any names, but wanted to match {host}")
         }
@@ -49,6 +55,8 @@ fn is_host(name: &str, is_pattern: bool) -> bool {
     labels.split('.').all(|label| {
         !label.is_empty()
             && !label.starts_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     })
 }

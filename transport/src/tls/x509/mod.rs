@@ -26,12 +26,12 @@
 
 mod certificate;
 mod chain;
+mod crl;
 mod der;
 mod hosts;
 mod name_constraints;
 mod names;
 mod policies;
-mod crl;
 mod signature;
 #[cfg(test)]
 pub(super) mod tests;

@@ -30,7 +30,10 @@ impl NameConstraints {
     /// malformed.
     pub fn parse(mut value: Fields<'_>) -> Option<(Self, bool)> {
         let both = &mut value.inside(SEQUENCE)?;
-        let (permitted, excluded) = (both.optional(compound(0))?.unwrap_or_default(), both.optional(compound(1))?.unwrap_or_default());
+        let (permitted, excluded) = (
+            both.optional(compound(0))?.unwrap_or_default(),
+            both.optional(compound(1))?.unwrap_or_default(),
+        );
         if !value.is_empty() || !both.is_empty() || permitted.len() + excluded.len() == 0 {
             return None;
         }
@@ -45,24 +48,36 @@ impl NameConstraints {
         if names.saturating_mul(self.permitted.len() + self.excluded.len()) > MAX_COMPARISONS {
             return false;
         }
-        let allows = |name: &str, permitted: &[String], excluded: &[String], fits: fn(&str, &str) -> bool| {
-            (permitted.is_empty() || permitted.iter().any(|tree| fits(tree, name))) && !excluded.iter().any(|tree| fits(tree, name))
+        let allows = |name: &str,
+                      permitted: &[String],
+                      excluded: &[String],
+                      fits: fn(&str, &str) -> bool| {
+            (permitted.is_empty() || permitted.iter().any(|tree| fits(tree, name)))
+                && !excluded.iter().any(|tree| fits(tree, name))
         };
         let (permitted, excluded) = (&self.permitted, &self.excluded);
         let allows_host = |host: &String| {
             // `*.a.b` also matches `x.a.b`, which may be excluded.
             let stands_for = |tree: &String| {
                 let parent = tree.split_once('.').map_or("", |(_, parent)| parent);
-                host.split_once('.').is_some_and(|(first, rest)| first.starts_with('*') && parent.eq_ignore_ascii_case(rest))
+                host.split_once('.').is_some_and(|(first, rest)| {
+                    first.starts_with('*') && parent.eq_ignore_ascii_case(rest)
+                })
             };
-            is_domain(host) && allows(host, &permitted.hosts, &excluded.hosts, is_below) && !excluded.hosts.iter().any(stands_for)
+            is_domain(host)
+                && allows(host, &permitted.hosts, &excluded.hosts, is_below)
+                && !excluded.hosts.iter().any(stands_for)
         };
         let allows_address = |address: &IpAddr| {
             let holds = |(network, mask): &(IpAddr, IpAddr)| is_in(*address, *network, *mask);
-            (permitted.networks.is_empty() || permitted.networks.iter().any(holds)) && !excluded.networks.iter().any(holds)
+            (permitted.networks.is_empty() || permitted.networks.iter().any(holds))
+                && !excluded.networks.iter().any(holds)
         };
-        let allows_uri =
-            |uri: &String| host_of(uri).is_some_and(|host| is_domain(host) && allows(host, &permitted.uris, &excluded.uris, is_below));
+        let allows_uri = |uri: &String| {
+            host_of(uri).is_some_and(|host| {
+                is_domain(host) && allows(host, &permitted.uris, &excluded.uris, is_below)
+            })
+        };
         let allows_email = |email: &String| {
             mailbox(email).is_some_and(|(_, domain)| is_domain(domain))
                 && allows(email, &permitted.emails, &excluded.emails, is_mailbox_below)
@@ -79,12 +94,20 @@ impl Subtrees {
         let (mut parsed, mut all_known, trees) = (Self::default(), true, &mut Fields(trees));
         while !trees.is_empty() {
             let name = trees.inside(SEQUENCE)?.any()?;
-            let text = || name.content.is_ascii().then(|| String::from_utf8_lossy(name.content).into_owned());
+            let text = || {
+                name.content.is_ascii().then(|| String::from_utf8_lossy(name.content).into_owned())
+            };
             // A leading dot means all subdomains, but not the domain itself.
-            let domain =
-                || text().filter(|domain| domain.is_empty() || is_domain(domain.strip_prefix('.').unwrap_or(domain)) && domain != ".");
+            let domain = || {
+                text().filter(|domain| {
+                    domain.is_empty()
+                        || is_domain(domain.strip_prefix('.').unwrap_or(domain)) && domain != "."
+                })
+            };
             match name.tag ^ simple(0) {
-                1 => parsed.emails.push(text().filter(|text| mailbox(text).is_some()).or_else(domain)?),
+                1 => parsed
+                    .emails
+                    .push(text().filter(|text| mailbox(text).is_some()).or_else(domain)?),
                 2 => parsed.hosts.push(domain()?),
                 6 => parsed.uris.push(domain().filter(|domain| domain.parse::<IpAddr>().is_err())?),
                 7 => {
@@ -106,13 +129,18 @@ impl Subtrees {
 fn is_below(tree: &str, name: &str) -> bool {
     let Some(at) = name.len().checked_sub(tree.len()) else { return false };
     let has_suffix = name.as_bytes()[at..].eq_ignore_ascii_case(tree.as_bytes());
-    has_suffix && (tree.is_empty() || tree.starts_with('.') || at == 0 || name.as_bytes()[at - 1] == b'.')
+    has_suffix
+        && (tree.is_empty() || tree.starts_with('.') || at == 0 || name.as_bytes()[at - 1] == b'.')
 }
 
 fn is_in(address: IpAddr, network: IpAddr, mask: IpAddr) -> bool {
     match (address, network, mask) {
-        (IpAddr::V4(address), IpAddr::V4(network), IpAddr::V4(mask)) => address & mask == network & mask,
-        (IpAddr::V6(address), IpAddr::V6(network), IpAddr::V6(mask)) => address & mask == network & mask,
+        (IpAddr::V4(address), IpAddr::V4(network), IpAddr::V4(mask)) => {
+            address & mask == network & mask
+        }
+        (IpAddr::V6(address), IpAddr::V6(network), IpAddr::V6(mask)) => {
+            address & mask == network & mask
+        }
         _ => false,
     }
 }
@@ -128,13 +156,20 @@ fn is_mask(mask: &IpAddr) -> bool {
 /// Whether a string can be a domain. Go is lenient here: certificates have underscores, asterisks
 /// and more.
 fn is_domain(name: &str) -> bool {
-    name.is_empty() || name.split('.').all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
+    name.is_empty()
+        || name
+            .split('.')
+            .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
 /// Splits an e-mail address into local part and domain.
 fn mailbox(address: &str) -> Option<(&str, &str)> {
     let (local, domain) = address.rsplit_once('@')?;
-    let is_name = local.starts_with('"') || !(local.is_empty() || local.starts_with('.') || local.ends_with('.') || local.contains(".."));
+    let is_name = local.starts_with('"')
+        || !(local.is_empty()
+            || local.starts_with('.')
+            || local.ends_with('.')
+            || local.contains(".."));
     (is_name && !domain.is_empty() && is_domain(domain)).then_some((local, domain))
 }
 
@@ -152,6 +187,9 @@ fn host_of(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
     let authority = authority.rsplit_once('@').map_or(authority, |(_, authority)| authority);
-    let host = authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).map_or(authority, |(host, _)| host);
+    let host = authority
+        .rsplit_once(':')
+        .filter(|_| !authority.ends_with(']'))
+        .map_or(authority, |(host, _)| host);
     (!host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
 }

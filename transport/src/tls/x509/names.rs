@@ -6,8 +6,17 @@ use time::OffsetDateTime;
 /// Names are truncated to this size, since they come from untrusted clients.
 const MAX_NAME_BYTES: usize = 200;
 /// Attribute types that have a short name. Their OIDs are 2.5.4.N.
-const ATTRIBUTES: [(u8, &str); 9] =
-    [(3, "CN"), (5, "SERIALNUMBER"), (6, "C"), (7, "L"), (8, "ST"), (9, "STREET"), (10, "O"), (11, "OU"), (17, "POSTALCODE")];
+const ATTRIBUTES: [(u8, &str); 9] = [
+    (3, "CN"),
+    (5, "SERIALNUMBER"),
+    (6, "C"),
+    (7, "L"),
+    (8, "ST"),
+    (9, "STREET"),
+    (10, "O"),
+    (11, "OU"),
+    (17, "POSTALCODE"),
+];
 
 /// Formats a name as Go does: `CN=a,O=b`, most specific first. It was parsed before, so it is
 /// well-formed.
@@ -43,8 +52,11 @@ pub fn parts(name: &[u8]) -> Option<Vec<NameAttribute>> {
 
 /// The arcs of an OID. Its first byte encodes two of them.
 fn oid_arcs(identifier: &[u8]) -> Vec<u64> {
-    let number = |bytes: &[u8]| bytes.iter().fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f));
-    let mut oid_arcs: Vec<u64> = identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
+    let number = |bytes: &[u8]| {
+        bytes.iter().fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f))
+    };
+    let mut oid_arcs: Vec<u64> =
+        identifier.split_inclusive(|byte| byte & 0x80 == 0).map(number).collect();
     if let Some(first) = oid_arcs.first_mut() {
         let top = (*first / 40).min(2);
         *first -= top * 40;
@@ -73,7 +85,9 @@ fn attribute(mut pair: Fields<'_>) -> Option<String> {
 
 /// Formats a time in Unix seconds as RFC 3339.
 pub fn date(secs: i64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(secs) else { return format!("{secs} s after 1970") };
+    let Ok(time) = OffsetDateTime::from_unix_timestamp(secs) else {
+        return format!("{secs} s after 1970");
+    };
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
     format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
 }
@@ -85,10 +99,13 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
     fn subject(names: &[(DnType, &str)], hosts: &[&str]) -> String {
-        let mut params = CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("names");
+        let mut params =
+            CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>())
+                .expect("names");
         params.distinguished_name = DistinguishedName::new();
         names.iter().for_each(|(kind, name)| params.distinguished_name.push(kind.clone(), *name));
-        let certificate = params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
+        let certificate =
+            params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
         Certificate::parse(certificate.der()).expect("it reads").subject()
     }
 
@@ -97,15 +114,24 @@ mod tests {
         let name = [0x30, 0x0c, 0x31, 0x0a, 0x30, 0x08, 0x06, 3, 0x55, 4, 3, 0x13, 1, b'a'];
         assert_eq!(parts(&name), Some(vec![(vec![2, 5, 4, 3], 0x13, "a".into())]));
         // 0.9.2342.19200300.100.1.25, the domain component.
-        assert_eq!(oid_arcs(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]), [0, 9, 2342, 19_200_300, 100, 1, 25]);
+        assert_eq!(
+            oid_arcs(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25]),
+            [0, 9, 2342, 19_200_300, 100, 1, 25]
+        );
         assert_eq!(parts(&name[..8]), None);
     }
 
     #[test]
     fn the_subject_is_formatted_as_in_go() {
-        assert_eq!(subject(&[(DnType::OrganizationName, "Acme"), (DnType::CommonName, "b")], &["x"]), "CN=b,O=Acme");
+        assert_eq!(
+            subject(&[(DnType::OrganizationName, "Acme"), (DnType::CommonName, "b")], &["x"]),
+            "CN=b,O=Acme"
+        );
         assert_eq!(subject(&[], &["db.example", "10.0.0.7"]), "db.example,10.0.0.7");
         assert!(subject(&[(DnType::CommonName, "ä".repeat(300).as_str())], &[]).ends_with("ää..."));
-        assert_eq!((date(1_798_761_600), date(0)), ("2027-01-01T00:00:00Z".into(), "1970-01-01T00:00:00Z".into()));
+        assert_eq!(
+            (date(1_798_761_600), date(0)),
+            ("2027-01-01T00:00:00Z".into(), "1970-01-01T00:00:00Z".into())
+        );
     }
 }

@@ -31,7 +31,9 @@ impl Policies {
         }
         let list = &mut value.inside(SEQUENCE)?;
         if kind == 36 {
-            let number = |content: Option<&[u8]>| content.map(|content| small(content).ok_or(())).transpose().ok();
+            let number = |content: Option<&[u8]>| {
+                content.map(|content| small(content).ok_or(())).transpose().ok()
+            };
             self.require_explicit_policy = number(list.optional(simple(0))?)?;
             self.inhibit_policy_mapping = number(list.optional(simple(1))?)?;
             return Some(());
@@ -57,13 +59,19 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         return true;
     }
     let after_all = below.len() as u64 + 1;
-    let (mut explicit_policy, mut policy_mapping, mut any_policy) = (after_all, after_all, after_all);
+    let (mut explicit_policy, mut policy_mapping, mut any_policy) =
+        (after_all, after_all, after_all);
     // The policies that the next certificate may have. Once empty, the set stays empty.
     let mut valid = BTreeSet::from([ANY.to_vec()]);
     for (left, certificate) in below.iter().enumerate().rev() {
-        let (policies, is_self_issued) = (&certificate.policies, certificate.issuer == certificate.subject);
-        let mut next: BTreeSet<_> =
-            policies.own.iter().filter(|policy| *policy != ANY && (valid.contains(*policy) || valid.contains(ANY))).cloned().collect();
+        let (policies, is_self_issued) =
+            (&certificate.policies, certificate.issuer == certificate.subject);
+        let mut next: BTreeSet<_> = policies
+            .own
+            .iter()
+            .filter(|policy| *policy != ANY && (valid.contains(*policy) || valid.contains(ANY)))
+            .cloned()
+            .collect();
         if policies.own.contains(ANY) && (any_policy > 0 || left > 0 && is_self_issued) {
             next.append(&mut valid);
         }
@@ -71,10 +79,17 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
         if left == 0 {
             break;
         }
-        if policy_mapping > 0 && !valid.is_empty() && policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY) {
+        if policy_mapping > 0
+            && !valid.is_empty()
+            && policies.mappings.iter().any(|(from, to)| from == ANY || to == ANY)
+        {
             return false;
         }
-        let mappings: Vec<_> = policies.mappings.iter().filter(|(from, _)| valid.contains(from) || valid.contains(ANY)).collect();
+        let mappings: Vec<_> = policies
+            .mappings
+            .iter()
+            .filter(|(from, _)| valid.contains(from) || valid.contains(ANY))
+            .collect();
         mappings.iter().for_each(|(from, _)| {
             valid.remove(from);
         });
@@ -82,7 +97,8 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
             valid.extend(mappings.into_iter().map(|(_, to)| to.clone()));
         }
         let follow = |counter: &mut u64, own: Option<u64>| {
-            *counter = counter.saturating_sub(u64::from(!is_self_issued)).min(own.unwrap_or(u64::MAX));
+            *counter =
+                counter.saturating_sub(u64::from(!is_self_issued)).min(own.unwrap_or(u64::MAX));
         };
         follow(&mut explicit_policy, policies.require_explicit_policy);
         follow(&mut policy_mapping, policies.inhibit_policy_mapping);

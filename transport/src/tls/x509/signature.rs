@@ -64,11 +64,16 @@ impl Scheme {
     /// verify.
     pub(super) fn parse(algorithm: &[u8]) -> Result<Option<Self>, Malformed> {
         let fields = &mut Fields(algorithm);
-        let id = fields.identifier().ok_or(Malformed("malformed signature algorithm identifier"))?;
+        let id =
+            fields.identifier().ok_or(Malformed("malformed signature algorithm identifier"))?;
         Ok(match (id.strip_prefix(RSA), id.strip_prefix(EC)) {
             (Some([10]), _) => pss_hash(*fields).map(Self::RsaPss),
-            (Some([kind @ 11..=13]), _) => Some(Self::Rsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 11)])),
-            (_, Some([4, 3, kind @ 2..=4])) => Some(Self::Ecdsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 2)])),
+            (Some([kind @ 11..=13]), _) => {
+                Some(Self::Rsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 11)]))
+            }
+            (_, Some([4, 3, kind @ 2..=4])) => {
+                Some(Self::Ecdsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 2)]))
+            }
             _ => Some(Self::Ed25519).filter(|_| id == ED25519 && fields.is_empty()),
         })
     }
@@ -81,7 +86,8 @@ fn pss_hash(mut algorithm: Fields<'_>) -> Option<Hash> {
     let mask = &mut parameters.inside(compound(1))?.inside(SEQUENCE)?;
     let (is_known, of_mask) = (mask.identifier()?.strip_prefix(RSA) == Some(&[8]), hash(*mask)?);
     let salt = der::small(parameters.inside(compound(2))?.content(INTEGER)?)?;
-    if !is_known || own != of_mask || !(parameters.is_empty() || parameters.0 == [0xa3, 3, 2, 1, 1]) {
+    if !is_known || own != of_mask || !(parameters.is_empty() || parameters.0 == [0xa3, 3, 2, 1, 1])
+    {
         return None;
     }
     match (own, salt) {
@@ -102,7 +108,8 @@ fn hash(mut named: Fields<'_>) -> Option<&[u8]> {
 impl Key {
     /// Reads the content of a SubjectPublicKeyInfo.
     pub(super) fn parse(info: &[u8]) -> Result<Self, Malformed> {
-        Self::read(&mut Fields(info)).ok_or(Malformed("malformed public key, or an unsupported curve"))
+        Self::read(&mut Fields(info))
+            .ok_or(Malformed("malformed public key, or an unsupported curve"))
     }
 
     fn read(info: &mut Fields<'_>) -> Option<Self> {
@@ -112,17 +119,20 @@ impl Key {
             return Self::rsa(bits).filter(|_| algorithm.0 == NULL);
         }
         if id.strip_prefix(EC) == Some(&[2, 1]) {
-            let (curve, curve_algorithm): (_, &'static dyn VerificationAlgorithm) = match algorithm.identifier()? {
-                P256 => (Curve::P256, &lc::ECDSA_P256_SHA256_ASN1),
-                P384 => (Curve::P384, &lc::ECDSA_P384_SHA384_ASN1),
-                P521 => (Curve::P521, &lc::ECDSA_P521_SHA512_ASN1),
-                id => return (id == P224).then_some(Self::Unknown),
-            };
-            let is_on_curve = bits.first() == Some(&4) && ParsedPublicKey::new(curve_algorithm, bits).is_ok();
+            let (curve, curve_algorithm): (_, &'static dyn VerificationAlgorithm) =
+                match algorithm.identifier()? {
+                    P256 => (Curve::P256, &lc::ECDSA_P256_SHA256_ASN1),
+                    P384 => (Curve::P384, &lc::ECDSA_P384_SHA384_ASN1),
+                    P521 => (Curve::P521, &lc::ECDSA_P521_SHA512_ASN1),
+                    id => return (id == P224).then_some(Self::Unknown),
+                };
+            let is_on_curve =
+                bits.first() == Some(&4) && ParsedPublicKey::new(curve_algorithm, bits).is_ok();
             return is_on_curve.then(|| Self::Ec(curve, bits.to_vec()));
         }
         if id == ED25519 {
-            return (algorithm.is_empty() && bits.len() == 32).then(|| Self::Ed25519(bits.to_vec()));
+            return (algorithm.is_empty() && bits.len() == 32)
+                .then(|| Self::Ed25519(bits.to_vec()));
         }
         Some(Self::Unknown)
     }
@@ -144,7 +154,9 @@ impl Key {
     pub fn has_signed(&self, message: &[u8], scheme: Scheme, signature: &[u8]) -> bool {
         use {Curve::*, Hash::*, Scheme as By};
         let (algorithm, key): (&'static dyn VerificationAlgorithm, _) = match (self, scheme) {
-            (Self::Rsa(key, ..2048), By::Rsa(_) | By::RsaPss(_)) => return short_rsa_has_signed(key, message, scheme, signature),
+            (Self::Rsa(key, ..2048), By::Rsa(_) | By::RsaPss(_)) => {
+                return short_rsa_has_signed(key, message, scheme, signature);
+            }
             (Self::Rsa(key, _), By::Rsa(Sha256)) => (&lc::RSA_PKCS1_2048_8192_SHA256, key),
             (Self::Rsa(key, _), By::Rsa(Sha384)) => (&lc::RSA_PKCS1_2048_8192_SHA384, key),
             (Self::Rsa(key, _), By::Rsa(Sha512)) => (&lc::RSA_PKCS1_2048_8192_SHA512, key),

@@ -13,14 +13,18 @@ const NOW_SECS: i64 = 1_798_761_600;
 
 /// Returns the recorded results of a file.
 pub(in crate::tls) fn go_results(format: &str) -> Vec<Value> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/rules").join(format).with_extension("json");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../tests/rules")
+        .join(format)
+        .with_extension("json");
     serde_json::from_slice(&std::fs::read(path).expect("it is kept there")).expect("it is JSON")
 }
 
 /// The sample certificates, by name.
 static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
     let read = |answer: Value| {
-        let der = BASE64_STANDARD.decode(answer["value"].as_str().unwrap_or_default()).expect("base64");
+        let der =
+            BASE64_STANDARD.decode(answer["value"].as_str().unwrap_or_default()).expect("base64");
         (answer["sample"].as_str().expect("a name").to_owned(), der)
     };
     go_results("certificates").into_iter().map(read).collect()
@@ -29,25 +33,44 @@ static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
 /// The certificates that Go accepts and rusd rejects on purpose, from docs/security.md. Each row
 /// quotes a word from the names of its samples.
 fn refused_on_purpose() -> Vec<String> {
-    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md")).expect("it reads");
-    let (_, table) = text.split_once("| etcd accepts, and rusd refuses |").expect("the table is there");
+    let text =
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md"))
+            .expect("it reads");
+    let (_, table) =
+        text.split_once("| etcd accepts, and rusd refuses |").expect("the table is there");
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
-    rows.map(|row| row.split('|').nth(1).expect("a first column").split('`').nth(1).unwrap_or_default().to_owned()).collect()
+    rows.map(|row| {
+        row.split('|')
+            .nth(1)
+            .expect("a first column")
+            .split('`')
+            .nth(1)
+            .unwrap_or_default()
+            .to_owned()
+    })
+    .collect()
 }
 
 #[test]
 fn chains_that_go_accepts_are_accepted() {
     let purpose = refused_on_purpose();
     let parse = |names: &Value| -> Result<Vec<Certificate>, Malformed> {
-        names.as_array().into_iter().flatten().map(|name| Certificate::parse(&KNOWN[name.as_str().expect("a name")])).collect()
+        names
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|name| Certificate::parse(&KNOWN[name.as_str().expect("a name")]))
+            .collect()
     };
     let (mut wrong, mut used) = (Vec::new(), vec![false; purpose.len()]);
     for result in go_results("certificates-chains") {
         let (input, go) = (&result["value"], result["error"].as_str());
-        let ours = parse(&input["sent"]).and_then(|sent| Ok((sent, Roots::new(parse(&input["trusted"])?))));
+        let ours = parse(&input["sent"])
+            .and_then(|sent| Ok((sent, Roots::new(parse(&input["trusted"])?))));
         let ours = match ours {
             Ok((sent, roots)) => {
-                verify(&sent[0], &sent[1..], &roots, input["host"].as_str(), NOW_SECS).map_err(|error| error.to_string())
+                verify(&sent[0], &sent[1..], &roots, input["host"].as_str(), NOW_SECS)
+                    .map_err(|error| error.to_string())
             }
             Err(_) => Err("x509: ".to_owned()),
         };
@@ -58,7 +81,9 @@ fn chains_that_go_accepts_are_accepted() {
         };
         // URIs are parsed only under a name constraint.
         let is_odd_uri = go.is_some_and(|error| error.contains("cannot parse URI"));
-        let row = purpose.iter().position(|keyword| result["sample"].as_str().is_some_and(|sample| sample.contains(keyword)));
+        let row = purpose.iter().position(|keyword| {
+            result["sample"].as_str().is_some_and(|sample| sample.contains(keyword))
+        });
         match row {
             Some(row) if ours.is_err() && go.is_none() => used[row] = true,
             _ if agree || is_odd_uri => {}
@@ -66,7 +91,10 @@ fn chains_that_go_accepts_are_accepted() {
         }
     }
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(used.iter().all(|used| *used), "docs/security.md names what isn't refused: {purpose:?} {used:?}");
+    assert!(
+        used.iter().all(|used| *used),
+        "docs/security.md names what isn't refused: {purpose:?} {used:?}"
+    );
 }
 
 #[test]
@@ -77,7 +105,9 @@ fn certificates_that_go_parses_are_parsed() {
     });
     let damaged = go_results("certificates-damaged").into_iter().map(|result| {
         let mut der = KNOWN[result["sample"].as_str().expect("a name")].clone();
-        let number = |at: usize| usize::try_from(result["value"][at].as_u64().expect("a number")).expect("a small one");
+        let number = |at: usize| {
+            usize::try_from(result["value"][at].as_u64().expect("a number")).expect("a small one")
+        };
         der[number(0)] = u8::try_from(number(1)).expect("a byte");
         (der, result)
     });
@@ -85,7 +115,8 @@ fn certificates_that_go_parses_are_parsed() {
     for (der, result) in whole.chain(damaged) {
         let ours = Certificate::parse(&der).map(|_| ());
         // URIs are parsed only under a name constraint.
-        let is_uri = result["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
+        let is_uri =
+            result["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
         if ours.is_ok() != result["error"].is_null() && !is_uri {
             wrong.push(format!("{result}\n    here: {ours:?}"));
         }
