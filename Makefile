@@ -120,7 +120,7 @@ fault: ## random faults for MINUTES, with a linearizability check; SEED repeats 
 compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response compared; SEED repeats a run, KEYS sets its size
 	tools/build.sh etcd
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
-		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::one_story_after_the_other
+		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
 .PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline small-machine
 # The report records the command that produced it.

@@ -110,7 +110,7 @@ pub(super) fn open_rusd(member: &Path) -> Result<OpenedStore, StorageError> {
 fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, InspectError> {
     let opened = open_rusd(member)?;
     let to_apply = to_apply(&opened);
-    let status = Status::of_moment(opened.state_machine.pinned_state(), depth)?;
+    let status = Status::of_pinned_state(opened.state_machine.pinned_state(), depth)?;
     opened.engine.close()?;
     Ok(Inspected { status, to_apply })
 }

@@ -70,7 +70,7 @@ impl Status {
     ///
     /// # Errors
     /// The state can't be read.
-    pub fn of_moment(moment: PinnedState, depth: Option<usize>) -> Result<Self, ExportError> {
+    pub fn of_pinned_state(moment: PinnedState, depth: Option<usize>) -> Result<Self, ExportError> {
         let export = Export::measure(moment, &|| true)?;
         let mut builder = StatusBuilder::new(export.bytes(), export.storage_version(), depth);
         let mut value = Vec::new();

@@ -236,7 +236,8 @@ async fn open(
         && !stored.joins
         && !stored.peers_were_asked
         && let Some(joining) =
-            bootstrap::look_for_cluster(dialer, &stored, &config.initial_cluster_token).await?
+            bootstrap::discover_running_cluster(dialer, &stored, &config.initial_cluster_token)
+                .await?
     {
         // Nothing was voted or acknowledged under the old id.
         identity::replace(&opened.engine.directory(), &joining).map_err(BootstrapError::from)?;

@@ -33,8 +33,12 @@ pub async fn adopt_replacement_id(server: &Server) -> bool {
     let Some(stored) = identity::load(&directory).ok().flatten() else { return false };
     let (dialer, started) = (&server.consensus.links().dialer, Instant::now());
     let joining = loop {
-        match bootstrap::look_for_cluster(dialer, &stored, &server.config.initial_cluster_token)
-            .await
+        match bootstrap::discover_running_cluster(
+            dialer,
+            &stored,
+            &server.config.initial_cluster_token,
+        )
+        .await
         {
             Ok(Some(joining)) => break joining,
             _ if started.elapsed() >= LOOKUP_TIMEOUT => return false,

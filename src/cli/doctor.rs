@@ -120,7 +120,7 @@ fn parse_error_check(error: &ParseError) -> Check {
         }
         ParseError::Help | ParseError::Version => None,
     };
-    Check::wrong(
+    Check::error(
         "flags",
         message,
         advice.unwrap_or_else(|| "`rusd --help` lists the valid values of each flag".into()),
@@ -176,7 +176,7 @@ fn run_checks(flags: Flags) -> Option<Vec<Check>> {
             let config =
                 Flags::read(&directories, &[]).ok().and_then(|flags| Config::new(&flags).ok())?;
             (
-                vec![Check::wrong("flags", error.to_string(), remedy_for(&error, &flags))],
+                vec![Check::error("flags", error.to_string(), remedy_for(&error, &flags))],
                 config,
                 Scope::Machine,
             )
@@ -212,7 +212,7 @@ fn report(checks: &[Check], format: Format) -> ExitCode {
         Format::Simple => render_text(checks),
     };
     let written = print(&text);
-    if level == Level::Wrong { ExitCode::from(EXIT_FAILURE) } else { written }
+    if level == Level::Error { ExitCode::from(EXIT_FAILURE) } else { written }
 }
 
 fn render_text(checks: &[Check]) -> String {
@@ -223,11 +223,11 @@ fn render_text(checks: &[Check]) -> String {
     {
         let level = match finding.level {
             Level::Ok => "ok",
-            Level::Look => "warn",
-            Level::Wrong => "error",
+            Level::Warning => "warn",
+            Level::Error => "error",
         };
-        warnings += usize::from(finding.level == Level::Look);
-        errors += usize::from(finding.level == Level::Wrong);
+        warnings += usize::from(finding.level == Level::Warning);
+        errors += usize::from(finding.level == Level::Error);
         // Writing to a String can't fail.
         let _ =
             writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        let check = Check::wrong("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
+        let check = Check::error("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
         assert_eq!(
             render_text(&[check]),
             "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop \

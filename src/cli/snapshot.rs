@@ -165,7 +165,7 @@ fn get() -> Command {
 fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     let BackupQuery { path, key, range_end, revision } = wanted;
     let found = keys::find(path, key, range_end, *revision)?;
-    tell_of_log(found.to_apply);
+    warn_of_unapplied_entries(found.to_apply);
     Ok(Backup { revision: found.revision, keys: Box::new(found.keys.map(kept)) })
 }
 
@@ -244,7 +244,7 @@ fn run_restore(file: &Path, matches: &ArgMatches) -> ExitCode {
 
 fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
     let Inspected { status, to_apply } = inspect(path, None, true)?;
-    tell_of_log(to_apply);
+    warn_of_unapplied_entries(to_apply);
     let Status { revision, total_key, total_size, .. } = status;
     Ok(print(&format!(
         "{} is intact: revision {revision}, {total_key} keys, {}\n",
@@ -254,7 +254,7 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
 }
 
 /// A member's log may end with entries that aren't committed yet.
-fn tell_of_log(to_apply: u64) {
+fn warn_of_unapplied_entries(to_apply: u64) {
     if to_apply > 0 {
         print_stderr(&format!(
             "The log has {to_apply} more entries, which the member may apply at its next start.\n"
@@ -265,7 +265,7 @@ fn tell_of_log(to_apply: u64) {
 fn run_status(file: &Path, matches: &ArgMatches) -> Result<ExitCode, Box<dyn Error>> {
     let depth = matches.get_one::<u8>("prefixes").map(|depth| usize::from(*depth));
     let Inspected { status, to_apply } = inspect(file, depth, false)?;
-    tell_of_log(to_apply);
+    warn_of_unapplied_entries(to_apply);
     let format = matches.get_one::<String>("write-out").map_or("simple", String::as_str);
     Ok(print(&match format {
         "json" => format!("{}\n", serde_json::to_string(&status)?),

@@ -551,7 +551,7 @@ mod tests {
     /// The table in README.md lists everything that rusd rejects although etcd accepts it. The
     /// tests in `rules` show that there is nothing else.
     #[test]
-    fn what_is_refused_on_purpose_is_in_the_readme() {
+    fn deliberate_rejections_are_documented() {
         let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"))
             .expect("it is there");
         let table = readme

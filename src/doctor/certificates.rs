@@ -66,7 +66,7 @@ impl SideCheck<'_> {
                 "traffic is not encrypted: --{flag} has no https URL, so {} is unused",
                 pair.certificate.display()
             );
-            return vec![Finding::look(text, format!("--{flag}={}", urls.join(",")))];
+            return vec![Finding::warning(text, format!("--{flag}={}", urls.join(",")))];
         }
         let mut findings = self.check_schemes(flag);
         findings.extend(self.check_validity());
@@ -84,7 +84,7 @@ impl SideCheck<'_> {
         let settings = &Settings { pair: settings.pair.clone().or(generated), ..settings.clone() };
         let Some(pair) = &settings.pair else { return findings };
         // An expired certificate fails the handshake for that reason, which would mask any other.
-        if findings.iter().all(|finding| finding.level != Level::Wrong) {
+        if findings.iter().all(|finding| finding.level != Level::Error) {
             findings.extend(self.check_pair(settings, pair).await);
         }
         if findings.is_empty() {
@@ -112,7 +112,7 @@ impl SideCheck<'_> {
             let text = format!(
                 "scheme mismatch: --{advertise}={url} is plain HTTP, but --{flag} has only https"
             );
-            Finding::wrong(text, format!("--{advertise}={}", url.replacen("http:", "https:", 1)))
+            Finding::error(text, format!("--{advertise}={}", url.replacen("http:", "https:", 1)))
         };
         plain.map(finding).collect()
     }
@@ -141,7 +141,7 @@ impl SideCheck<'_> {
             .text
             .starts_with(&format!("--{}trusted-ca-file", self.prefix))
         {
-            true => Finding { level: Level::Look, ..finding },
+            true => Finding { level: Level::Warning, ..finding },
             false => finding,
         };
         each.map(downgrade).collect()
@@ -190,10 +190,10 @@ impl SideCheck<'_> {
         );
         match failure {
             HandshakeError::Settings(error) => {
-                Finding::wrong(error.to_string(), remedy_for(error, &dates))
+                Finding::error(error.to_string(), remedy_for(error, &dates))
             }
             HandshakeError::System(error) => {
-                Finding::look(format!("failed to test {certificate}: {error}"), dates)
+                Finding::warning(format!("failed to test {certificate}: {error}"), dates)
             }
             HandshakeError::ServerCertificate(why) | HandshakeError::ClientCertificate(why)
                 if why.contains("unknown authority") =>
@@ -209,7 +209,7 @@ impl SideCheck<'_> {
                     "untrusted certificate: {trust_problem} for {certificate}, so peers with \
                      the same CAs reject this member ({why})"
                 );
-                Finding::wrong(
+                Finding::error(
                     text,
                     format!(
                         "{dates} shows the issuer; add its certificate to --{prefix}trusted-ca-file"
@@ -218,7 +218,7 @@ impl SideCheck<'_> {
             }
             HandshakeError::ServerCertificate(why) if why.contains("key usage") => {
                 let text = format!("{certificate} is not valid for server authentication ({why})");
-                Finding::wrong(
+                Finding::error(
                     text,
                     format!(
                         "reissue it with extendedKeyUsage=serverAuth,clientAuth; {dates} shows its \
@@ -235,13 +235,13 @@ impl SideCheck<'_> {
                     "reissue it with extendedKeyUsage=serverAuth,clientAuth, or set a separate \
                      --{prefix}client-cert-file"
                 );
-                Finding::wrong(text, next)
+                Finding::error(text, next)
             }
             HandshakeError::ServerCertificate(why) => {
                 let text = format!(
                     "{certificate} fails verification for the advertised host {host}: {why}"
                 );
-                Finding::wrong(
+                Finding::error(
                     text,
                     format!(
                         "reissue it with subjectAltName={}; {dates} shows its current names",
@@ -253,7 +253,7 @@ impl SideCheck<'_> {
                 let text = format!(
                     "peers with the same flags reject {certificate} as a client certificate: {why}"
                 );
-                Finding::wrong(
+                Finding::error(
                     text,
                     format!(
                         "{dates}, and compare with --{prefix}cert-allowed-cn, \
@@ -305,17 +305,17 @@ fn check_dates(flag: &str, path: &Path, one: &Certificate, now_secs: i64) -> Opt
     let what = format!("{flag}={}: the certificate {:?}", path.display(), one.common_name);
     let next = "renew it at the same path; no restart is needed";
     if now_secs > end {
-        return Some(Finding::wrong(format!("{what} expired on {}", date(end)), next));
+        return Some(Finding::error(format!("{what} expired on {}", date(end)), next));
     }
     if now_secs < begin {
-        return Some(Finding::wrong(
+        return Some(Finding::error(
             format!("{what} is not valid before {}", date(begin)),
             "`date -u`: if this clock is correct, reissue the certificate",
         ));
     }
     let days = (end - now_secs) / DAY_SECS;
     (days < EXPIRY_WARNING_DAYS)
-        .then(|| Finding::look(format!("{what} expires in {days} days, on {}", date(end)), next))
+        .then(|| Finding::warning(format!("{what} expires in {days} days, on {}", date(end)), next))
 }
 
 /// Formats a Unix timestamp as a UTC date and time.

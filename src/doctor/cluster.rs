@@ -38,7 +38,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                 own.peer_urls.join(",")
             )
         });
-        return vec![Finding::wrong(
+        return vec![Finding::error(
             error.to_string(),
             format!("use the --data-dir of {:?}{next}", config.name),
         )];
@@ -55,7 +55,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                  on {:?} shows its ID",
             one.name
         );
-        findings.push(Finding::wrong(text, next));
+        findings.push(Finding::error(text, next));
     }
     let lists = responses(probes)
         .filter(|(_, reply)| reply.cluster_id == stored.cluster_id)
@@ -71,7 +71,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                 "`rusd add {} --peer-urls={urls}`, then start it with an empty data directory",
                 config.name
             );
-            findings.push(Finding::wrong(text, next));
+            findings.push(Finding::error(text, next));
         }
         Some(known) => {
             let differ = known.peer_urls != config.advertise_peer_urls
@@ -83,7 +83,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                     "peer URL mismatch: the cluster has {theirs} for this member; \
                          --initial-advertise-peer-urls={ours} applies only to a first start"
                 );
-                findings.push(Finding::look(
+                findings.push(Finding::warning(
                     text,
                     format!(
                         "`etcdctl member update {own:x} --peer-urls={ours}` if it has moved, \
@@ -97,7 +97,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                      would rename it to {:?}",
                     known.name, config.name
                 );
-                findings.push(Finding::look(text, format!("--name={}", known.name)));
+                findings.push(Finding::warning(text, format!("--name={}", known.name)));
             }
         }
         None => {}
@@ -114,7 +114,7 @@ async fn check_first_start(target: &Target, probes: &[PeerProbe]) -> Finding {
     if let Discovery::Registry(registry) = &config.discovery {
         let text = "peers not checked: they are unknown until this member starts and registers with \
              the discovery service";
-        return Finding::look(
+        return Finding::warning(
             text,
             format!(
                 "`etcdctl --endpoints={} get --prefix --keys-only /_etcd/registry/{}`",
@@ -125,10 +125,10 @@ async fn check_first_start(target: &Target, probes: &[PeerProbe]) -> Finding {
     }
     let found = match tokio::time::timeout(BOOTSTRAP_TIMEOUT, dry_run_bootstrap(target)).await {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => return Finding::wrong(error.to_string(), remedy(&error, config, probes)),
+        Ok(Err(error)) => return Finding::error(error.to_string(), remedy(&error, config, probes)),
         Err(_) => {
             let error = BootstrapError::NoPeerResponds;
-            return Finding::look(
+            return Finding::warning(
                 format!("{error} (within {} s)", BOOTSTRAP_TIMEOUT.as_secs()),
                 remedy(&error, config, probes),
             );
@@ -187,7 +187,7 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
             one.name, one.url
         );
         let token = &config.initial_cluster_token;
-        return Finding::wrong(
+        return Finding::error(
             text,
             format!(
                 "--initial-cluster={ours} --initial-cluster-token={token} on all members, exactly \
@@ -206,7 +206,7 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
              two can't form a cluster",
             one.name, one.url
         );
-        return Finding::wrong(
+        return Finding::error(
             text,
             format!(
                 "--initial-cluster-token={} on all new members, with empty data directories",
@@ -227,7 +227,7 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
         ),
         false => format!("--initial-cluster={theirs} here, or this member's list there"),
     };
-    Finding::wrong(text, next)
+    Finding::error(text, next)
 }
 
 /// Converts a member list to the form of `--initial-cluster`. Unstarted members have no name, but
@@ -376,7 +376,7 @@ mod tests {
         ] {
             assert_eq!(
                 found(&[arguments[0], arguments[1], CLUSTER], &[]).await,
-                (Level::Wrong, String::from(next))
+                (Level::Error, String::from(next))
             );
         }
     }
@@ -404,17 +404,17 @@ mod tests {
             "--initial-cluster-token=etcd-cluster on all new members, with empty data directories";
         assert_eq!(
             found(&flags, &probes(same.to_vec())).await,
-            (Level::Wrong, String::from(token))
+            (Level::Error, String::from(token))
         );
         let waiting = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2 \
              --initial-cluster-token=etcd-cluster on all members, exactly as shown";
-        assert_eq!(found(&flags, &probes(Vec::new())).await, (Level::Wrong, String::from(waiting)));
+        assert_eq!(found(&flags, &probes(Vec::new())).await, (Level::Error, String::from(waiting)));
         let other = [member(2, "b", "http://127.0.0.1:2"), member(3, "c", "http://127.0.0.1:3")];
         let list = "--initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3 here, or this member's \
              list there";
         assert_eq!(
             found(&flags, &probes(other.to_vec())).await,
-            (Level::Wrong, String::from(list))
+            (Level::Error, String::from(list))
         );
     }
 

@@ -27,7 +27,7 @@ pub fn check(target: &Target) -> Vec<Finding> {
                 directory.display()
             );
             findings
-                .push(Finding::wrong(text, format!("`mount {}`", shell_quote(point.display()))));
+                .push(Finding::error(text, format!("`mount {}`", shell_quote(point.display()))));
         }
         findings.extend(check_access(flag, directory, &existing));
         findings.extend(
@@ -69,14 +69,14 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
     let user = user_name(effective_user());
     if !existing.is_dir() {
         let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
-        return vec![Finding::wrong(
+        return vec![Finding::error(
             text,
             format!("`mv {above} {above}.old`, or choose another --{flag}"),
         )];
     }
     if let Err(error) = may_write(existing) {
         let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
-        return vec![Finding::wrong(
+        return vec![Finding::error(
             text,
             format!("`chown -R {user} {above}`, or run this as the member's user"),
         )];
@@ -90,14 +90,14 @@ fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
              started as {owner}",
             path.display()
         );
-        findings.push(Finding::wrong(text, format!("`chown -R {right} {shown}`")));
+        findings.push(Finding::error(text, format!("`chown -R {right} {shown}`")));
     }
     if flag == "data-dir" && own.mode() & 0o777 != 0o700 {
         let text = format!(
             "{shown} is accessible to users other than its owner (mode {:03o})",
             own.mode() & 0o777
         );
-        findings.push(Finding::look(text, format!("`chmod 700 {shown}`")));
+        findings.push(Finding::warning(text, format!("`chmod 700 {shown}`")));
     }
     findings
 }
@@ -171,7 +171,7 @@ fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Opt
                      remount,rw {}`",
                 shell_quote(mount.point.display())
             );
-            return Some(Finding::wrong(text, next));
+            return Some(Finding::error(text, next));
         }
         "tmpfs" | "ramfs" => {
             ("in memory: all data is lost on reboot", "choose a directory on a disk")
@@ -190,7 +190,7 @@ fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Opt
         }
         _ => return None,
     };
-    Some(Finding::look(
+    Some(Finding::warning(
         format!("--{flag}={shown} is on {kind}, which is {why}"),
         format!("{next}, and set --{flag} to it"),
     ))
@@ -202,7 +202,7 @@ fn check_content(target: &Target) -> Option<Finding> {
     let shown = shell_quote(data_dir.display());
     match &target.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
-            return Some(Finding::wrong(
+            return Some(Finding::error(
                 error.to_string(),
                 "`rusd version` shows the installed version; install the newer one",
             ));
@@ -212,10 +212,10 @@ fn check_content(target: &Target) -> Option<Finding> {
                 "`findmnt -T {shown}` shows whether the right disk is mounted; `etcdctl member \
                  list` on a peer shows this member's ID"
             );
-            return Some(Finding::wrong(error.to_string(), next));
+            return Some(Finding::error(error.to_string(), next));
         }
         Err(error) => {
-            return Some(Finding::wrong(
+            return Some(Finding::error(
                 error.to_string(),
                 format!("`ls -la {}` shows its permissions", shell_quote(member.display())),
             ));
@@ -225,7 +225,7 @@ fn check_content(target: &Target) -> Option<Finding> {
     }
     let database = member.join("snap/db");
     if data_dir.join("proxy").is_dir() {
-        return Some(Finding::wrong(
+        return Some(Finding::error(
             format!("{shown} was used by an etcd v2 proxy"),
             "choose another --data-dir",
         ));
@@ -241,20 +241,20 @@ fn check_content(target: &Target) -> Option<Finding> {
             wal.display()
         );
         return has_log.then(|| {
-            Finding::wrong(
+            Finding::error(
                 text,
                 "`rusd snapshot restore FILE --data-dir NEW`, or choose another --data-dir",
             )
         });
     }
     Some(match processes::lock_holder(&database) {
-        Some(process) if !target.config.take_over => Finding::wrong(
+        Some(process) if !target.config.take_over => Finding::error(
             format!("etcd is running on {shown}: {process}"),
             "stop it first, or set --rusd-take-over so that the member takes over when etcd exits",
         ),
         running => {
             let now = running.map_or_else(String::new, |process| format!(", in use by {process}"));
-            Finding::look(
+            Finding::warning(
                 format!(
                     "{shown} holds etcd data{now}: the member migrates it at startup and keeps \
                      the old files as member.etcd"

@@ -90,13 +90,13 @@ fn check_one(flag: &str, path: &Path, config: &Config, is_single_member: bool) -
             "fsync latency not measured: the disk of {shown} has only {} free",
             super::size(space.free)
         );
-        return Finding::look(text, format!("`df -h {shown}`, then free up space on that disk"));
+        return Finding::warning(text, format!("`df -h {shown}`, then free up space on that disk"));
     }
     match measure(path, MEASUREMENT_DURATION) {
         Ok(latencies) => evaluate(flag, path, &latencies, config, is_single_member),
         Err(error) => {
             let text = format!("failed to write and fsync a file in {shown}: {error}");
-            Finding::wrong(
+            Finding::error(
                 text,
                 format!(
                     "`df -h {shown}; df -i {shown}; dmesg | tail` show whether the disk is full or \
@@ -211,12 +211,12 @@ fn evaluate(
     let finding = if p99 <= RECOMMENDED_P99 {
         Finding::ok(format!("{measured}: fast enough for a leader"))
     } else if is_single_member || (p99 <= heartbeat && worst < election / 2) {
-        Finding::look(
+        Finding::warning(
             format!("{measured}: every write waits for it, and etcd recommends at most 10 ms"),
             faster,
         )
     } else if worst < election / 2 {
-        Finding::look(
+        Finding::warning(
             format!(
                 "{measured}: above the heartbeat interval ({}), so a leader on this disk would \
                  be slow",
@@ -231,7 +231,7 @@ fn evaluate(
             millis(worst),
             election.as_millis()
         );
-        Finding::wrong(text, slower)
+        Finding::error(text, slower)
     };
     let value = |time: Duration| time.as_secs_f64() * 1000.0;
     finding
@@ -271,20 +271,20 @@ mod tests {
         assert_eq!(judged(&[1, 2, 9]).level, Level::Ok);
         assert_eq!(judged(&[1, 2, 60]).next.as_deref(), Some("put --data-dir on a dedicated SSD"));
         let slow = judged(&[100, 120, 230]);
-        assert_eq!(slow.level, Level::Look);
+        assert_eq!(slow.level, Level::Warning);
         assert!(
             slow.next.as_ref().is_some_and(
                 |next| next.contains("--heartbeat-interval=250 --election-timeout=2500")
             ),
             "{slow:?}"
         );
-        assert_eq!(judged(&[100, 120, 900]).level, Level::Wrong);
+        assert_eq!(judged(&[100, 120, 900]).level, Level::Error);
         assert_eq!(judged(&[100, 120, 900]).values["p99_ms"], 900.0);
     }
 
     #[test]
     fn a_single_member_cannot_lose_leadership() {
-        assert_eq!(evaluated(&[900], true).level, Level::Look);
+        assert_eq!(evaluated(&[900], true).level, Level::Warning);
     }
 
     #[test]

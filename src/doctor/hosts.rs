@@ -98,7 +98,7 @@ async fn check_own(
         ))
     };
     if host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
-        return Some(Finding::wrong(
+        return Some(Finding::error(
             format!("{given} is a wildcard address, which other hosts can't connect to"),
             reachable(),
         ));
@@ -108,15 +108,15 @@ async fn check_own(
             "{given} is a loopback address, unreachable from other hosts such as {remote_url}"
         );
         return Some(if source.flag.contains("peer") {
-            Finding::wrong(text, reachable())
+            Finding::error(text, reachable())
         } else {
-            Finding::look(text, reachable())
+            Finding::warning(text, reachable())
         });
     }
     let found = match resolve(&host, port).await {
         Ok(found) => found,
         Err(error) => {
-            return Some(Finding::wrong(
+            return Some(Finding::error(
                 format!("{given} is unreachable: {host} does not resolve ({error})"),
                 dns_remedy(&host),
             ));
@@ -125,7 +125,7 @@ async fn check_own(
     if !found.iter().any(|at| is_local_address(at.ip())) {
         let addresses = found.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
         let text = format!("{given} resolves to {addresses}, which is not this host");
-        return Some(Finding::look(
+        return Some(Finding::warning(
             text,
             format!("fine if that address forwards connections here; otherwise {}", reachable()),
         ));
@@ -134,7 +134,7 @@ async fn check_own(
     let first = ports.first().filter(|_| !ports.contains(&port) && !ports.contains(&0))?;
     let text = format!("{given} has port {port}, but this member listens on {first}");
     let right = source.remedy(&url.replacen(&format!(":{port}"), &format!(":{first}"), 1));
-    Some(Finding::look(text, format!("fine if that port is forwarded; otherwise {right}")))
+    Some(Finding::warning(text, format!("fine if that port is forwarded; otherwise {right}")))
 }
 
 async fn check_other(other: &PeerInfo, url: &str) -> Option<Finding> {
@@ -145,14 +145,14 @@ async fn check_other(other: &PeerInfo, url: &str) -> Option<Finding> {
              connect to",
             other.name
         );
-        return Some(Finding::wrong(
+        return Some(Finding::error(
             text,
             "use its real address in --initial-cluster, and in its own \
              --initial-advertise-peer-urls",
         ));
     }
     let error = resolve(&host, port).await.err()?;
-    Some(Finding::wrong(
+    Some(Finding::error(
         format!("host {host} of member {:?} does not resolve: {error}", other.name),
         dns_remedy(&host),
     ))
@@ -202,10 +202,10 @@ mod tests {
     async fn advertised_urls_must_resolve_to_this_host() {
         let remote_url = Some("http://10.0.0.2:2380");
         assert_eq!(own("http://127.0.0.1:2380", None).await, None);
-        assert_eq!(own("http://localhost:2380", remote_url).await, Some(Level::Wrong));
-        assert_eq!(own("http://0.0.0.0:2380", None).await, Some(Level::Wrong));
-        assert_eq!(own("http://192.0.2.7:2380", remote_url).await, Some(Level::Look));
-        assert_eq!(own("http://127.0.0.1:2381", None).await, Some(Level::Look));
-        assert_eq!(own("http://nowhere.invalid:2380", None).await, Some(Level::Wrong));
+        assert_eq!(own("http://localhost:2380", remote_url).await, Some(Level::Error));
+        assert_eq!(own("http://0.0.0.0:2380", None).await, Some(Level::Error));
+        assert_eq!(own("http://192.0.2.7:2380", remote_url).await, Some(Level::Warning));
+        assert_eq!(own("http://127.0.0.1:2381", None).await, Some(Level::Warning));
+        assert_eq!(own("http://nowhere.invalid:2380", None).await, Some(Level::Error));
     }
 }

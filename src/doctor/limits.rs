@@ -22,15 +22,15 @@ pub fn check(target: &Target) -> Vec<Finding> {
             format!("the open file limit is only {files}, and each client connection uses one");
         let next = "`ulimit -Hn 65536` before starting, or LimitNOFILE=65536 in the systemd unit";
         findings.push(if files < MIN_OPEN_FILES {
-            Finding::wrong(text, next)
+            Finding::error(text, next)
         } else {
-            Finding::look(text, next)
+            Finding::warning(text, next)
         });
     }
     if memory < RECOMMENDED_MEMORY_BYTES {
         let text =
             format!("the memory limit is only {}; large responses will be rejected", size(memory));
-        findings.push(Finding::look(
+        findings.push(Finding::warning(
             text,
             format!("give the host or container at least {}", size(RECOMMENDED_MEMORY_BYTES)),
         ));

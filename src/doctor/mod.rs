@@ -62,9 +62,11 @@ pub enum Level {
     /// No problem.
     Ok,
     /// A warning: the member works, but needs attention.
-    Look,
+    #[serde(rename = "look")]
+    Warning,
     /// An error: it prevents startup, or risks data loss or leader changes.
-    Wrong,
+    #[serde(rename = "wrong")]
+    Error,
 }
 
 /// One result of a check.
@@ -93,12 +95,12 @@ impl Finding {
         Self::new(Level::Ok, text, None)
     }
 
-    fn look(text: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::new(Level::Look, text, Some(next.into()))
+    fn warning(text: impl Into<String>, next: impl Into<String>) -> Self {
+        Self::new(Level::Warning, text, Some(next.into()))
     }
 
-    fn wrong(text: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::new(Level::Wrong, text, Some(next.into()))
+    fn error(text: impl Into<String>, next: impl Into<String>) -> Self {
+        Self::new(Level::Error, text, Some(next.into()))
     }
 
     fn with(mut self, name: &str, value: impl Into<serde_json::Value>) -> Self {
@@ -118,8 +120,8 @@ pub struct Check {
 
 impl Check {
     /// Creates a check with a single error.
-    pub fn wrong(name: &'static str, text: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name, findings: vec![Finding::wrong(text, next)] }
+    pub fn error(name: &'static str, text: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { name, findings: vec![Finding::error(text, next)] }
     }
 
     /// The highest severity among its findings.
@@ -144,10 +146,10 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
         return vec![disk_hang("data", &data_dir)];
     };
     let target = Arc::new(target);
-    let blocking_check = |name, look: fn(&Target) -> Vec<Finding>| {
+    let blocking_check = |name, check: fn(&Target) -> Vec<Finding>| {
         let (target, data_dir) = (target.clone(), &data_dir);
         async move {
-            let found = blocking(CHECK_TIMEOUT, move || look(&target)).await;
+            let found = blocking(CHECK_TIMEOUT, move || check(&target)).await;
             found.map_or_else(|| disk_hang(name, data_dir), |findings| Check { name, findings })
         }
     };
@@ -199,20 +201,20 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
     all
 }
 
-async fn with_timeout(name: &'static str, look: impl Future<Output = Vec<Finding>>) -> Check {
-    tokio::time::timeout(CHECK_TIMEOUT, look)
+async fn with_timeout(name: &'static str, check: impl Future<Output = Vec<Finding>>) -> Check {
+    tokio::time::timeout(CHECK_TIMEOUT, check)
         .await
         .map_or_else(|_| timed_out(name), |findings| Check { name, findings })
 }
 
 fn timed_out(name: &'static str) -> Check {
     let text = format!("check timed out after {} s", CHECK_TIMEOUT.as_secs());
-    Check { name, findings: vec![Finding::look(text, "retry when the host is less busy")] }
+    Check { name, findings: vec![Finding::warning(text, "retry when the host is less busy")] }
 }
 
 fn disk_hang(name: &'static str, directory: &Path) -> Check {
     let directory = directory.display();
-    Check::wrong(
+    Check::error(
         name,
         format!("disk hang: access to {directory} timed out"),
         format!("`dmesg | tail` and `findmnt -T {directory}` identify the disk"),

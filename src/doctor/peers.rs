@@ -93,7 +93,7 @@ fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
                 "{name:?} at {url} is an etcd member, and etcd and rusd can't be mixed in one \
                  cluster"
             );
-            return Some(Finding::wrong(text, "migrate all members; see docs/migration.md"));
+            return Some(Finding::error(text, "migrate all members; see docs/migration.md"));
         }
         Ok(reply) => return check_expiry(one, reply),
         Err(failure) => failure,
@@ -110,29 +110,29 @@ fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
         }
     };
     Some(match failure {
-        ProbeError::ConnectionRefused => Finding::look(
+        ProbeError::ConnectionRefused => Finding::warning(
             message,
             format!("start it; if it is running, `ss -ltn` on {host} must show port {port}"),
         ),
-        ProbeError::TimedOut => Finding::look(
+        ProbeError::TimedOut => Finding::warning(
             message,
             format!("`nc -vz {host} {port}`: a firewall may be blocking it, or the host is down"),
         ),
         ProbeError::Unreachable(_) => {
-            Finding::look(message, format!("`ip route get {host}`, `ping {host}`"))
+            Finding::warning(message, format!("`ip route get {host}`, `ping {host}`"))
         }
-        ProbeError::UnexpectedTls => Finding::wrong(message, scheme_remedy("http:", "https:")),
+        ProbeError::UnexpectedTls => Finding::error(message, scheme_remedy("http:", "https:")),
         ProbeError::UnexpectedPlaintext => {
-            Finding::wrong(message, scheme_remedy("https:", "http:"))
+            Finding::error(message, scheme_remedy("https:", "http:"))
         }
-        ProbeError::Tls(_) => Finding::wrong(
+        ProbeError::Tls(_) => Finding::error(
             message,
             format!(
                 "`openssl s_client -connect {host}:{port} -showcerts` shows its certificate; \
                  both sides need the same --peer-trusted-ca-file"
             ),
         ),
-        ProbeError::NotAMember(_) => Finding::wrong(
+        ProbeError::NotAMember(_) => Finding::error(
             message,
             format!(
                 "`curl {url}/version` identifies the server; the URL must reach the \
@@ -154,7 +154,7 @@ fn check_expiry(one: &PeerProbe, reply: &ProbeResponse) -> Option<Finding> {
         left / (24 * 60 * 60)
     );
     (left < EXPIRY_WARNING_SECS)
-        .then(|| Finding::look(text, "renew it on that host; no restart is needed"))
+        .then(|| Finding::warning(text, "renew it on that host; no restart is needed"))
 }
 
 /// Checks clock skew. If all peers agree with each other, the local clock is blamed.
@@ -170,8 +170,8 @@ pub fn check_clocks(probes: &[PeerProbe]) -> Vec<Finding> {
     let is_off = |secs: i64| secs.abs() >= SKEW_WARNING_SECS;
     let next = |host: &str| format!("`timedatectl set-ntp true`, or `chronyc makestep`, {host}");
     let found = |secs: i64, text: String, next: String| match secs.abs() {
-        ..SKEW_ERROR_SECS => Finding::look(text, next),
-        _ => Finding::wrong(text + ": tokens and certificates will be rejected", next),
+        ..SKEW_ERROR_SECS => Finding::warning(text, next),
+        _ => Finding::error(text + ": tokens and certificates will be rejected", next),
     };
     let direction = |secs: i64| if secs > 0 { "ahead of" } else { "behind" };
     if is_off(first) && is_off(last) && !is_off(last - first) {
@@ -238,12 +238,12 @@ mod tests {
         assert_eq!(found(&[1, -1]), [(Level::Ok, String::from("in sync with 2 peers"))]);
         assert_eq!(
             found(&[20, 21]),
-            [(Level::Look, String::from("clock skew: this host is 20 s behind 2 peers"))]
+            [(Level::Warning, String::from("clock skew: this host is 20 s behind 2 peers"))]
         );
         assert_eq!(
             found(&[0, -20]),
-            [(Level::Look, String::from("clock skew: http://h1:1 is 20 s behind this host"))]
+            [(Level::Warning, String::from("clock skew: http://h1:1 is 20 s behind this host"))]
         );
-        assert_eq!(found(&[-4000]).first().map(|found| found.0), Some(Level::Wrong));
+        assert_eq!(found(&[-4000]).first().map(|found| found.0), Some(Level::Error));
     }
 }

@@ -29,7 +29,7 @@ pub fn check(target: &Target) -> Vec<Finding> {
         if let Some((at, other)) =
             at.and_then(|at| taken.iter().find(|(known, other)| *known == at && *other != flag))
         {
-            findings.push(Finding::wrong(
+            findings.push(Finding::error(
                 format!("port conflict: --{other} and --{flag} both bind {at}"),
                 format!("give --{flag} another port"),
             ));
@@ -113,7 +113,7 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
     match error.kind() {
         ErrorKind::AddrInUse if urls::is_unix(url.scheme()) => {
             let file = shell_quote(urls::unix_path(url).display());
-            Finding::wrong(
+            Finding::error(
                 format!("--{flag}={url_text}: the socket is already in use"),
                 format!("`ss -lxp src {file}` shows the process; stop it"),
             )
@@ -130,7 +130,7 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
                      give --{flag} another port"
                 ),
             };
-            Finding::wrong(format!("--{flag}={url_text}: port {port} is in use by {by}"), next)
+            Finding::error(format!("--{flag}={url_text}: port {port} is in use by {by}"), next)
         }
         ErrorKind::AddrNotAvailable => {
             let any = if url.host_str().is_some_and(|host| host.starts_with('[')) {
@@ -139,7 +139,7 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
                 "0.0.0.0"
             };
             let text = format!("--{flag}={url_text}: not an address of this host");
-            Finding::wrong(
+            Finding::error(
                 text,
                 format!(
                     "`ip -brief address` lists its addresses; --{flag}={}://{any}:{port} binds all \
@@ -150,7 +150,7 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
         }
         ErrorKind::PermissionDenied => {
             let text = format!("--{flag}={url_text}: permission denied for port {port}");
-            Finding::wrong(
+            Finding::error(
                 text,
                 format!(
                     "give --{flag} a port above 1023, or `setcap cap_net_bind_service=+ep \
@@ -158,7 +158,7 @@ fn bind_finding(flag: &str, url: &Url, error: &io::Error, owner: Option<&Process
                 ),
             )
         }
-        _ => Finding::wrong(
+        _ => Finding::error(
             format!("failed to bind --{flag}={url_text}: {error}"),
             format!("give --{flag} another address"),
         ),

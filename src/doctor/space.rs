@@ -44,7 +44,7 @@ fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Findin
              at least {}",
             size(space.low())
         );
-        return Finding::wrong(
+        return Finding::error(
             text,
             format!("`df -h {path}`, then free up space on that disk or enlarge it"),
         );
@@ -57,7 +57,7 @@ fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Findin
              snapshot from the leader needs",
             size(store)
         );
-        return Finding::look(
+        return Finding::warning(
             text,
             format!("`df -h {path}`, then free up space on that disk or enlarge it"),
         );
@@ -83,7 +83,7 @@ fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Findin
     } else {
         format!("--quota-backend-bytes={fits} on all members, or a larger disk")
     };
-    Finding::look(text, next)
+    Finding::warning(text, next)
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
         let next = |finding: Finding| finding.next.unwrap_or_default();
         assert_eq!(judge(5 << 30, 0, Some(2 << 30)).level, Level::Ok);
         assert_eq!(judge(1 << 30, 0, None).level, Level::Ok);
-        assert_eq!(judge(100 << 20, 0, Some(2 << 30)).level, Level::Wrong);
+        assert_eq!(judge(100 << 20, 0, Some(2 << 30)).level, Level::Error);
         assert!(judge(1 << 30, 2 << 30, Some(2 << 30)).text.contains("for a copy of the 2.0 GiB"));
         assert_eq!(
             next(judge(3 << 30, 0, Some(2 << 30))),

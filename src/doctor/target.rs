@@ -116,7 +116,7 @@ impl Target {
                     Some(flag) => format!("remove --{}", flag.name),
                     None => format!("change or remove {}", notice.subject),
                 };
-                Finding::look(format!("{}: {}", notice.subject, notice.message), next)
+                Finding::warning(format!("{}: {}", notice.subject, notice.message), next)
             })
             .collect();
         findings.extend(self.check_tokens());
@@ -124,21 +124,21 @@ impl Target {
         if self.lacks_flags() {
             let text = "only --data-dir was given, so ports, names, certificates and peers were not \
                  checked";
-            findings.push(Finding::look(
+            findings.push(Finding::warning(
                 text,
                 "run `rusd doctor` with all the flags that this member is started with",
             ));
         }
         if self.config.force_new_cluster && self.stored().is_some() {
             let text = "--force-new-cluster permanently removes all other members";
-            findings.push(Finding::look(
+            findings.push(Finding::warning(
                 text,
                 "remove --force-new-cluster, unless the quorum is permanently lost",
             ));
         }
         if self.config.unsafe_no_fsync {
             let text = "with --unsafe-no-fsync, a power loss loses acknowledged writes";
-            findings.push(Finding::look(
+            findings.push(Finding::warning(
                 text,
                 "remove --unsafe-no-fsync, unless the data is disposable",
             ));
@@ -157,7 +157,7 @@ impl Target {
     fn check_tokens(&self) -> Option<Finding> {
         let error = Tokens::new(&self.config.auth_token, self.config.auth_token_ttl).err()?;
         let text = format!("--auth-token={}: {error}", self.config.auth_token);
-        Some(Finding::wrong(
+        Some(Finding::error(
             text,
             "--auth-token=jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256 with files that the \
              member can read, or --auth-token=simple",
@@ -169,7 +169,7 @@ impl Target {
         let arguments = ["logger", "log-level", "log-format"]
             .map(|name| format!("--{name}={}", self.flags.text(name)));
         let error = Logging::new(&Flags::read(&arguments, &[]).ok()?).err()?;
-        Some(Finding::wrong(
+        Some(Finding::error(
             error.to_string(),
             "remove --logger, --log-level and --log-format, or use the values listed by `rusd \
              --help`",
@@ -215,9 +215,9 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
             config.name,
             config.advertise_peer_urls.join(",")
         );
-        return Some(Finding::wrong(text, add));
+        return Some(Finding::error(text, add));
     }
     let is_rolled_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;
     let replace = format!("`rusd replace {:x}` on a running member, {then}", stored.member_id);
-    is_rolled_back.then(|| Finding::wrong(bootstrap::rolled_back(stored.member_id), replace))
+    is_rolled_back.then(|| Finding::error(bootstrap::rolled_back(stored.member_id), replace))
 }

@@ -26,7 +26,7 @@ pub fn check(config: &Config, probes: &[PeerProbe]) -> Vec<Finding> {
                  with shorter timeouts takes leadership from the others",
                 own.0, own.1
             );
-            Finding::wrong(
+            Finding::error(
                 text,
                 format!(
                     "--heartbeat-interval={heartbeat} --election-timeout={election} here, or the \
@@ -43,7 +43,7 @@ pub fn check(config: &Config, probes: &[PeerProbe]) -> Vec<Finding> {
             millis(slowest),
             own.1
         );
-        findings.push(Finding::wrong(
+        findings.push(Finding::error(
             text,
             format!(
                 "--heartbeat-interval={heartbeat} --election-timeout={} on all members",
@@ -93,11 +93,11 @@ mod tests {
         assert_eq!(found(1, Some((100, 1000))), [(Level::Ok, String::new())]);
         let next = "--heartbeat-interval=500 --election-timeout=5000 here, or the same change on all \
              peers";
-        assert_eq!(found(1, Some((500, 5000))), [(Level::Wrong, String::from(next))]);
+        assert_eq!(found(1, Some((500, 5000))), [(Level::Error, String::from(next))]);
         assert_eq!(
             found(250, None),
             [(
-                Level::Wrong,
+                Level::Error,
                 String::from("--heartbeat-interval=260 --election-timeout=2600 on all members")
             )]
         );

@@ -77,7 +77,7 @@ fn downgrade_error(why: DowngradeError) -> (Code, &'static str) {
         DowngradeError::NoVersion => {
             (Code::FailedPrecondition, "etcdserver: cluster version not found during downgrade")
         }
-        DowngradeError::UnderWay => {
+        DowngradeError::InProgress => {
             (Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress")
         }
     }

@@ -113,7 +113,7 @@ pub async fn identify_empty(
 ///
 /// # Errors
 /// A peer lists this member as started. Then it was wiped, and has lost its votes and entries.
-pub async fn look_for_cluster(
+pub async fn discover_running_cluster(
     dialer: &Dialer,
     stored: &StoredIdentity,
     token: &str,
@@ -202,7 +202,9 @@ async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity,
     if let Discovery::Registry(registry) = &config.discovery {
         stored = discover(config, registry, stored.member_id).await?;
     }
-    if let Some(joining) = look_for_cluster(dialer, &stored, &config.initial_cluster_token).await? {
+    if let Some(joining) =
+        discover_running_cluster(dialer, &stored, &config.initial_cluster_token).await?
+    {
         return Ok(joining);
     }
     stored.peers_were_asked = true;

@@ -118,7 +118,7 @@ pub enum DowngradeError {
     NoVersion,
     /// A downgrade is already in progress.
     #[error("cluster has a downgrade job in progress")]
-    UnderWay,
+    InProgress,
 }
 
 impl From<InvalidProposal> for Error {

@@ -312,7 +312,7 @@ async fn empty_members_take_the_backup_from_one_that_starts_after_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_restored_from_another_backup_ends() {
+async fn a_member_restored_from_another_backup_exits() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "deleted").await;
     let older = save(&cluster, "older.db");
@@ -392,7 +392,7 @@ async fn a_leader_forced_by_mistake_does_not_fence_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_set_back_ends_until_it_is_replaced() {
+async fn a_rolled_back_member_exits_until_it_is_replaced() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     put(&cluster, 0, "kept").await;
     let follower = if cluster.wait_leader().await == 1 { 2 } else { 1 };

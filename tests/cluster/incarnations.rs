@@ -160,7 +160,7 @@ fn as_pod(cluster: &mut Cluster, member: usize, asks: usize) {
 
 /// A cluster of one is scaled up, and the new pod finds no cluster at first.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_that_took_itself_for_a_founder_joins_at_its_next_start() {
+async fn a_pod_that_wrongly_bootstrapped_joins_at_its_next_start() {
     let mut cluster = Cluster::running(1, &QUICK).await;
     put(&cluster, 0, "kept").await;
     let new = cluster.add(&QUICK);

@@ -112,7 +112,7 @@ async fn a_replaced_member_joins_with_the_flags_that_it_always_had() {
 /// All members start at once, the replaced one first. It reaches no peer, and must not bootstrap a
 /// cluster with another empty member.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replaced_member_that_could_ask_nobody_joins_later() {
+async fn a_replaced_member_that_reached_no_peer_joins_later() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.client(0).put("k", "v").await.expect("a put");
     let id = id_of(&cluster, 0, 2).await;
@@ -133,7 +133,7 @@ async fn a_replaced_member_that_could_ask_nobody_joins_later() {
 
 /// A member with a damaged store gives the same advice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_is_told_the_same() {
+async fn a_damaged_member_gets_the_same_remedy() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     for number in 0..200 {
         cluster.client(0).put(format!("k{number}"), "v".repeat(1000)).await.expect("a put");

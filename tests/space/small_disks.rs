@@ -62,7 +62,7 @@ async fn delete_all(client: &Client) {
 }
 
 #[tokio::test]
-async fn full_disks_end_nobody_and_are_left_without_larger_ones() {
+async fn members_survive_full_disks_and_recover_in_place() {
     let Some((mut cluster, disks)) = on_disks("members on small disks", 3).await else { return };
     let clients: Vec<Client> =
         (0..3).map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();

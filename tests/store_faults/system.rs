@@ -65,7 +65,7 @@ async fn a_read_only_data_dir_is_refused() {
 
 /// A full disk must be reported at the start, both by a new member and by one that has data there.
 #[tokio::test]
-async fn a_full_disk_is_told_at_the_start_and_costs_nothing() {
+async fn a_full_disk_is_reported_at_startup_and_loses_nothing() {
     let Some((mut store, disk)) = on_a_disk("a full disk at start").await else { return };
     let filled = store.data_dir().to_path_buf();
     disk.fill();

@@ -72,10 +72,10 @@ impl Cluster {
         let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
         let mut cluster = Self::default();
         let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
-        for (member, look) in members.iter().zip(inspected) {
+        for (member, result) in members.iter().zip(inspected) {
             let place =
-                others.iter().position(|other| look.is_err() && other.id() == Some(member.id));
-            seen.push(match (place, look) {
+                others.iter().position(|other| result.is_err() && other.id() == Some(member.id));
+            seen.push(match (place, result) {
                 (Some(place), Err(silent)) => {
                     let other = others.swap_remove(place);
                     cluster.notes.push(format!(
@@ -88,7 +88,7 @@ impl Cluster {
                     ));
                     Ok(other)
                 }
-                (_, look) => look,
+                (_, result) => result,
             });
         }
         let (rechecks, agreed) =

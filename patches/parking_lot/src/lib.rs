@@ -14,7 +14,7 @@
 //! there are no other waiters, `notify_all` wakes just one.
 //!
 //! **Lost wake-ups.** sled doesn't wake flush waiters when a write started by another thread's
-//! insert fails. So `wait` returns spuriously after `LOOK_AGAIN`, and sled's waiters recheck their
+//! insert fails. So `wait` returns spuriously after `POLL_INTERVAL`, and sled's waiters recheck their
 //! condition, including errors.
 
 pub use current::{
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum wait without a notification: short enough to notice an error soon, long enough to cost
 /// nothing.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A task of sled's pool.
 type Task = Box<dyn FnOnce() + Send>;
@@ -111,11 +111,11 @@ impl Condvar {
         }
     }
 
-    /// Waits for at most `LOOK_AGAIN`. As with any condition variable, the caller must recheck its
+    /// Waits for at most `POLL_INTERVAL`. As with any condition variable, the caller must recheck its
     /// condition.
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
         self.particular.fetch_add(1, Ordering::SeqCst);
-        let _ = self.condvar.wait_for(guard, LOOK_AGAIN);
+        let _ = self.condvar.wait_for(guard, POLL_INTERVAL);
         self.particular.fetch_sub(1, Ordering::SeqCst);
     }
 
@@ -158,7 +158,7 @@ mod tests {
 
     /// The thread takes tasks as sled's pool does.
     #[test]
-    fn who_waits_anyway_does_the_task() {
+    fn a_waiting_thread_runs_the_task() {
         static QUEUE: Mutex<VecDeque<Task>> = Mutex::new(VecDeque::new());
         static CONDVAR: Condvar = Condvar::new();
         std::thread::spawn(|| {
@@ -203,7 +203,7 @@ mod tests {
 
     /// Seven workers take tasks as sled's pool does, and report what they took.
     #[test]
-    fn no_task_is_left_lying() {
+    fn no_task_is_lost() {
         let pool = Arc::new((Mutex::new(VecDeque::new()), Condvar::new()));
         let (done, results) = std::sync::mpsc::sync_channel(20_000);
         let threads: Vec<_> = (0..7)
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_forgotten_looks_again() {
+    fn a_missed_wakeup_is_recovered_by_polling() {
         let state = Arc::new((Mutex::new(false), Condvar::new()));
         let waits = state.clone();
         let thread = std::thread::spawn(move || {

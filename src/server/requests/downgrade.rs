@@ -78,7 +78,7 @@ async fn check_target(server: &Server, target: MajorMinor) -> Result<(), Error> 
         return Err(DowngradeError::Target.into());
     }
     if current_target(&server.state).is_some() {
-        Err(DowngradeError::UnderWay.into())
+        Err(DowngradeError::InProgress.into())
     } else {
         Ok(())
     }

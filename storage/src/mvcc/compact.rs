@@ -37,7 +37,7 @@ enum CompactionPhase {
     Hash(HashState),
     Prune(Vec<u8>),
     Settle,
-    Sweep,
+    Gc,
 }
 
 /// The physical compaction state. One background thread works on `round`; `compact` only adds to
@@ -115,10 +115,10 @@ impl Store {
         let step = Stopwatch::start();
         let compactions = &self.log.measures().compactions;
         let phase = std::mem::replace(&mut round.phase, CompactionPhase::Idle);
-        let was_gc = matches!(phase, CompactionPhase::Sweep);
+        let was_gc = matches!(phase, CompactionPhase::Gc);
         let pause = match phase {
             CompactionPhase::Prune(_) => Some(&compactions.index_step),
-            CompactionPhase::Hash(_) | CompactionPhase::Sweep => Some(&compactions.step),
+            CompactionPhase::Hash(_) | CompactionPhase::Gc => Some(&compactions.step),
             CompactionPhase::Idle | CompactionPhase::NextHash | CompactionPhase::Settle => None,
         };
         round.phase = match phase {
@@ -149,8 +149,8 @@ impl Store {
                 .prune(&from, round.target, keys)
                 .map_or(CompactionPhase::Settle, CompactionPhase::Prune),
             CompactionPhase::Settle if !self.log.try_flush() => CompactionPhase::Settle,
-            CompactionPhase::Settle => CompactionPhase::Sweep,
-            CompactionPhase::Sweep => self.sweep()?,
+            CompactionPhase::Settle => CompactionPhase::Gc,
+            CompactionPhase::Gc => self.gc_step()?,
         };
         if let Some(pause) = pause {
             pause.observe(step.millis());
@@ -175,9 +175,9 @@ impl Store {
             || self.log.wants_thorough_gc())
     }
 
-    fn sweep(&self) -> Result<CompactionPhase, StorageError> {
+    fn gc_step(&self) -> Result<CompactionPhase, StorageError> {
         if self.log.compact_step(&|record| self.alive(record))? {
-            return Ok(CompactionPhase::Sweep);
+            return Ok(CompactionPhase::Gc);
         }
         Ok(CompactionPhase::Idle)
     }

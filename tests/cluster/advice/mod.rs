@@ -271,7 +271,7 @@ async fn an_etcd_that_was_killed_is_started_once_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_forced_without_need_starts_without_the_flag() {
+async fn a_needlessly_forced_member_starts_without_the_flag() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "kept").await;
     // The other two still have a quorum.
@@ -367,7 +367,7 @@ fn copy(from: &Path, to: &Path) {
 /// The last surviving member has a rolled-back disk. The marker file that blocks its start explains
 /// the override.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_set_back_goes_on_if_it_is_alone() {
+async fn a_rolled_back_single_member_continues() {
     let mut cluster = three().await;
     let (data_dir, image) = (cluster.members[2].data_dir.clone(), cluster.root().join("image"));
     cluster.kill(2);
@@ -469,7 +469,7 @@ async fn a_taken_port_is_replaced() {
 
 /// An index inconsistency can't be injected from outside, but its remedy must still work.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_builds_its_index_anew_and_compares() {
+async fn a_member_rebuilds_its_index_and_compares() {
     let mut cluster = three().await;
     cluster.kill(1);
     cluster.start(1);

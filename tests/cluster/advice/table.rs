@@ -30,7 +30,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "Replace this member (rusd replace NAME)",
-        "cluster/wiped.rs a_damaged_member_is_told_the_same",
+        "cluster/wiped.rs a_damaged_member_gets_the_same_remedy",
     ),
     (
         "or restore from a backup",
@@ -67,11 +67,11 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "or use another member that has its data",
-        "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag",
+        "cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "To remove them anyway, stop them first",
-        "cluster/advice/mod.rs who_is_forced_without_need_starts_without_the_flag",
+        "cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "use the data dir of a voter",
@@ -87,7 +87,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "does not bootstrap one; start it again",
-        "cluster/incarnations.rs a_pod_that_took_itself_for_a_founder_joins_at_its_next_start",
+        "cluster/incarnations.rs a_pod_that_wrongly_bootstrapped_joins_at_its_next_start",
     ),
     (
         "split brain: the data of member",
@@ -96,7 +96,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "Stop those whose data should not be used",
-        "cluster/histories.rs who_was_restored_from_another_backup_ends",
+        "cluster/histories.rs a_member_restored_from_another_backup_exits",
     ),
     (
         "and the leader's log conflicts with them",
@@ -106,19 +106,19 @@ const FOLLOWED: &[(&str, &str)] = &[
     ("so keep a copy of this data dir", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
     (
         "has lost entries that it had acknowledged",
-        "cluster/histories.rs who_was_set_back_ends_until_it_is_replaced",
+        "cluster/histories.rs a_rolled_back_member_exits_until_it_is_replaced",
     ),
     (
         "Without this file it starts and votes",
-        "cluster/advice/mod.rs a_member_that_was_set_back_goes_on_if_it_is_alone",
+        "cluster/advice/mod.rs a_rolled_back_single_member_continues",
     ),
     (
         "but failed to restart itself; start it again",
-        "cluster/wiped.rs a_replaced_member_that_could_ask_nobody_joins_later",
+        "cluster/wiped.rs a_replaced_member_that_reached_no_peer_joins_later",
     ),
     (
         "Start it again to rebuild the index",
-        "cluster/advice/mod.rs a_member_builds_its_index_anew_and_compares",
+        "cluster/advice/mod.rs a_member_rebuilds_its_index_and_compares",
     ),
     (
         "Start it with the version of rusd that wrote it",
@@ -145,11 +145,11 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "Make room on that disk",
-        "store_faults/system.rs a_full_disk_is_told_at_the_start_and_costs_nothing",
+        "store_faults/system.rs a_full_disk_is_reported_at_startup_and_loses_nothing",
     ),
     (
         "free some space, the transfer is retried",
-        "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones",
+        "space/small_disks.rs members_survive_full_disks_and_recover_in_place",
     ),
     ("Let the server write there", "store_faults/system.rs a_read_only_data_dir_is_refused"),
     ("Move the file away", "store_faults/system.rs a_file_for_a_data_dir_is_refused"),
@@ -159,7 +159,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "this member's disk is full. Make room on it",
-        "space/small_disks.rs full_disks_end_nobody_and_are_left_without_larger_ones",
+        "space/small_disks.rs members_survive_full_disks_and_recover_in_place",
     ),
     (
         "add its successor to the file",

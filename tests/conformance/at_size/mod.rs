@@ -55,7 +55,7 @@ async fn thousands_of_keys_are_the_same() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs for COMPARE_SECONDS"]
-async fn one_story_after_the_other() {
+async fn scenarios_until_the_deadline() {
     let until = Instant::now() + Duration::from_secs(number("COMPARE_SECONDS").unwrap_or(600));
     let (mut stories, mut whole) = (0, 0);
     for seed in seed().. {

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_too_long_comes_over_tcp() {
+    async fn a_truncated_response_is_retried_over_tcp() {
         let server =
             dns(|query, tcp| response(query, if tcp { [0x81, 0x80] } else { [0x83, 0x80] }, tcp))
                 .await;
