@@ -22,7 +22,7 @@ import yaml
 
 HELM, CHART, *ROOTS = sys.argv[1:]
 NAMESPACE, RELEASE = "prod", "rusd"
-PATIENCE = 240
+TIMEOUT_SECS = 240
 work = tempfile.mkdtemp(prefix="rusd-pods-")
 
 
@@ -35,13 +35,13 @@ def say(text):
 
 
 def until(what, is_done):
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT_SECS
     while not is_done():
         cluster.tend()
         if time.monotonic() > end:
             for pod in cluster.pods.values():
                 print(f"--- {pod.name}\n" + "".join(open(pod.log).readlines()[-15:]))
-            sys.exit(f"after {PATIENCE} s still not: {what}")
+            sys.exit(f"after {TIMEOUT_SECS} s still not: {what}")
         time.sleep(0.2)
     say(what)
 

@@ -548,13 +548,14 @@ mod tests {
         );
     }
 
-    /// The table in README.md lists everything that rusd rejects although etcd accepts it. The
-    /// tests in `rules` show that there is nothing else.
+    /// The table in docs/compatibility.md lists everything that rusd rejects although etcd accepts
+    /// it. The tests in `rules` show that there is nothing else.
     #[test]
     fn deliberate_rejections_are_documented() {
-        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"))
-            .expect("it is there");
-        let table = readme
+        let page =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility.md"))
+                .expect("it is there");
+        let table = page
             .split("| refused |")
             .nth(1)
             .and_then(|rest| rest.split("\n\n").next())

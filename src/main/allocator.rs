@@ -5,8 +5,8 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Four arenas (`src/boot/arenas.rs` adds more on large machines), thread caches for small sizes
-/// only, and a background thread that returns free pages within 250 ms. See docs/performance.md.
-/// `_RJEM_MALLOC_CONF` overrides individual settings.
+/// only, and a background thread that returns free pages within 250 ms.
+/// `_RJEM_MALLOC_CONF` overrides individual settings. See docs/internals/profiling.md.
 const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:250,background_thread:true\0";
 
 /// jemalloc reads a C string under this symbol at the first allocation, before `main`.

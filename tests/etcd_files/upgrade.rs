@@ -225,7 +225,7 @@ async fn sees_older_ones(cluster: &Cluster) {
     );
 }
 
-/// Follows the procedure in docs/operations.md.
+/// Follows the procedure in docs/migration.md.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the etcd before ours: make upgrade"]
 async fn a_cluster_goes_to_the_etcd_before() {

@@ -1,7 +1,7 @@
 //! Who may use whom.
 
 use crate::PRODUCT;
-use crate::source::{code, sources, without_tests};
+use crate::source::{code, read, root, sources, without_tests};
 
 /// The files of `roots` that use `word` outside comments, except for those below `allowed`.
 fn users(roots: &[&str], word: &str, allowed: &[&str]) -> Vec<String> {
@@ -156,7 +156,7 @@ fn nobody_prints_what_may_have_no_reader() {
 /// The modules of the root crate, from the bottom to the top. A file may only use
 /// modules below its own.
 const FLOORS: [&[&str]; 13] = [
-    &["allowance", "callers", "names", "pb"],
+    &["client_stats", "memory_limit", "names", "pb"],
     &["config"],
     &["identity", "logging", "spans", "watch"],
     &["backup"],
@@ -205,4 +205,17 @@ fn the_rules_of_membership_are_pure() {
     for word in ["tokio", "tonic", "Instant", "SystemTime", "std::fs", "Mutex", "Atomic"] {
         assert_eq!(users(&["network/src/membership"], word, &[]), Vec::<String>::new(), "{word}");
     }
+}
+
+#[test]
+fn the_top_level_layout_is_complete() {
+    let required =
+        ["Cargo.toml", "build.rs", "proto", "src", "storage", "network", "tests", ".github"];
+    assert_eq!(
+        required.into_iter().filter(|name| !root().join(name).exists()).collect::<Vec<_>>(),
+        [""; 0]
+    );
+    assert!(!root().join("src/pb/generated").exists(), "build.rs generates the client API");
+    // Otherwise Cargo reruns it, and rebuilds the server, after every change in the repository.
+    assert!(read("build.rs").contains("cargo::rerun-if-changed=proto/"));
 }

@@ -14,8 +14,8 @@
 //! there are no other waiters, `notify_all` wakes just one.
 //!
 //! **Lost wake-ups.** sled doesn't wake flush waiters when a write started by another thread's
-//! insert fails. So `wait` returns spuriously after `POLL_INTERVAL`, and sled's waiters recheck their
-//! condition, including errors.
+//! insert fails. So `wait` returns spuriously after `POLL_INTERVAL`, and sled's waiters recheck
+//! their condition, including errors.
 
 pub use current::{
     MappedMutexGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard,
@@ -111,8 +111,8 @@ impl Condvar {
         }
     }
 
-    /// Waits for at most `POLL_INTERVAL`. As with any condition variable, the caller must recheck its
-    /// condition.
+    /// Waits for at most `POLL_INTERVAL`. As with any condition variable, the caller must recheck
+    /// its condition.
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
         self.particular.fetch_add(1, Ordering::SeqCst);
         let _ = self.condvar.wait_for(guard, POLL_INTERVAL);

@@ -6,7 +6,8 @@
 //! reach the others may be the only one partitioned from them, so while it still hears from its
 //! leader it asks whether the leader has a quorum.
 //!
-//! Until the member has seen its first leader, `boot::patience` logs which members it waits for.
+//! Until the member has seen its first leader, `boot::startup_progress` logs which members it waits
+//! for.
 
 use super::peer_diagnosis;
 use crate::server::Server;
