@@ -106,7 +106,7 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 	scripts/etcd-tests.sh $(ONLY)
 
 .PHONY: keep-store
-keep-store: ## once after each release: a store of it, which all later releases must open, into tests/etcd_files/stores
+keep-store: ## after each release: save its store, which all later releases must open, in tests/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz
@@ -135,7 +135,7 @@ bench-quick: build ## the main workloads in less than three minutes; prints only
 	$(bench_tools)
 	tools/bin/bench -quick -command "$(bench_command)"
 
-bench-smoke: ## proves in seconds that the bench works, on a debug build; its tests, too
+bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
 	$(CARGO) build --bin rusd
 	$(bench_tools)
 	cd tools/bench && go test ./...
@@ -149,10 +149,10 @@ bench-micro: build ## criterion micro-benches of the storage, into docs/benchmar
 timeline: build ## latency breakdown of a single put; needs root and perf
 	scripts/put-timeline.sh
 
-small-machine: build ## the load of a small Kubernetes for an hour in 1 GB: does memory grow? Needs root
+small-machine: build ## soak test for memory growth: the load of a small Kubernetes for an hour in 1 GB; needs root
 	scripts/small-machine.sh
 
-bench-list: ## what ONLY can name
+bench-list: ## list the workloads that ONLY can select
 	tools/build.sh bench
 	tools/bin/bench -list
 
@@ -169,6 +169,6 @@ package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,
 	tools/build.sh etcd grpcurl
 	scripts/package-test.sh $(subst $(comma), ,$(PART))
 
-clean: ## remove what was built
+clean: ## remove build output
 	$(CARGO) clean
 	rm -rf tools/bin dist

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Tries docs/alerts.yml with the real promtool on what real members tell: three under load (no
-# alert), with one and two of them killed, and one whose database or disk is nearly full. It ends
-# with "N passed, N failed".
+# Tests docs/alerts.yml with promtool on metrics scraped from real members: three under load (no
+# alert), with one and two of them killed, and one whose database or disk is nearly full. Prints "N
+# passed, N failed" last.
 #
 # alerts-test.sh [--server rusd|etcd] [--keep]
 #
 # RUSD_BIN chooses the binary. The first group of rules must hold for the real etcd, too.
 #
-# Alerts wait for many minutes, so each scrape stands for a minute: what members count between two
-# scrapes, they are taken to count all that minute long.
+# Alerts take many minutes to fire, so each scrape stands for a minute: counter rates between two
+# scrapes are extrapolated to that minute.
 # shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
@@ -76,8 +76,8 @@ scrape() { # scrape DIRECTORY MEMBERS...: for so many minutes, in seconds
     awk -v from="$begin" -v to="$EPOCHREALTIME" -v minutes="$minutes" 'BEGIN { print 60 * minutes / (to - from) }' >"$dir/$1.factor"
 }
 
-# Turns scrapes into promtool's series, but only those that the rules read. A member that doesn't
-# answer is down, and its series end.
+# Converts scrapes into promtool series, only those that the rules use. A member that does not
+# respond is down, and its series end.
 series() { # series DIRECTORY
     awk -v minutes="$minutes" -v factor="$(cat "$dir/$1.factor")" '
         FILENAME ~ /alerts\.yml$/ {
@@ -94,11 +94,11 @@ series() { # series DIRECTORY
             labels = "job=\"etcd\",instance=\"m" at[2] "\""
             if (!sub(/\{/, "{" labels ",", name)) name = name "{" labels "}"
             value[name, minute] = $NF
-            # Leaders change now and then, not so many times a minute.
+            # Leader changes are occasional events, so they are not extrapolated.
             grows[name] = kind != "gauge" && family != "etcd_server_leader_changes_seen_total"
         }
         END {
-            # Whoever was down all the time has only empty files.
+            # A member that was down throughout has only empty files.
             for (file = 2; file < ARGC; file++) { count = split(ARGV[file], path, "/"); split(path[count], at, "."); members[at[2]] }
             for (member in members) {
                 printf "      - {series: \"up{job=\\\"etcd\\\",instance=\\\"m%s\\\"}\", values: \"", member
@@ -131,7 +131,7 @@ fires() { # fires DIRECTORY ALERTS...: after all those minutes exactly these ale
     } >"$test"
     "$promtool" test rules "$test"
 }
-# etcd has chosen its names before there were these rules for names.
+# etcd's metric names predate these naming rules.
 ours_are_well_named() { ! curl -fsS "$(url 1)/metrics" | "$promtool" check metrics 2>&1 | grep -E '^rusd_|^error|^panic'; }
 
 check "the rules can be read" "$promtool" check rules "$rules"
@@ -154,7 +154,7 @@ check "one is killed: told after 20 minutes" fires killed etcdMembersDown
 rm "$dir"/killed/*.3
 check "who scrapes only the others is told by them" fires killed etcdMembersDown
 slay 2
-# It may lead, and notices only after a while that it leads nobody.
+# It may be the leader, and takes a while to notice that it has lost quorum.
 check "one alone has no leader" eventually 30 eval '[ "$(metric 1 etcd_server_has_leader)" = 0 ]'
 scrape alone 1 2 3
 check "two are killed: the cluster is lost" fires alone etcdInsufficientMembers etcdMembersDown etcdNoLeader
@@ -172,7 +172,7 @@ scrape quota 4
 check "it is told" fires quota etcdDatabaseQuotaLowSpace
 slay 4
 
-# An etcd ends when its disk is full.
+# etcd exits when its disk is full.
 if [ "$server" = rusd ]; then
     echo "=== a disk that is full"
     mkdir "$dir/m5"

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs etcd's own end-to-end tests on rusd: the suites `e2e` and `common` of the etcd that
-# tools/tests/go.mod pins, with the real etcdctl and etcdutl. Tests that can't pass are listed in
-# docs/etcd-tests.md with the reason; it ends with 0 if no other test fails.
+# tools/tests/go.mod pins, with the real etcdctl and etcdutl. docs/etcd-tests.md lists the expected
+# failures with reasons; the script exits with 0 if no other test fails.
 #
 # etcd-tests.sh [--server rusd|etcd] [--suite e2e|common] [--jobs N] [--out DIR] [PATTERN]
-# PATTERN chooses tests by name, as in `go test -run`. RUSD_BIN chooses the binary. --server etcd
+# PATTERN selects tests by name, as in `go test -run`. RUSD_BIN chooses the binary. --server etcd
 # runs the same tests on the real etcd. Each test has a log in DIR (target/etcd-tests).
 #
-# All tests use the same ports. So several run at a time only as root, where each gets a
-# network of its own.
+# All tests use the same ports, so they run in parallel only as root, each in its own network
+# namespace.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 server=rusd suites="common e2e" jobs="" out=target/etcd-tests pattern=.
@@ -34,8 +34,8 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 trap 'exit 130' INT TERM
 
-# The tests look for programs, certificates and an example of a configuration in the places where
-# etcd's repository has them.
+# The tests expect binaries, certificates and a sample configuration at their paths in etcd's
+# repository.
 module() { (cd tools/tests && go mod download -json "$1@${2:-$(go list -m -f '{{.Version}}' go.etcd.io/etcd/tests/v3)}" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p'); }
 fixtures=$(module go.etcd.io/etcd/tests/v3)/fixtures example=$(module go.etcd.io/etcd/v3 v3.7.3)/etcd.conf.yml.sample
 [[ -d $fixtures && -f $example ]] || { echo "$0: the sources of etcd weren't downloaded" >&2; exit 1; }
@@ -55,16 +55,15 @@ one() { # one SUITE TEST: runs a test in a directory of its own, and prints its 
     ln -s "$root/bin" "$example" "$dir"
     ln -s "$fixtures" "$dir/tests/fixtures"
     local run=("$PWD/tools/bin/$1-tests" -test.v -test.run "^$2\$" -test.timeout 5m)
-    # With the release before, the suite `common` would mix members of both in one cluster,
-    # which can't work.
+    # Given the previous release, the suite `common` would build mixed clusters, which cannot work.
     [ "$1" = common ] || run+=(-bin-last-release "$PWD/tools/bin/former-etcd")
-    # Whatever a test leaves running ends with the first process of its namespace. Some tests need
-    # an address besides 127.0.0.1.
+    # Leftover processes exit with the first process of the test's namespace. Some tests need an
+    # address besides 127.0.0.1.
     local network='ip link set lo up; ip address add 10.7.7.7/32 dev lo; ip route add default dev lo src 10.7.7.7'
     [ -z "$isolated" ] || run=(unshare --net --pid --fork --kill-child --mount-proc sh -c "$network"'; "$@"' sh "${run[@]}")
     (cd "$dir/tests/$1" && TMPDIR=$dir/tmp timeout ${isolated:+--foreground} -k 10 330 "${run[@]}") >"$log" 2>&1 </dev/null
     line=$(grep -aE -m1 "^--- [A-Z]+: $2 " "$log") || line="--- FAIL: $2 (it has ended early)"
-    # A test whose parts were all skipped calls itself passed.
+    # A test whose subtests were all skipped is reported as passed.
     if grep -aqE '^ +--- SKIP' "$log" && ! grep -aqE '^ +--- (PASS|FAIL)' "$log"; then line=${line/PASS:/SKIP:}; fi
     echo "$1 ${line#--- }"
     rm -rf "$dir"
@@ -75,7 +74,7 @@ for suite in $suites; do
     (mkdir -p "$root/list/tests/$suite" && cd "$root/list/tests/$suite" && "$OLDPWD/tools/bin/$suite-tests" -test.list "$pattern") |
         sed -n "s/^Test/$suite &/p"
 done >"$root/chosen"
-# These allow a watch 150 ms while they take all cores themselves, so nothing runs beside them.
+# These give a watch 150 ms while saturating all cores, so they run alone.
 timed=' TestWatchDelay'
 at_a_time() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one; }
 {

@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Runs a real Kubernetes apiserver and controller-manager on clusters of 1 and 3 members, which are
-# started as kubeadm does it: with mutual TLS for clients and peers. It uses them like a person
-# (kubectl) and like programs (tools/k8s/walk), and then kills members under writes. It ends with "N
-# passed, N failed".
+# Runs a real Kubernetes apiserver and controller-manager on clusters of 1 and 3 members, started as
+# kubeadm does: with mutual TLS for clients and peers. Exercises them with kubectl and an API client
+# (tools/k8s/walk), then kills members under writes. Prints "N passed, N failed" last.
 #
 # k8s-test.sh [--members 1|3] [--server rusd|etcd] [--keep]
-# RUSD_BIN chooses the binary. --server etcd runs the same tests on the real etcd, which must
-# pass them, too.
+# RUSD_BIN chooses the binary. --server etcd runs the same tests on the real etcd, which must pass
+# them, too.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 sizes="1 3" server=rusd keep=0
@@ -120,13 +119,12 @@ boot() { # boot SIZE: members, apiserver, controller-manager
     check "certificates are made" certificates
     for i in $(seq "$size"); do start "$i"; done
     for i in $(seq "$size"); do check "member $i is ready" eventually 60 healthy "$i"; done
-    # Now and then the client writes before it reads why, with etcd, too, and only tells
-    # of a broken pipe.
+    # Sometimes the client writes before it reads the rejection, and reports only a broken pipe. The
+    # same happens with etcd.
     check "who has no certificate is refused" eventually 30 refused "certificate required" stranger
     local port=${ports[3 * size]}
     tools/bin/k8swalk prepare "$run" "$port" || exit 1
-    # The advertised address is in a network reserved for documentation, because nobody
-    # needs to reach it.
+    # The advertised address is in a range reserved for documentation: nothing connects to it.
     tools/bin/kube-apiserver --etcd-servers="$(urls)" --etcd-cafile="$run/pki/ca.crt" \
         --etcd-certfile="$run/pki/apiserver-etcd-client.crt" --etcd-keyfile="$run/pki/apiserver-etcd-client.key" --bind-address=127.0.0.1 --secure-port="$port" --advertise-address=192.0.2.1 \
         --cert-dir="$run/certs" --token-auth-file="$run/tokens.csv" --authorization-mode=RBAC \
@@ -198,8 +196,8 @@ storm() { # writers and watchers go on while members are killed
     check "the storm begins" eventually 120 grep -q "storm begins" "$run/storm.out"
     sleep 5
     for i in 1 2; do
-        # The leader is killed first, and another member later. A cluster with a single member
-        # only has that one.
+        # Kills the leader first and another member later. In a single-member cluster both are the
+        # same.
         old=$(tools/bin/k8swalk leader "$(urls)") || old=1
         [ "$i" = 1 ] || old=$((old % size + 1))
         mark "kill -9 of $([ "$i" = 1 ] && echo "the leader" || echo "another member") (member $old of $size)"

@@ -7,8 +7,7 @@
 # an archive.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# What counts as released last. Set this to the new commit after each release, and run
-# `make keep-store`.
+# The last release. Set this to the new commit after each release, and run `make keep-store`.
 commit="${RELEASE:-2e5de2a075b1ae01edbf2a733753fcf30c61cba9}"
 kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
 if [ ! -x "$kept/rusd" ]; then
@@ -21,9 +20,9 @@ if [ ! -x "$kept/rusd" ]; then
     source="$(mktemp -d)"
     trap 'rm -rf "$source"' EXIT
     git archive "$commit" | tar -x -C "$source"
-    # In a build directory that others share, cargo would take their newer crates for these.
+    # In a shared build directory, cargo would mistake other checkouts' newer crates for these.
     (cd "$source" && CARGO_BUILD_BUILD_DIR="$source/target" CARGO_TARGET_DIR="$source/target" "${CARGO:-cargo}" build --bin rusd >&2)
-    # Whoever else builds it at the same time may win.
+    # A concurrent build may win the race.
     cp "$source/target/debug/rusd" "$kept/rusd.$$"
     mv "$kept/rusd.$$" "$kept/rusd"
 fi

@@ -2,12 +2,12 @@
 # Tests clusters of real processes: T1 election, T2 replication, T3 linearizable reads on followers,
 # T4 kill -9 of the leader, T5 rejoin, T6 partition of the leader (in network namespaces made here;
 # this needs root and iproute2, and is otherwise reported as skipped), T7 five members, T8 rolling
-# kills. With changes of the membership: T9 grow from 1 to 5, T10 shrink from 5 to 1, T11 replace a
-# dead member, T12 a learner, T13 a lost majority, T14 a rolling restart.
+# kills. With membership changes: T9 grow from 1 to 5, T10 shrink from 5 to 1, T11 replace a dead
+# member, T12 a learner, T13 quorum loss, T14 a rolling restart.
 #
-# It uses the release binary as an operator does, with nothing but `etcdctl`, and its plan is what
-# releases are accepted by. The programs in tests/cluster look closer at the same things: they stop
-# members at chosen moments, and read what these say of themselves.
+# This is the acceptance test for releases: it drives the release binary as an operator does, with
+# `etcdctl` only. tests/cluster covers the same ground in more detail: it stops members at chosen
+# points and inspects their status.
 #
 # multi-node-test.sh [--only T4] [--keep]     RUSD_BIN and ETCDCTL choose the binaries.
 # shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
@@ -23,7 +23,7 @@ while [ $# -gt 0 ]; do
 done
 bin=${RUSD_BIN:-target/release/rusd}
 [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1
-# The real etcdctl if it was built, as `make` does it, and else the one that is part of rusd.
+# The real etcdctl if `make` has built it, otherwise rusd's own.
 ctl=${ETCDCTL:-tools/bin/etcdctl}
 [ -n "${ETCDCTL:-}" ] || [ -x "$ctl" ] || { ctl=target/etcdctl; mkdir -p target; ln -sf "$(realpath "$bin")" "$ctl"; }
 curl=${GRPCURL:-tools/bin/grpcurl}
@@ -127,13 +127,13 @@ T6() { local l o
     for i in 1 2 3; do slay "$i"; done; unlink_hosts; }
 T7() { local l i begin; cluster 5; slay 1; slay 2; eventually 10 leader >/dev/null; l=$(leader)
     check "two of five killed: still writing" eventually 10 e "$l" put five two
-    # This is a single call without a deadline. etcdctl would retry, and end by its own deadline.
+    # A single request without a deadline. etcdctl would retry until its own deadline.
     slay 3; begin=$SECONDS
     "$curl" -plaintext -import-path proto/etcd -proto etcdserverpb/rpc.proto -d '{"key":"Zml2ZQ==","value":"dGhyZWU="}' \
         "127.0.0.1:$(port 4)" etcdserverpb.KV/Put >"$dir/out" 2>&1; i=$?
     check "three of five killed: the write is refused" test $i != 0
-    # The error must not be a bare deadline. The leader has accepted the write, so its fate is
-    # unknown, but after a bare deadline the Go client would write again.
+    # The error must not be a bare deadline: the leader has accepted the write, so its outcome is
+    # unknown, and after a bare deadline the Go client would retry it.
     check "with etcd's error" grep -qE "Message: etcdserver: (request timed out|no leader)" "$dir/out"
     check "and within the request timeout" test $((SECONDS - begin)) -le 10; }
 T8() { local i w n=0 k missing=0; cluster 3; : >"$dir/acked"
@@ -152,7 +152,7 @@ T8() { local i w n=0 k missing=0; cluster 3; : >"$dir/acked"
 id_of() { # id_of MEMBER ASKED
     e "$2" member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
 size() { test "$(e "$1" member list | grep -c ', started,')" = "$2"; }
-# A change that has failed may have been made all the same.
+# A change that reported failure may still have been applied.
 added() { # added MEMBER ASKED FLAGS...: etcdctl's answer is kept in out; one whose answer was lost is removed, to be added again
     local i=$1 at=$2 id; shift 2
     e "$at" member add "rusd$i" --peer-urls="$(peer "$i")" "$@" >"$dir/out" && return

@@ -17,11 +17,11 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 [ $# -gt 0 ] || archs=(amd64 arm64)
-# The program for amd64 has 26.6 MB, and the aim is 25. This keeps it from growing unseen.
+# The amd64 binary is 26.6 MB, and the goal is 25. This catches size regressions.
 bytes_max=27000000
 sysroot=$(rustc --print sysroot)
 host=$(rustc -vV | sed -n 's/^host: //p')
-# Rust's own knows the files of all processors, unlike that of most systems.
+# Rust's own tool handles all architectures, unlike that of most systems.
 objcopy() { LD_LIBRARY_PATH=$sysroot/lib "$sysroot/lib/rustlib/$host/bin/rust-objcopy" "$@"; }
 
 for arch in "${archs[@]}"; do

@@ -1,29 +1,29 @@
 #!/usr/bin/env bash
-# Installs what `make package` has written to dist/, as its users do, and lets it do its main job.
+# Installs the packages that `make package` wrote to dist/, as a user would, and smoke-tests them.
 #
-# package-test.sh [archive] [deb] [image] [kubeadm] [chart]     without a word all of them
+# package-test.sh [archive] [deb] [image] [kubeadm] [chart]     without arguments, all of them
 #
-#   archive   an empty directory: every name of the program, a member, names from /etc/hosts
-#             and from a name server; other processors' programs with qemu
-#   deb       a fresh Debian (debootstrap) with its own etcd and a systemd of its own: install,
-#             upgrade, also to a version that doesn't start, purge that etcd, restore, and remove; lintian
+#   archive   in an empty directory: every name of the binary, a member, name resolution through
+#             /etc/hosts and DNS; other architectures under qemu
+#   deb       a fresh Debian (debootstrap) with its own etcd and systemd: install, upgrade (also to
+#             a version that doesn't start), purge that etcd, restore, and remove; lintian
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
-#             programs pass multi-node-test.sh
+#             binaries pass multi-node-test.sh
 #   kubeadm   the static pod's command takes over from a real etcd, and what `kubeadm upgrade`
 #             does to the data dir
 #   chart     rendered by helm, checked against Kubernetes' schemas, and its pods run as
 #             processes (packaging/test/pods.py)
 #
-# Needs root: each test has a network and mounts of its own, so it takes no port of this machine.
-# `chart` needs Python with PyYAML, helm (or HELM=PATH) and Go, with which it gets the schemas. What
-# can't run is named at the end, and in CI fails.
+# Needs root: each test has its own network and mount namespaces, so it uses no host port. `chart`
+# needs Python with PyYAML, helm (or HELM=PATH) and Go, to fetch the schemas. Skipped tests are
+# listed at the end, and fail in CI.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${RUSD_ALONE:-}" != yes ]; then
     [ "$(id -u)" = 0 ] || { echo "package-test: needs root" >&2; exit 1; }
     work=$(mktemp -d)
     trap 'rm -rf --one-file-system "$work"' EXIT
-    # What must be fetched is fetched here, because the tests have no network but their own.
+    # All downloads happen here, because the tests' namespaces have no outside network.
     export RUSD_ALONE=yes WORK=$work DEBIAN=${DEBIAN:-${XDG_CACHE_HOME:-$HOME/.cache}/rusd-debian}
     words=("$@")
     [ $# -gt 0 ] || words=(archive deb image kubeadm chart)
@@ -43,7 +43,7 @@ if [ "${RUSD_ALONE:-}" != yes ]; then
     exit
 fi
 
-# Here begins what runs alone.
+# The rest runs inside a test's own namespaces.
 mount -t proc proc /proc
 ip link set lo up
 machine=$(dpkg --print-architecture 2>/dev/null || uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
@@ -86,8 +86,7 @@ test_archive() {
     has "etcd says who it is" 'This etcd is rusd' "$(chroot "$root" /etcd --help 2>&1)"
     has "etcdctl version" 'etcdctl version: 3' "$(chroot "$root" /etcdctl version)"
     has "etcdutl version" 'etcdutl version: 3' "$(chroot "$root" /etcdutl version 2>&1)"
-    # A member listens on `localhost` unless it is told otherwise, and only this file
-    # says who that is.
+    # A member listens on `localhost` by default, and only this file resolves that name.
     mkdir -p "$root/etc"
     echo "127.0.0.1 localhost from-hosts" >"$root/etc/hosts"
     chroot "$root" /etcd --data-dir /data >"$WORK/archive.log" 2>&1 &
@@ -113,7 +112,8 @@ other_archives() { # those for other processors, in an emulator
         dir=$WORK/archive-$other
         mkdir "$dir"
         tar -C "$dir" --strip-components=1 -xf "$archive"
-        # The largest pages that kernels for arm64 have. An allocator for smaller ones ends at once.
+        # The largest page size of arm64 kernels. An allocator built for smaller pages aborts at
+        # startup.
         [ "$other" != aarch64 ] || export QEMU_PAGESIZE=65536
         "$qemu" "$dir/rusd" --data-dir "$dir/data" >"$WORK/$other.log" 2>&1 &
         member=$!
@@ -154,7 +154,7 @@ boot() { # boot ROOT: starts its systemd; `inside` runs commands there
 test_deb() {
     local package=dist/rusd_${version}_$machine.deb root=$WORK/debian later=$WORK/later cgroup booted inside code before
     if command -v lintian >/dev/null; then
-        # A debug build that stands in for the real program isn't static.
+        # A debug build that stands in for the release binary is not static.
         local tolerated=()
         if [[ $(ldd "target/package/$machine/rusd" 2>/dev/null) == *"=> /"* ]]; then tolerated=(--suppress-tags missing-dependency-on-libc); fi
         lintian --allow-root --fail-on error,warning "${tolerated[@]}" "$package"
@@ -254,8 +254,8 @@ test_image() {
     runtime=(runc)
     if command -v crun >/dev/null; then
         runtime=(crun --cgroup-manager=disabled)
-        # It refuses machines that have both generations of cgroups, so here is one. These mounts
-        # are the test's own.
+        # It rejects hosts with both cgroup v1 and v2, so only one is mounted. These mounts are
+        # private to the test.
         umount -R /sys/fs/cgroup 2>/dev/null || true
         mount -t cgroup2 none /sys/fs/cgroup || true
     fi
@@ -289,7 +289,7 @@ certificate() { # certificate NAME ADDRESS: as kubeadm makes them
 test_kubeadm() {
     local pki=/etc/kubernetes/pki/etcd data=/var/lib/etcd bundle=$WORK/kubeadm member command
     if [ ! -x tools/bin/etcd ]; then skipped+=("kubeadm: tools/build.sh etcd"); return; fi
-    # The pod's paths, but not this machine's.
+    # The pod's paths, isolated from the host's.
     mount -t tmpfs tmpfs /var/lib
     mkdir -p "$WORK/kubernetes" "$data"
     cp -r /etc/. "$WORK/kubernetes" 2>/dev/null || true
@@ -325,7 +325,7 @@ test_kubeadm() {
     cp -r "$data" "$WORK/copy"
     ended "$member"
 
-    # The copy of a running rusd opens, or says why not.
+    # A copy of a running member's data dir either opens or fails with a reason.
     local alone=()
     for word in "${command[@]}"; do alone+=("${word/#--data-dir=*/--data-dir=$WORK/copy}"); done
     PATH=$bundle/rootfs/usr/local/bin:$PATH timeout 60 "${alone[@]}" >"$WORK/copy.log" 2>&1 &
@@ -341,14 +341,14 @@ test_kubeadm() {
     fi
     ended "$member"
 
-    # kubeadm's own command; it copies the directory into the one that is there.
+    # kubeadm's own command; it copies the directory into the existing one.
     cp -r "$WORK/backup" "$data"
     PATH=$bundle/rootfs/usr/local/bin:$PATH "${command[@]}" >"$WORK/rusd.log" 2>&1 &
     member=$!
     has "etcd's old files beside the new ones do no harm" '^ok.*ok' "$(timeout 120 bash -c "$(declare -f is_ready); is_ready" | tr '\n' ' ')"
     has "nor change the data" '^rusd$' "$("${etcdctl[@]}" get written-by --print-value-only)"
     ended "$member"
-    # Whoever copies them by hand lays them over the others.
+    # A manual copy overwrites the existing files.
     cp -rf "$WORK/backup/." "$data" 2>"$WORK/cp.log" || true
     PATH=$bundle/rootfs/usr/local/bin:$PATH timeout 60 "${command[@]}" >"$WORK/rusd.log" 2>&1 &
     member=$!

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Prints where the time of a lone put goes inside of a member: the median of each step over a
-# thousand puts, as a table for docs/performance.md. The kernel's trace points say when each step
-# ends, so the program is measured as it is. Needs root and perf (Debian's linux-perf).
+# Prints the latency breakdown of a single put inside a member: the median of each step over a
+# thousand puts, as a table for docs/performance.md. Kernel tracepoints mark the end of each step,
+# so the binary needs no instrumentation. Needs root and perf (Debian's linux-perf).
 #
 # put-timeline.sh     RUSD_BIN chooses the binary.
 set -euo pipefail
@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bin=${RUSD_BIN:-target/release/rusd}
 command -v perf >/dev/null || { echo "$0: perf is missing (Debian's package linux-perf)" >&2; exit 1; }
 tools/build.sh benchmark
-# The data lie on the disk of the checkout, because /tmp may be memory.
+# The data dir is on the checkout's disk, because /tmp may be a tmpfs.
 mkdir -p target
 dir=$(mktemp -d -p target) clients=http://127.0.0.1:32479 peers=http://127.0.0.1:32480
 "$bin" --data-dir "$dir/data" --listen-client-urls $clients --advertise-client-urls $clients --listen-peer-urls $peers \
@@ -23,7 +23,7 @@ perf record -q -o "$dir/trace" -e $events -p $member -- \
     tools/bin/benchmark --endpoints $clients put --clients=1 --conns=1 --rate=500 --total=1000 --val-size=256 >"$dir/load" 2>&1 ||
     { cat "$dir/load" >&2; exit 1; }
 
-# Each row: the thread that ends a step, by which event, and what the step is.
+# Each row: the thread and the event that end a step, and the step's description.
 # shellcheck disable=SC2016 # Literal patterns.
 steps='front;sched_waking: comm=consensus;HTTP/2 and gRPC are decoded, the put is checked and proposed
 consensus;sched_waking: comm=rusd-writer;`consensus` wakes up, and appends the entry
@@ -36,7 +36,7 @@ echo '| until the next step | microseconds |'
 echo '|---|---:|'
 perf script -i "$dir/trace" -F comm,time,event,trace 2>/dev/null | STEPS=$steps awk '
     BEGIN { count = split(ENVIRON["STEPS"], rows, "\n") }
-    # A request has 256 bytes and more, unlike the pings and window updates around it.
+    # A request has at least 256 bytes, unlike the pings and window updates around it.
     /sys_exit_recvfrom: 0x[0-9a-f][0-9a-f][0-9a-f]$/ { step = 1; last = $2 + 0; next }
     step && split(rows[step], row, ";") && $1 == row[1] && index($0, row[2]) {
         printf "%d %.0f %s\n", step, ($2 - last) * 1e6, row[3]

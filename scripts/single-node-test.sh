@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# What a new user does first, with one member and the real etcdctl: start without flags, put, get,
-# del, txn, kill -9, and start again; everything must still be there. It uses the default ports, so
-# nothing else may use them.
+# Smoke test with one member and the real etcdctl: start without flags, put, get, del, txn, kill -9,
+# and restart without data loss. The default ports must be free.
 #
 # single-node-test.sh [--keep]     RUSD_BIN and ETCDCTL choose the binaries.
 # shellcheck disable=SC2016 # Checks are quoted commands that `eval` expands later.
@@ -15,7 +14,7 @@ case ${1:-} in
 esac
 bin=${RUSD_BIN:-target/release/rusd}
 [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1
-# The real etcdctl if it was built, as `make` does it, and else the one that is part of rusd.
+# The real etcdctl if `make` has built it, otherwise rusd's own.
 ctl=${ETCDCTL:-tools/bin/etcdctl}
 [ -n "${ETCDCTL:-}" ] || [ -x "$ctl" ] || { ctl=target/etcdctl; mkdir -p target; ln -sf "$(realpath "$bin")" "$ctl"; }
 bin=$(realpath "$bin") ctl=$(realpath -s "$ctl") dir=$(mktemp -d)

@@ -9,7 +9,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bin=${RUSD_BIN:-target/release/rusd} minutes=${1:-60} rate=500
 fail() { echo "$0: $*" >&2; exit 1; }
-# The store is full after two compactions, and what follows is compared in two halves.
+# The store reaches its steady size after two compactions; the rest is compared in two halves.
 [ "$minutes" -ge 30 ] || fail "less than 30 minutes don't show whether anything grows"
 tools/build.sh benchmark
 if [ -d /sys/fs/cgroup/memory ]; then
@@ -18,7 +18,7 @@ else
     group=/sys/fs/cgroup/rusd-$$ limit=memory.max
 fi
 mkdir "$group" || fail "only root can limit the memory"
-# The data lie on the disk of the checkout, because /tmp may be memory.
+# The data dir is on the checkout's disk, because /tmp may be a tmpfs.
 mkdir -p target
 dir=$(mktemp -d -p target) clients=http://127.0.0.1:32579 peers=http://127.0.0.1:32580
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rmdir "$group"; rm -rf "$dir"' EXIT
@@ -33,7 +33,7 @@ member=$!
     fail "the member doesn't start: $(tail -n 3 "$dir/log")"
 "$bin" ctl --endpoints $clients watch --prefix --prev-kv "" >/dev/null &
 watcher=$!
-# As Kubernetes does, each compaction leaves the history since the one before.
+# As in Kubernetes, each compaction keeps the history since the previous one.
 tools/bin/benchmark --endpoints $clients put --clients=16 --conns=2 --rate=$rate --total=$((rate * 60 * minutes)) \
     --key-size=50 --val-size=512 --key-space-size=5000 --compact-interval=5m --compact-index-delta=$((rate * 300)) \
     >"$dir/load" 2>&1 &
@@ -52,7 +52,7 @@ wait $load || fail "the load has ended badly: $(tail -c 600 "$dir/load")"
 ! grep -A5 "Error distribution" "$dir/load" || fail "some updates were refused"
 grep -E "Requests/sec|  (50|99)% in" "$dir/load"
 awk '/VmHWM/ { print "at most " int($2 / 1024) " MiB were resident" }' /proc/$member/status
-# Both rise and fall with compactions, so the peaks are compared. A tenth more is chance.
+# Both rise and fall with compactions, so the peaks are compared. Up to 10% more is noise.
 awk -v middle=$(((minutes + 10) / 2)) '
     $1 > 10 { for (column = 2; column <= 3; column++) if ($column > peak[$1 > middle, column]) peak[$1 > middle, column] = $column }
     END { exit peak[1, 2] > 1.1 * peak[0, 2] || peak[1, 3] > 1.1 * peak[0, 3] }' "$dir/samples" || fail "the member grows"

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Tests the page at /ui in a real browser without a window: its scripts are checked as they are,
-# then people's ways through it are gone, on members that this starts.
+# Tests the web UI (/ui): lints its scripts, then runs user flows in a headless browser against
+# members that it starts.
 #
-# ui-test.sh [FILE...]     files of tests/ui, such as keys.test.js; without one all of them
+# ui-test.sh [FILE...]     files of tests/ui, such as keys.test.js; by default all of them
 #
-# RUSD_BIN chooses the binary. KEYS=1000000 tests with so many keys. UI_LIVE=1 takes the page's files
-# as they are now, whatever the binary was built with. Root gets Chromium from Debian if it is
-# missing; CHROMIUM names one that isn't on PATH.
+# RUSD_BIN chooses the binary. KEYS=1000000 sets the number of keys. UI_LIVE=1 serves the UI from
+# the working tree instead of the binary. As root it installs Debian's Chromium if that is missing;
+# CHROMIUM names one that isn't on PATH.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export RUSD_BIN="${RUSD_BIN:-target/release/rusd}"
@@ -29,6 +29,6 @@ cd tests/ui
 [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund --loglevel=error
 npm run --silent types
 npm run --silent lint
-# One after the other: each file has members and a browser of its own.
+# Sequentially: each file starts its own members and browser.
 [ $# -gt 0 ] || set -- *.test.js
 node --test --test-concurrency=1 --test-reporter=spec "$@"

@@ -1,8 +1,8 @@
 # shellcheck shell=bash disable=SC2086,SC2046,SC2016,SC1007
 # The variables hold no spaces, and the odd quoting is the input under test.
-# Command lines that both binaries run, each in a shell of its own. `ctl` is `etcdctl` with the
-# endpoint of the binary's own server, $E; $DEAD is one where nothing listens, $D an empty
-# directory. Lines see what those before them have changed.
+# Command lines that both binaries run, each in its own shell. `ctl` is `etcdctl` with the endpoint
+# of the binary's own server, $E. Nothing listens on $DEAD, and $D is an empty directory. Each line
+# sees the effects of earlier lines.
 
 # ---- reading and writing keys
 ctl put a 1
@@ -382,7 +382,7 @@ ctl lock l --ttl=5 true
 mkfifo $D/p; ctl lock l >$D/p & exec 3<$D/p; head -n 1 <&3; kill $!; wait $!
 mkfifo $D/p; ctl lock l -w fields >$D/p & exec 3<$D/p; head -n 12 <&3 >$D/out; cat $D/out; kill -INT $!; wait $!
 mkfifo $D/p $D/q; ctl lock l >$D/p & one=$!; exec 3<$D/p; head -n 1 <&3; ctl lock l echo second & kill $one; wait $one; wait $!
-# The signal comes while the key is printed, because the key doesn't fit into the pipe.
+# The signal arrives while the key is being printed, because the key exceeds the pipe buffer.
 mkfifo $D/p; ctl lock l$(printf %0100000d 0) >$D/p & exec 3<$D/p; head -c 1 <&3; kill $!; wc -l <&3; wait $!
 ctl lock l -- sh -c 'kill -TERM $PPID; echo goes on'
 ctl get l --prefix

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Command lines of etcdutl that both binaries run. They run in a directory with the data dir
-# `data` of an etcd, and the snapshot `snap.db`.
+# etcdutl command lines that both binaries run. The working directory holds an etcd data dir,
+# `data`, and the snapshot `snap.db`.
 
 # ---- help and arguments
 etcdutl
@@ -80,7 +80,7 @@ etcdutl snapshot restore data/member/snap/db --data-dir r3 --skip-hash-check; te
 etcdutl snapshot restore snap.db --data-dir r4 --bump-revision 1000 --mark-compacted; test -d r4/member
 etcdutl snapshot restore snap.db --data-dir r5 --wal-dir data
 
-# ---- the data dir of an etcd, whose file becomes smaller or larger by some pages
+# ---- an etcd data dir, whose database file shrinks or grows by a few pages
 etcdutl defrag
 etcdutl defrag --data-dir nowhere
 etcdutl defrag --data-dir data

@@ -22,7 +22,7 @@
 //! | `stall` | | the wait for the first election at bootstrap; `--force-new-cluster`'s check |
 //! | 1 s, 10 s | as in etcd | the member list request at bootstrap and at join (`bootstrap.rs`) |
 //! | 2 E, 5 E | | how long a rejected member waits for a leader (`membership::Leaderless`) |
-//! | 5 E | | a sync, before the leader transfers leadership (`sick_disk.rs`) |
+//! | 5 E | | a sync, before the leader transfers leadership (`slow_disk.rs`) |
 //! | 60 s, 600 s | | a member's hash of its history, at startup and later (`corruption.rs`) |
 //! | request timeout | 5 s + 2 E, as in etcd | a forwarded client request |
 //!
@@ -42,7 +42,7 @@
 //! (`liveness.rs`).
 //!
 //! Two fast paths have fixed timeouts, and fall back on the above when these are too short:
-//! failover after a leader's process has exited (`dead_leader.rs`), and asking more voters to
+//! failover after a leader's process has exited (`fast_failover.rs`), and asking more voters to
 //! confirm a read (`read.rs`).
 
 use rusd_transport::limits::PEER_STREAM_WINDOW_BYTES;

@@ -10,7 +10,7 @@
 //! | `--name=a --name=b` | both | the last one wins; feature gates accumulate |
 //!
 //! Only the first error is reported, even if it is an invalid value. clap therefore validates
-//! values while parsing, with `given::check`, which also validates variables and files.
+//! values while parsing, with `flag_values::check`, which also validates variables and files.
 
 use super::error::{Diagnostic, ParseError};
 use super::flag_values::{self, Flags};

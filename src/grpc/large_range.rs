@@ -38,7 +38,7 @@ const BYTES_PER_SEND_TIMEOUT: u32 = 64 << 20;
 /// data read from disk.
 const HELD_BYTES: usize = (CHUNKS_AHEAD + 3) * CHUNK_BYTES + MIN_READ_BATCH_BYTES;
 /// A paginated response up to this size is buffered, so that the likely next page is read ahead
-/// with it (`mvcc/pages.rs`).
+/// with it (`mvcc/readahead.rs`).
 const PAGE_BYTES: usize = 16 << 20;
 /// A gRPC message starts with a compression flag (0 here) and its length.
 const PREFIX_BYTES: usize = 5;

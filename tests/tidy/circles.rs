@@ -1,32 +1,32 @@
-//! Two neighbours that use each other are one module in two files: whoever reads one must read the
-//! other, too. What both need belongs into a third, or into the module above, which may use those
-//! below it and be used by them.
+//! Forbids dependency cycles between sibling modules: neither could be read without the other.
+//! Shared code belongs in a third module or in the parent, which may use its children and be used
+//! by them.
 
 use crate::PRODUCT;
 use crate::source::{folder_of, product};
 use std::collections::BTreeMap;
 
-/// Where it can't be otherwise, and why.
+/// Unavoidable cycles, with the reasons.
 const ALLOWED: [[&str; 2]; 5] = [
-    // What all connections share has the transfers that broke, and a transfer needs a connection.
+    // The state shared by all connections holds interrupted transfers, which need a connection.
     ["network/src/channel", "network/src/transfer"],
-    // openraft's traits want each of them in the other.
+    // openraft's traits make each refer to the other.
     ["storage/src/raft/responder", "storage/src/raft/types"],
-    // TLS makes streams, and a stream knows the certificate that TLS has verified.
+    // TLS creates streams, and a stream holds the certificate that TLS verified.
     ["transport/src/stream", "transport/src/tls"],
-    // What a CA may sign is a part of its certificate, and judges other certificates.
+    // A CA's constraints are part of its certificate, and are checked against other certificates.
     ["transport/src/tls/x509/certificate", "transport/src/tls/x509/name_constraints"],
     ["transport/src/tls/x509/certificate", "transport/src/tls/x509/policies"],
 ];
 
-/// A path in the source, by its names.
+/// A Rust path, split into segments.
 type Names<'a> = Vec<&'a str>;
 
-/// The modules of a crate by their paths without `.rs`, each with its text.
+/// A crate's module sources, by path without `.rs`.
 struct Crate<'a> {
     root: &'a str,
     modules: &'a BTreeMap<String, String>,
-    /// Where the names come from that a module passes on with `pub use`.
+    /// The origins of the names that a module re-exports with `pub use`.
     passed_on: BTreeMap<(&'a str, &'a str), Names<'a>>,
 }
 
@@ -49,7 +49,7 @@ impl<'a> Crate<'a> {
         Self { root, modules, passed_on }
     }
 
-    /// The module in which a path ends that is written in `module`.
+    /// Resolves a path written in `module` to the module that it refers to.
     fn find(&self, module: &str, path: &[&str]) -> String {
         let (mut at, mut rest) = (module.to_owned(), path);
         while let [name, after @ ..] = rest {
@@ -73,7 +73,7 @@ impl<'a> Crate<'a> {
         at
     }
 
-    /// Which neighbours use which, each with an example.
+    /// Dependencies between siblings, each with an example.
     fn uses(&self) -> BTreeMap<[String; 2], String> {
         let mut uses = BTreeMap::new();
         for (module, text) in self.modules {
@@ -88,7 +88,7 @@ impl<'a> Crate<'a> {
     }
 }
 
-/// All paths in a text that begin in its own crate.
+/// Returns all crate-local paths in the source.
 fn paths(text: &str) -> Vec<Names<'_>> {
     let mut found = Vec::new();
     for begin in ["crate::", "super::", "self::"] {
@@ -103,7 +103,7 @@ fn paths(text: &str) -> Vec<Names<'_>> {
     found
 }
 
-/// Reads a path, or several in braces, and returns what follows.
+/// Parses a path, or several in braces, and returns the remaining input.
 fn read<'a>(text: &'a str, before: &[&'a str], found: &mut Vec<Names<'a>>) -> &'a str {
     let text = text.trim_start();
     if let Some(mut list) = text.strip_prefix('{') {
@@ -114,7 +114,7 @@ fn read<'a>(text: &'a str, before: &[&'a str], found: &mut Vec<Names<'a>>) -> &'
             }
             let rest = read(list, before, found);
             if rest.len() == list.len() {
-                // That was no list of names.
+                // Not a list of names.
                 return rest;
             }
             list = rest;
@@ -133,7 +133,7 @@ fn read<'a>(text: &'a str, before: &[&'a str], found: &mut Vec<Names<'a>>) -> &'
     rest.strip_prefix(" as ").map_or(rest, |alias| alias.trim_start_matches(is_name))
 }
 
-/// The two modules beside each other in which these are; `None` if one of them is in the other.
+/// Returns the sibling modules that contain these two, or `None` if one contains the other.
 fn neighbours(one: &str, other: &str) -> Option<[String; 2]> {
     let (ones, others): (Names<'_>, Names<'_>) =
         (one.split('/').collect(), other.split('/').collect());

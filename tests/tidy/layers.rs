@@ -1,4 +1,4 @@
-//! Who may use whom.
+//! Layering rules: which module may depend on which.
 
 use crate::PRODUCT;
 use crate::source::{code, read, root, sources, without_tests};
@@ -30,7 +30,7 @@ fn openraft_is_named_in_few_places() {
     assert_eq!(users(&PRODUCT, "openraft::", &allowed), Vec::<String>::new());
 }
 
-/// So everybody can read what a member does, on which threads, and what ends it.
+/// Keeps it easy to see which tasks a member runs, on which threads, and what stops them.
 #[test]
 fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
     let others = [
@@ -39,8 +39,8 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/boot/listeners.rs",
         "src/boot/signals.rs",
         "src/boot/mod.rs",
-        // What is done once: elections begin, an entry is proposed, a round ends, others are asked
-        // how they are.
+        // One-off tasks: starting elections, proposing an entry, finishing a ReadIndex batch,
+        // querying the status of peers.
         "src/server/consensus/start.rs",
         "src/server/leases/",
         "src/server/overview.rs",
@@ -106,7 +106,7 @@ fn the_engine_and_the_parts_of_the_state_look_only_down() {
     }
 }
 
-/// All other modules speak the log's language, so it can't know any of them.
+/// All other modules use the log's types, so it must not depend on any of them.
 #[test]
 fn commands_and_basic_types_know_no_other_module_of_storage() {
     let others = |folder: &str, allowed: &[&str]| {
@@ -138,8 +138,7 @@ fn nothing_is_left_unbuilt() {
     }
 }
 
-/// They panic if their reader has gone, as `head` does, and then the process ends with another code
-/// than it should.
+/// They panic on a closed pipe (as with `head`), and the process then exits with the wrong code.
 #[test]
 fn nobody_prints_what_may_have_no_reader() {
     for word in ["println!(", "print!("] {
@@ -153,8 +152,7 @@ fn nobody_prints_what_may_have_no_reader() {
     }
 }
 
-/// The modules of the root crate, from the bottom to the top. A file may only use
-/// modules below its own.
+/// The layers of the root crate, lowest first. A file may only use modules below its own.
 const FLOORS: [&[&str]; 13] = [
     &["client_stats", "memory_limit", "names", "pb"],
     &["config"],

@@ -1,10 +1,10 @@
-//! The crates in `patches/` do only what two dependencies need. Whoever else used them would
-//! get less than the name promises: a condition variable that wakes one waiter where all were asked
-//! for, or a histogram without tables.
+//! Restricts who may depend on the crates in `patches/`. They implement only what two dependencies
+//! need, and would surprise any other user: `notify_all` wakes one waiter, and the histogram has no
+//! tables.
 
 use crate::source::read;
 
-/// The packages of `Cargo.lock` that depend on one whose entry begins so.
+/// Returns the packages in `Cargo.lock` that depend on the one whose entry has this prefix.
 fn dependents(lock: &str, on: &str) -> Vec<String> {
     let quoted = |line: &str| line.split('"').nth(1).unwrap_or_default().to_owned();
     let depends = |package: &&str| {

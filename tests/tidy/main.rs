@@ -1,12 +1,11 @@
-//! Checks rules of ARCHITECTURE.md and CONTRIBUTING.md on the source text. Whoever breaks one reads
-//! here what it says.
+//! Source lints that enforce the rules of ARCHITECTURE.md and CONTRIBUTING.md.
 //!
-//! | file | what |
+//! | file | checks |
 //! |---|---|
-//! | `layers` | who may use whom |
-//! | `circles` | no two neighbouring modules use each other |
-//! | `sizes` | how long files and functions may be |
-//! | `unused` | what is `pub`, and nobody uses |
+//! | `layers` | which module may depend on which |
+//! | `circles` | no dependency cycles between sibling modules |
+//! | `sizes` | length limits for files and functions |
+//! | `unused` | no unused `pub` items |
 //! | `locked` | who may depend on the crates in `patches/` |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 
@@ -18,7 +17,7 @@ mod sizes;
 mod source;
 mod unused;
 
-/// The source folders of the crates that make the product.
+/// The source directories of the product crates.
 const PRODUCT: [&str; 7] = [
     "src",
     "ctl/src",

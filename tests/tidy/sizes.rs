@@ -1,11 +1,11 @@
-//! How long files and functions may be. Split by ideas what is longer, and say in its first lines
-//! where the rest is.
+//! Length limits for files and functions. Split a longer file by concept, and say in its head
+//! comment where the rest is.
 
 use crate::PRODUCT;
 use crate::source::{declared, sources};
 
 const FILE_LINES_MAX: usize = 750;
-/// Of the body.
+/// Counts the body only.
 const FUNCTION_LINES_MAX: usize = 150;
 const COMMENT_COLUMNS_MAX: usize = 100;
 
@@ -34,7 +34,7 @@ fn files_and_functions_fit_into_a_head() {
     assert_eq!(long, Vec::<String>::new());
 }
 
-/// Two files side by side, or a review in a browser, cut off whatever is wider.
+/// Wider lines are cut off in a side-by-side view or a code review.
 #[test]
 fn comments_fit_beside_another_file() {
     let mut wide = Vec::new();
@@ -52,8 +52,8 @@ fn comments_fit_beside_another_file() {
     assert_eq!(wide, Vec::<String>::new());
 }
 
-/// The functions of a file, each with the number of lines in its body. rustfmt sets the brace at
-/// its end as far in as its first line.
+/// Returns a file's functions with their body lengths in lines. Relies on rustfmt indenting the
+/// closing brace like the first line.
 fn functions(text: &str) -> Vec<(&str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();

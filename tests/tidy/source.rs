@@ -1,8 +1,8 @@
-//! Reads the source text.
+//! Helpers for reading the repository's source files.
 
 use std::path::{Path, PathBuf};
 
-/// A file of this repository.
+/// Reads a file of this repository.
 pub fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
@@ -11,7 +11,7 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All Rust files below a folder, each with its path from the root of the repository.
+/// Returns all Rust files under a directory, with their paths from the repository root.
 pub fn sources(folder: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut open = vec![PathBuf::from(folder)];
@@ -23,7 +23,7 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
             let names = std::fs::read_dir(root().join(&path))
                 .expect("readable")
                 .map(|entry| entry.expect("an entry").file_name());
-            // What is compiled there isn't ours.
+            // Skips build output.
             open.extend(names.filter(|name| name != "target").map(|name| path.join(name)));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let path = path.display().to_string();
@@ -34,12 +34,12 @@ pub fn sources(folder: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The lines of a text without comments of their own.
+/// Returns the lines that are not comments.
 pub fn code(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !line.trim_start().starts_with("//"))
 }
 
-/// The text before the tests at its end.
+/// Returns the source without its trailing tests.
 pub fn without_tests(text: &str) -> &str {
     let begins_tests = |at: usize| {
         text[at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
@@ -48,7 +48,7 @@ pub fn without_tests(text: &str) -> &str {
     tests.map_or(text, |(at, _)| &text[..at])
 }
 
-/// The files of a crate that are in the product, without their tests and comments.
+/// Returns a crate's product files, without tests and comments.
 pub fn product(folder: &str) -> Vec<(String, String)> {
     let all = sources(folder);
     let tests: Vec<String> = all.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
@@ -63,7 +63,7 @@ pub fn product(folder: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The modules that a file declares for tests only, as paths without their endings.
+/// Returns a file's test-only modules, as paths without extensions.
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = folder_of(path);
     let declared = text
@@ -72,13 +72,13 @@ fn test_modules(path: &str, text: &str) -> Vec<String> {
     declared.map(|name| format!("{folder}/{name}")).collect()
 }
 
-/// The folder in which the modules are that a file declares.
+/// Returns the directory of a file's submodules.
 pub fn folder_of(path: &str) -> &str {
     let ends = ["/mod.rs", "/lib.rs", "/main.rs", ".rs"];
     ends.iter().find_map(|end| path.strip_suffix(*end)).expect("a Rust file")
 }
 
-/// The name of the item of this kind that a line declares.
+/// Returns the name of the item of this kind that a line declares.
 pub fn declared<'a>(line: &'a str, kind: &str) -> Option<&'a str> {
     let (before, rest) = line.split_once(&format!("{kind} "))?;
     let is_modifier = |word: &str| {

@@ -1,4 +1,4 @@
-//! Finds what is `pub` and nobody uses. The compiler can't know, since another crate might.
+//! Finds unused `pub` items. The compiler does not report them, since another crate might use them.
 
 use crate::PRODUCT;
 use crate::source::{declared, product};
@@ -6,9 +6,9 @@ use std::collections::HashMap;
 
 const KINDS: [&str; 7] = ["fn", "const", "static", "struct", "enum", "trait", "type"];
 
-/// What may stay although the source has its name only once.
+/// Items allowed although their name occurs only once in the source.
 const NAMED_ELSEWHERE: [&str; 1] = [
-    // The generated messages use it, which aren't read here.
+    // Used by generated messages, which are not scanned.
     "NestedTxn",
 ];
 

@@ -3,7 +3,7 @@
 //! There are several ways to query leadership, and most can be stale. The wrong choice causes a
 //! stale read or a rejected write. Each item gives the question, the API and how stale it can be.
 //!
-//! - *May this read be served?* Only `Read::linearizable`. Never stale: a quorum confirms the
+//! - *May this read be served?* Only `ReadIndex::linearizable`. Never stale: a quorum confirms the
 //!   leader after the request arrives.
 //! - *Is this a single-member cluster?* [`Consensus::single_member_term`]. Never stale.
 //! - *Does this member know of a newer leader?* `confirms` of [`Consensus::vote`]. Stale if the

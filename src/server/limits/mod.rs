@@ -32,7 +32,7 @@ pub struct Limiter {
     meters: RwLock<Arc<Meters>>,
 }
 
-/// The meters for one version of the limits (`rusd_storage::limits::Limits::edition`).
+/// The meters for one version of the limits (`rusd_storage::limits::Limits::generation`).
 #[derive(Default)]
 struct Meters {
     edition: u64,

@@ -44,7 +44,7 @@ type RawStream struct {
 	id   uint32
 	walk walker
 	end  func()  // after each message
-	keep *[]byte // where the content goes, if anybody wants it
+	keep *[]byte // receives the content, if not nil
 
 	head    [5]byte
 	headLen int

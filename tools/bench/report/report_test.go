@@ -167,7 +167,8 @@ func TestMerge(t *testing.T) {
 	}
 }
 
-// Values of two builds never stand on one page: a partial run is told so before it begins, and a whole one drops the old values.
+// Results of two builds never share a page: a partial run is rejected before it starts, and a full
+// run drops the old results.
 func TestOneBuild(t *testing.T) {
 	dir := t.TempDir()
 	old, now := example(), example()

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 const DEPTH_MAX: usize = 2 * NESTED_MAX + 8;
 
 /// Parses a message of the given type and returns it as a length-prefixed gRPC message. `json` is
-/// exactly one value, as delimited by [`Scan`](super::Scan).
+/// exactly one value, as delimited by [`JsonScanner`](super::JsonScanner).
 ///
 /// # Errors
 /// It is not a valid message of that type.

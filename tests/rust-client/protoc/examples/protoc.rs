@@ -1,6 +1,5 @@
-//! The part of protoc that prost-build needs
-//! (`--include_imports --include_source_info -o OUT -I DIR... FILE...`). With it, crates that call
-//! protoc can be built on a machine that doesn't have it.
+//! The subset of protoc that prost-build needs (`--include_imports --include_source_info -o OUT -I
+//! DIR... FILE...`), so that crates that call protoc build on machines without it.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -82,7 +82,7 @@ pub async fn errors_have_etcds_texts(mut client: Client) -> Outcome {
     refused(client.lease_revoke(987_654).await, "etcdserver: requested lease not found")
 }
 
-/// Checks that a call was refused with this text.
+/// Checks that a request was rejected with this message.
 pub fn refused<T>(result: Result<T, Error>, text: &str) -> Outcome {
     match result {
         Err(Error::GRpcStatus(status)) if status.message() == text => Ok(()),

@@ -1,6 +1,5 @@
-//! Tests the crate `etcd-client` against a server that it knows only by its endpoints, which
-//! are the arguments. Each step tries something that the crate promises to its users, and
-//! prints `ok NAME`.
+//! Black-box test of the `etcd-client` crate against the endpoints given as arguments. Each step
+//! exercises one feature of the crate and prints `ok NAME`.
 
 mod kv;
 mod services;
@@ -13,7 +12,7 @@ use std::time::Duration;
 /// The result of a step.
 type Outcome = Result<(), Box<dyn Error>>;
 
-/// Far more than a step needs.
+/// Generous: a step needs far less.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Fails the step with a message, unless the condition is true.
@@ -26,7 +25,7 @@ macro_rules! check {
 }
 pub(crate) use check;
 
-/// Runs each step with a client of its own.
+/// Runs each step with its own client.
 macro_rules! steps {
     ($endpoints:expr, $($step:path),+ $(,)?) => {$(
         let client = Client::connect($endpoints, None).await?;
