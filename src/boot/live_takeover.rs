@@ -83,8 +83,8 @@ pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
             Ok(revision) => {
                 tracing::info!(
                     revision,
-                    "ready to take over from the etcd on this data dir: stop it now, and don't \
-                     start it again"
+                    "takeover ready: prepared to go on in the place of the etcd on this data \
+                     dir: stop it now, and don't start it again"
                 );
                 due = Instant::now() + REFRESH_INTERVAL;
             }

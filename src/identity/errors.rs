@@ -171,10 +171,11 @@ pub fn split_brain(id: u64) -> String {
 /// The message for a member that has committed entries that the others have lost.
 pub fn diverged(id: u64, index: u64) -> String {
     format!(
-        "member {id:x} has committed entries up to {index}, and the leader's log conflicts with \
-         them: the disks or VMs of other members were rolled back. What they lost may exist only \
-         here, so nothing was changed: keep this data dir. If its data are the right ones, stop \
-         the others and start this member with --force-new-cluster. Otherwise {}",
+        "member {id:x} has committed entries up to {index}, and the leader has others in their \
+         place (log conflict): the disks or VMs of other members were rolled back. What they \
+         lost may exist only here, so nothing was changed: keep this data dir. If its data are \
+         the right ones, stop the others and start this member with --force-new-cluster. \
+         Otherwise {}",
         replace_advice(id)
     )
 }

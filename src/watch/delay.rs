@@ -123,8 +123,8 @@ impl DelayTracker {
         // Blame the client if the stream spent over half of the wait sending earlier events.
         let by_client = self.idle.saturating_duration_since(since.at) > waited / 2;
         let reason = match (by_client, since.kept_up) {
-            (true, _) => "the client reads slowly",
-            (false, true) => "this member was slow to dispatch them",
+            (true, _) => "slow consumer: the client takes them slowly",
+            (false, true) => "slow dispatch: this member was slow to hand them out",
             (false, false) => "they had to be read from history",
         };
         self.report_late(waited, late_events, by_client, reason);
@@ -138,7 +138,7 @@ impl DelayTracker {
                 waited,
                 left.events,
                 true,
-                "the client disconnected without reading them",
+                "disconnected: the client has left without taking them",
             );
         }
     }

@@ -9,8 +9,8 @@ use crate::harness::process::Process;
 use crate::harness::rusd;
 use rusd::pb::etcdserverpb::DefragmentRequest;
 
-const PREPARED: &str =
-    "ready to take over from the etcd on this data dir: stop it now, and don't start it again";
+const PREPARED: &str = "takeover ready: prepared to go on in the place of the etcd on this data dir: stop it now, \
+     and don't start it again";
 
 /// Starts the rusd of a member beside its etcd, and waits until it is prepared.
 async fn prepared(cluster: &Cluster, member: usize) -> Process {

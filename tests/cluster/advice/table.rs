@@ -99,7 +99,7 @@ const FOLLOWED: &[(&str, &str)] = &[
         "cluster/histories.rs a_member_restored_from_another_backup_exits",
     ),
     (
-        "and the leader's log conflicts with them",
+        "and the leader has others in their place",
         "cluster/advice/mod.rs what_only_one_remembers_is_given_up",
     ),
     ("If its data are the right ones", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
