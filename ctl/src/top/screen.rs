@@ -45,7 +45,9 @@ pub enum Style {
 pub type Line = (Style, String);
 
 /// Owns the terminal until it is dropped.
-pub struct Screen(());
+pub struct Screen {
+    keys: Sender<Key>,
+}
 
 impl Screen {
     /// Takes over the terminal and starts reading keys.
@@ -65,7 +67,7 @@ impl Screen {
             });
         }
         terminal::enable_raw_mode()?;
-        let screen = Self(());
+        let screen = Self { keys: keys.clone() };
         execute!(io::stdout(), EnterAlternateScreen, Hide, DisableLineWrap)?;
         tokio::spawn(forward_keys(keys));
         Ok((screen, received))
@@ -73,9 +75,9 @@ impl Screen {
 
     /// Columns and rows.
     pub fn size(&self) -> (usize, usize) {
-        match terminal::window_size() {
-            Ok(size) if size.columns > 0 && size.rows > 0 => {
-                (size.columns.into(), size.rows.into())
+        match rustix::termios::tcgetwinsize(io::stdout()) {
+            Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
+                (size.ws_col.into(), size.ws_row.into())
             }
             _ => DEFAULT_SIZE,
         }
@@ -83,8 +85,10 @@ impl Screen {
 
     /// Draws the lines from the top, clipped to the terminal.
     pub fn show(&self, lines: &[Line]) {
-        // A closed terminal also ends the key stream, which quits.
-        let _ = self.draw(lines);
+        // crossterm's key stream does not end when the terminal closes, but writes fail.
+        if self.draw(lines).is_err() {
+            let _ = self.keys.try_send(Key::Quit);
+        }
     }
 
     fn draw(&self, lines: &[Line]) -> io::Result<()> {

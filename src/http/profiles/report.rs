@@ -236,7 +236,7 @@ mod tests {
 
     static IS_SEEN: AtomicBool = AtomicBool::new(false);
 
-    /// Uses the CPU without calling anyvalue most of the time.
+    /// Uses the CPU without calling anything most of the time.
     #[inline(never)]
     fn work_hard() {
         while !IS_SEEN.load(Ordering::Relaxed) {
