@@ -1,5 +1,6 @@
 //! Resolver configuration from `/etc/resolv.conf`, with the limits of Go's resolver.
 
+use resolv_conf::ScopedIp;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -34,19 +35,25 @@ impl Default for ResolvConf {
 impl ResolvConf {
     /// Reads the file. Missing or invalid settings keep their defaults.
     pub async fn load() -> Self {
-        Self::parse(tokio::fs::read(PATH).await.unwrap_or_default())
+        Self::parse(&tokio::fs::read_to_string(PATH).await.unwrap_or_default())
     }
 
-    fn parse(contents: impl AsRef<[u8]>) -> Self {
-        let (config, _ignored) = resolv_conf::Config::parse_with_errors(contents.as_ref());
+    fn parse(contents: &str) -> Self {
+        let (mut config, _ignored) = resolv_conf::Config::parse_with_errors(contents.as_bytes());
+        // A link-local server is unreachable without its zone.
+        config.nameservers.retain(|server| !matches!(server, ScopedIp::V6(_, Some(_))));
         let servers = config.get_nameservers_or_local().into_iter().take(SERVERS_MAX);
+        // Go also accepts the BSDs' names for `use-vc`.
+        let options = contents.lines().filter_map(|line| line.strip_prefix("options"));
+        let has_tcp_alias =
+            options.flat_map(str::split_whitespace).any(|option| matches!(option, "usevc" | "tcp"));
         Self {
             servers: servers.map(|address| (IpAddr::from(address), PORT).into()).collect(),
             search: config.get_last_search_or_domain().cloned().collect(),
             dots: (config.ndots as usize).min(DOTS_MAX),
             timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
             attempts: config.attempts.clamp(1, 5) as usize,
-            only_tcp: config.use_vc,
+            only_tcp: config.use_vc || has_tcp_alias,
         }
     }
 
@@ -82,6 +89,11 @@ mod tests {
         assert_eq!(
             (defaults.dots, defaults.timeout, defaults.attempts),
             (1, Duration::from_secs(5), 2)
+        );
+        assert_eq!(ResolvConf::parse("nameserver fe80::1%eth0\n"), defaults);
+        assert!(
+            ResolvConf::parse("options tcp\n").only_tcp
+                && ResolvConf::parse("options usevc\n").only_tcp
         );
         let settings = ResolvConf::parse(
             "domain one\nsearch default.svc.cluster.local cluster.local\nnameserver 10.0.0.1\n\

@@ -70,11 +70,14 @@ impl Query {
         {
             return None;
         }
+        // Zero the counts of the authority and additional sections: a bad record there is harmless.
+        let mut answers_only = response.to_vec();
+        answers_only[8..HEADER_BYTES].fill(0);
         Some(match header_buffer::rcode(response).ok()? {
             RCODE::NameError => Reply::NoSuchHost,
             RCODE::NoError if questions != 1 => Reply::Misbehaving,
             RCODE::NoError if has(PacketFlag::TRUNCATION) => Reply::Truncated,
-            RCODE::NoError => Packet::parse(response).map_or(Reply::Misbehaving, |packet| {
+            RCODE::NoError => Packet::parse(&answers_only).map_or(Reply::Misbehaving, |packet| {
                 let servers: Vec<Server> =
                     packet.answers.iter().filter_map(|record| server(&record.rdata)).collect();
                 if servers.is_empty() { Reply::NoSuchHost } else { Reply::Servers(servers) }
@@ -126,7 +129,11 @@ mod tests {
             b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x02_x\x04_tcp\x04test\0\0\x21\0\x01"
         );
         let expected = Server { host: "a.test.".into(), port: 2380, priority: 1, weight: 2 };
-        assert_eq!(query.reply(&response(&query)), Some(Reply::Servers(vec![expected])));
+        let expected = Some(Reply::Servers(vec![expected]));
+        assert_eq!(query.reply(&response(&query)), expected);
+        let mut bad_additional = [response(&query), vec![0xff]].concat();
+        bad_additional[11] = 1;
+        assert_eq!(query.reply(&bad_additional), expected);
     }
 
     #[test]
