@@ -3,7 +3,8 @@
 #
 # release-check.sh [SUITE...]     without arguments, all suites
 #
-# A failed suite does not stop the others. Logs go to target/release-check/.
+# A failed suite does not stop the others, and one that skips tests counts as failed.
+# Logs go to target/release-check/.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
@@ -27,17 +28,23 @@ for suite in "$@"; do
     [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
 done
 
-logs=target/release-check
+[ "$(id -u)" -eq 0 ] || { echo "$0: the fault, package and envelope suites need root" >&2; exit 2; }
+
+logs=$PWD/target/release-check
 mkdir -p "$logs"
-row='| %-13s | %-6s | %8s | %-26s |\n'
+row='| %-13s | %-7s | %8s | %-26s |\n'
 rows=() failed=0
 for suite in "$@"; do
     read -ra words <<<"${arguments[$suite]}"
     echo "release-check: make ${words[*]} >$logs/$suite.log" >&2
     start=$SECONDS result=passed
+    export RUSD_SKIPPED=$logs/$suite.skipped
+    rm -f "$RUSD_SKIPPED"
     # The caller's variables (ONLY, SEED) must not narrow a suite.
     env -u MAKEFLAGS -u MAKEOVERRIDES -u ONLY -u SEED -u PART make "${words[@]}" >"$logs/$suite.log" 2>&1 </dev/null ||
-        { result=FAILED failed=$((failed + 1)); }
+        result=FAILED
+    [[ $result = FAILED || ! -s $RUSD_SKIPPED ]] || result=SKIPPED
+    [ "$result" = passed ] || failed=$((failed + 1))
     rows+=("$suite" "$result" "$((SECONDS - start)) s" "${words[*]}")
 done
 
