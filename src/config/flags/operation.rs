@@ -154,8 +154,8 @@ pub const FEATURES: &[Flag] = &[
         Int,
         "1000",
         Implemented,
-        "Number of keys per compaction batch; 0 means 1000 and a negative value means no limit. \
-         Lower it if compaction raises request latency.",
+        "Number of revisions per compaction batch; 0 means 1000 and a negative value means no \
+         limit. Lower it if compaction raises request latency.",
     ),
     flag(
         "peer-skip-client-san-verification",

@@ -124,8 +124,9 @@ pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
         (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
     while stop.run_until_cancelled(tokio::time::sleep(GC_POLL_INTERVAL)).await.is_some() {
         loop {
-            let store = server.state.store();
-            match tokio::task::spawn_blocking(move || store.compact_some(batch)).await {
+            let (store, stopping) = (server.state.store(), stop.clone());
+            let run_batch = move || store.compact_batch(batch, &|| !stopping.is_cancelled());
+            match tokio::task::spawn_blocking(run_batch).await {
                 Ok(Ok(true)) if !stop.is_cancelled() => tokio::time::sleep(delay).await,
                 Ok(Err(error)) => {
                     tracing::error!(%error, "compaction failed");

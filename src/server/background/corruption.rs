@@ -7,7 +7,8 @@
 //! | full history hash | `--corrupt-check-time` | reads everything, in small steps |
 //! | the same at startup | feature gate `InitialCorruptCheck` | reads everything once |
 //!
-//! By default the full hash runs so rarely that it uses 0.1% of a core.
+//! A compaction hashes each record once and reuses the result, so only the full hash finds later
+//! damage. By default it runs so rarely that it uses 0.1% of a core.
 //!
 //! Hashes are compared only at the same revision and compact revision, since both determine what is
 //! hashed. A member that differs from a majority of all members gets etcd's CORRUPT alarm. If no

@@ -120,9 +120,7 @@ impl StoreBuilder {
                 if pruned == Some(PruneOutcome::Gone) {
                     self.tree.remove(key);
                 }
-                log.mark_all_dead(
-                    dead.iter().map(|older| (&key[..], older.revision(), older.tombstone())),
-                );
+                log.mark_all_dead(dead.iter().map(|older| older.dead(key)));
             }
         }
         let revision = self.last.max(compact_revision).max(1);

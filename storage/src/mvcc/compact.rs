@@ -3,12 +3,14 @@
 //! changes that superseded records, and finally garbage-collects the frames.
 
 use super::Store;
+use super::compaction_hash::{CompactionHash, LiveSegments};
 use super::entry::{ChangeRef, PruneOutcome};
-use super::hash::{HashState, MAX_CACHED_HASHES};
+use super::hash::MAX_CACHED_HASHES;
 use crate::error::{Rejection, StorageError};
 use crate::measure::Stopwatch;
 use crate::types::Record;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +21,8 @@ const PRUNE_KEYS: usize = 1000;
 const PRUNE_BYTES: usize = 1 << 20;
 /// Maximum changes dropped per key of a step's budget, because one key may have millions.
 const PRUNE_CHANGES: usize = 10;
+/// Scanning this many keys in memory counts as one record of a batch.
+const SCANNED_KEYS_PER_RECORD: usize = 16;
 
 /// The pinned compact revisions, with the number of pins on each.
 pub(super) type Pins = BTreeMap<i64, usize>;
@@ -34,7 +38,7 @@ struct PendingCompaction {
 enum CompactionPhase {
     Idle,
     NextHash,
-    Hash(HashState),
+    Hash(CompactionHash),
     Prune(Vec<u8>),
     Settle,
     Gc,
@@ -56,6 +60,10 @@ pub(super) struct CompactionRound {
     hashes: VecDeque<PendingCompaction>,
     /// Times the round; `None` for the GC of an earlier process's leftovers.
     watch: Option<Stopwatch>,
+    /// What the last compaction's hash left for the next one.
+    live_segments: Option<LiveSegments>,
+    /// Records that were hashed, pruned or examined by GC since the last batch ended.
+    processed: usize,
 }
 
 impl CompactionWork {
@@ -69,6 +77,8 @@ impl CompactionWork {
             target: compact_revision,
             hashes: VecDeque::new(),
             watch: None,
+            live_segments: None,
+            processed: 0,
         };
         Self { queue: VecDeque::new(), round: Arc::new(Mutex::new(round)) }
     }
@@ -101,6 +111,27 @@ impl Store {
     /// Runs [`Self::compact_some`] with the default step size.
     pub fn compact_step(&self) -> Result<bool, StorageError> {
         self.compact_some(PRUNE_KEYS)
+    }
+
+    /// Runs steps until about `records` records are processed, which is etcd's unit for
+    /// `--compaction-batch-limit`, or until `should_continue` returns false. Returns false when
+    /// everything is done.
+    pub fn compact_batch(
+        &self,
+        records: usize,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<bool, StorageError> {
+        let round = self.work.lock().round.clone();
+        round.lock().processed = 0;
+        while self.compact_some(records)? {
+            let round = round.lock();
+            // An idle or settling round waits for another thread, so it must not spin.
+            let is_waiting = matches!(round.phase, CompactionPhase::Idle | CompactionPhase::Settle);
+            if is_waiting || round.processed >= records || !should_continue() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Runs one step of physical compaction, first on the index and then on the frames. Returns
@@ -141,16 +172,21 @@ impl Store {
             CompactionPhase::NextHash => match round.hashes.pop_front() {
                 None => CompactionPhase::Prune(Vec::new()),
                 Some(pending) => {
-                    CompactionPhase::Hash(self.begin_hash(pending.revision, pending.before, true))
+                    let cached = round.live_segments.take();
+                    CompactionPhase::Hash(self.begin_compaction_hash(
+                        pending.revision,
+                        pending.before,
+                        cached,
+                    ))
                 }
             },
-            CompactionPhase::Hash(hashing) => self.hash_step(hashing)?,
+            CompactionPhase::Hash(hashing) => self.hash_step(hashing, &mut round)?,
             CompactionPhase::Prune(from) => self
-                .prune(&from, round.target, keys)
+                .prune(&from, &mut round, keys)
                 .map_or(CompactionPhase::Settle, CompactionPhase::Prune),
             CompactionPhase::Settle if !self.log.try_flush() => CompactionPhase::Settle,
             CompactionPhase::Settle => CompactionPhase::Gc,
-            CompactionPhase::Gc => self.gc_step()?,
+            CompactionPhase::Gc => self.gc_step(&mut round)?,
         };
         if let Some(pause) = pause {
             pause.observe(step.millis());
@@ -175,11 +211,15 @@ impl Store {
             || self.log.wants_thorough_gc())
     }
 
-    fn gc_step(&self) -> Result<CompactionPhase, StorageError> {
-        if self.log.compact_step(&|record| self.alive(record))? {
-            return Ok(CompactionPhase::Gc);
-        }
-        Ok(CompactionPhase::Idle)
+    fn gc_step(&self, round: &mut CompactionRound) -> Result<CompactionPhase, StorageError> {
+        // A step may also free frames that hold no records.
+        round.processed += 1;
+        let processed = Cell::from_mut(&mut round.processed);
+        let has_more = self.log.compact_step(&|record| {
+            processed.update(|count| count + 1);
+            self.alive(record)
+        })?;
+        Ok(if has_more { CompactionPhase::Gc } else { CompactionPhase::Idle })
     }
 
     /// Dequeues the logical compactions that neither a pin nor the watch dispatcher holds back. If
@@ -202,19 +242,27 @@ impl Store {
     }
 
     /// Hashes a part of the history before it is pruned.
-    fn hash_step(&self, mut hashing: HashState) -> Result<CompactionPhase, StorageError> {
-        if !self.hash_some(&mut hashing)? {
+    fn hash_step(
+        &self,
+        mut hashing: CompactionHash,
+        round: &mut CompactionRound,
+    ) -> Result<CompactionPhase, StorageError> {
+        if let Some(records) = hashing.step(self)? {
+            round.processed += records;
             return Ok(CompactionPhase::Hash(hashing));
         }
-        self.cache_hash(hashing);
+        let (hash, segments) = hashing.finish();
+        self.cache_hash(hash);
+        round.live_segments = Some(segments);
         Ok(CompactionPhase::NextHash)
     }
 
     /// Prunes some keys from `from` on, and returns the key to continue from.
-    fn prune(&self, from: &[u8], target: i64, max_keys: usize) -> Option<Vec<u8>> {
+    fn prune(&self, from: &[u8], round: &mut CompactionRound, max_keys: usize) -> Option<Vec<u8>> {
+        let target = round.target;
         let changes = if cfg!(test) { 3 } else { max_keys.saturating_mul(PRUNE_CHANGES) };
         let (mut keys, mut bytes): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
-        let mut last = None;
+        let (mut last, mut scanned) = (None, 0);
         {
             let index = self.index.read();
             for (passed, entry) in index.tree.iter_from(from).enumerate() {
@@ -222,6 +270,7 @@ impl Store {
                     last = Some(entry.key().to_vec());
                     break;
                 }
+                scanned += 1;
                 if entry.prunable(target) {
                     bytes += entry.key().len();
                     keys.push(entry.key().to_vec());
@@ -248,9 +297,8 @@ impl Store {
             index.changes = index.changes.wrapping_sub(dead.len());
         }
         self.log.measures().compactions.keys.add(dead.len() as u64);
-        self.log.mark_all_dead(
-            dead.iter().map(|(at, older)| (&keys[*at][..], older.revision(), older.tombstone())),
-        );
+        round.processed += dead.len() + scanned / SCANNED_KEYS_PER_RECORD;
+        self.log.mark_all_dead(dead.iter().map(|(at, older)| older.dead(&keys[*at])));
         last
     }
 

@@ -2,6 +2,7 @@
 
 use super::item::PackedKv;
 use super::sum::KeyTotals;
+use crate::statelog::DeadRecord;
 use crate::types::{Revision, SUB_MAX};
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -43,6 +44,16 @@ impl ChangeRef {
     /// Whether the change deleted the key.
     pub fn tombstone(&self) -> bool {
         self.rest & 1 != 0
+    }
+
+    /// This change of `key`, as the state log counts it once it is pruned.
+    pub fn dead<'k>(&self, key: &'k [u8]) -> DeadRecord<'k> {
+        DeadRecord {
+            key,
+            revision: self.revision(),
+            tombstone: self.tombstone(),
+            value_len: self.value_len(),
+        }
     }
 
     /// Length of the value in bytes.
@@ -171,6 +182,12 @@ impl IndexEntry {
         }
         let older = self.older.as_ref()?;
         older.partition_point(|older| older.revision() <= at).checked_sub(1).map(|last| older[last])
+    }
+
+    /// Whether the change `revision` is a put, and the key's state at the main revision `main`.
+    pub fn is_live_at(&self, revision: Revision, main: i64) -> bool {
+        self.change_at(main)
+            .is_some_and(|change| change.revision() == revision && !change.tombstone())
     }
 
     fn is_newest_at(&self, at: Revision) -> bool {

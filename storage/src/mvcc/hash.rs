@@ -1,5 +1,6 @@
 //! etcd's HashKV: the CRC-32C of the history, encoded as in etcd's `key` bucket.
 
+use super::entry::IndexEntry;
 use super::{CHUNK_RECORDS, ReadError, Store, etcd_encoding};
 use crate::error::{Rejection, StorageError};
 use crate::measure::{Histogram, Stopwatch};
@@ -8,7 +9,7 @@ use crate::types::Record;
 /// Number of compaction hashes that are cached.
 pub(super) const MAX_CACHED_HASHES: usize = 10;
 /// Bytes of history that are read at a time.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 1000;
 
@@ -20,14 +21,14 @@ pub(super) struct HashState {
     pub(super) revision: i64,
     /// The compact revision that decides which records count. For a compaction this is
     /// the previous one.
-    compact_revision: i64,
+    pub(super) compact_revision: i64,
     /// At or below the compact revision, only the newest change of each key that is live at this
     /// revision is hashed.
-    kept_at: i64,
+    pub(super) kept_at: i64,
     /// The main revision to continue from.
     next: i64,
     /// The crc32c so far.
-    hash: u32,
+    pub(super) hash: u32,
 }
 
 impl Store {
@@ -140,18 +141,10 @@ impl Store {
         for records in records.chunks(CHUNK_RECORDS) {
             let index = self.index.read();
             let counts = |record: &&Record| {
-                let main = record.revision.main;
-                let kept = || {
-                    let change = index
-                        .tree
-                        .get(&record.kv.key)
-                        .and_then(|entry| entry.change_at(hashing.kept_at));
-                    change.is_some_and(|change| {
-                        change.revision() == record.revision && !change.tombstone()
-                    })
-                };
-                main > hashing.compact_revision
-                    || (kept() && !(main == hashing.compact_revision && record.tombstone))
+                let is_live =
+                    |entry: &IndexEntry| entry.is_live_at(record.revision, hashing.kept_at);
+                record.revision.main > hashing.compact_revision
+                    || index.tree.get(&record.kv.key).is_some_and(is_live)
             };
             let counting: Vec<&Record> = records.iter().filter(counts).collect();
             drop(index);

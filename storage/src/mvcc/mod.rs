@@ -18,7 +18,9 @@
 mod builder;
 mod check;
 mod compact;
+mod compaction_hash;
 mod count_deltas;
+mod crc;
 mod entry;
 pub mod etcd_encoding;
 mod hash;

@@ -6,10 +6,47 @@ mod self_check;
 use crate::engine::{FrameId, Span};
 use crate::types::{Record, Revision};
 pub use self_check::Totals;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
-/// The map of dead puts may keep this capacity when it gets emptier.
-const DEAD_PUTS_RETAINED_CAPACITY: usize = 64 << 10;
+/// Dead puts of one key are counted together within this many revisions, to save memory.
+const DEAD_PUT_BUCKET_REVISIONS: i64 = 1024;
+
+/// A record that compaction has hidden.
+#[derive(Clone, Copy, Debug)]
+pub struct DeadRecord<'k> {
+    /// The key.
+    pub key: &'k [u8],
+    /// The revision of the change.
+    pub revision: Revision,
+    /// Whether the change deleted the key.
+    pub tombstone: bool,
+    /// Length of the value in bytes.
+    pub value_len: usize,
+}
+
+/// The bytes of keys and values in a frame. Records differ in size by orders of magnitude, so
+/// their number says little about the garbage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Payload {
+    /// Of all records.
+    pub total: usize,
+    /// Of the dead records.
+    pub dead: usize,
+    /// Of the dead tombstones that had to stay.
+    pub held: usize,
+}
+
+impl Payload {
+    /// Counts a record as dead.
+    pub(super) fn count_dead(&mut self, record: &DeadRecord<'_>) {
+        self.dead = (self.dead + record.key.len() + record.value_len).min(self.total);
+    }
+
+    /// The average encoding overhead of `records` records that take `bytes` in all.
+    pub(super) fn overhead(&self, bytes: usize, records: usize) -> usize {
+        bytes.saturating_sub(self.total).checked_div(records).unwrap_or(0)
+    }
+}
 
 /// A frame's metadata, available without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +64,8 @@ pub struct FrameInfo {
     /// How many of the dead records are tombstones that had to stay when the frame was
     /// last rewritten.
     pub held: usize,
+    /// The same three in bytes.
+    pub payload: Payload,
     /// Log index of the last delta in it.
     pub last_delta: Option<u64>,
     /// Bytes of all deltas in it.
@@ -39,11 +78,19 @@ impl FrameInfo {
         self.last_delta < image
     }
 
-    /// Estimated bytes of dead records, plus the bytes of obsolete deltas.
+    /// The bytes that a record takes beyond its key and value, on average.
+    fn record_overhead(&self) -> usize {
+        self.payload.overhead(self.bytes.saturating_sub(self.delta_bytes), self.records)
+    }
+
+    /// Bytes of the tombstones that had to stay.
+    pub(super) fn kept_tombstone_bytes(&self) -> usize {
+        self.payload.held + self.record_overhead() * self.held
+    }
+
+    /// The bytes of dead records and obsolete deltas.
     pub(super) fn dead_bytes(&self, image: Option<u64>) -> usize {
-        let of_records =
-            self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0)
-                * self.dead;
+        let of_records = self.payload.dead + self.record_overhead() * self.dead;
         of_records + if self.obsolete(image) { self.delta_bytes } else { 0 }
     }
 }
@@ -62,14 +109,24 @@ pub struct FrameTable {
     valid: usize,
     /// Bytes of the deltas that became obsolete since the last GC cycle began.
     obsolete: usize,
-    /// Number of dead puts that are still on disk, by the hash of their key. While there are any, a
-    /// tombstone of that key must stay.
-    dead_puts: HashMap<u32, u32>,
+    /// Number of dead puts that are still on disk. A tombstone must stay while an earlier one of
+    /// its key is counted here. Later ones do not matter, or a key that is put and deleted
+    /// continually would never lose its tombstones.
+    dead_puts: BTreeMap<DeadPut, u32>,
 }
 
-/// The hash by which dead puts are counted.
-pub fn key_hash(key: &[u8]) -> u32 {
-    crc32c::crc32c(key)
+/// What dead puts are counted by. Collisions only keep a tombstone longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeadPut {
+    key_hash: u32,
+    bucket: i64,
+}
+
+impl DeadPut {
+    /// The put of `key` at `revision`.
+    pub fn new(key: &[u8], revision: Revision) -> Self {
+        Self { key_hash: crc32c::crc32c(key), bucket: revision.main / DEAD_PUT_BUCKET_REVISIONS }
+    }
 }
 
 impl FrameTable {
@@ -161,11 +218,13 @@ impl FrameTable {
     }
 
     /// Counts a record as dead in its frame. Returns false if no frame in the table holds it.
-    pub fn count_dead(&mut self, revision: Revision) -> bool {
+    pub fn count_dead(&mut self, record: &DeadRecord<'_>) -> bool {
+        let revision = record.revision;
         let Some(index) = self.index_of(revision.main) else { return false };
         match self.frames.get_mut(&index) {
             Some(info) if revision.main <= info.span.last_revision => {
                 info.dead = (info.dead + 1).min(info.records);
+                info.payload.count_dead(record);
                 true
             }
             _ => false,
@@ -173,30 +232,32 @@ impl FrameTable {
     }
 
     /// Counts a put that is dead but still on disk.
-    pub fn add_dead_put(&mut self, hash: u32) {
-        *self.dead_puts.entry(hash).or_default() += 1;
+    pub fn add_dead_put(&mut self, put: DeadPut) {
+        *self.dead_puts.entry(put).or_default() += 1;
     }
 
     /// Counts a dead put that was erased from disk.
-    pub fn remove_dead_put(&mut self, hash: u32) {
-        if let std::collections::hash_map::Entry::Occupied(mut count) = self.dead_puts.entry(hash) {
+    pub fn remove_dead_put(&mut self, put: DeadPut) {
+        if let std::collections::btree_map::Entry::Occupied(mut count) = self.dead_puts.entry(put) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
-            // Otherwise the map would stay as large as a single big compaction has made it.
-            if self.dead_puts.capacity() > DEAD_PUTS_RETAINED_CAPACITY
-                && self.dead_puts.len() < self.dead_puts.capacity() / 8
-            {
-                self.dead_puts.shrink_to(self.dead_puts.len() * 2);
-            }
         }
     }
 
-    /// Whether a dead record must stay on disk all the same: it is a tombstone, and a dead put of
-    /// its key is still there.
+    /// Whether a dead record must stay on disk all the same: it is a tombstone, and an earlier dead
+    /// put of its key is still there.
     pub fn must_keep(&self, record: &Record) -> bool {
-        record.tombstone && self.dead_puts.contains_key(&key_hash(&record.kv.key))
+        record.tombstone && {
+            let last = DeadPut::new(&record.kv.key, record.revision);
+            self.dead_puts.range(DeadPut { bucket: i64::MIN, ..last }..=last).next().is_some()
+        }
+    }
+
+    /// Bytes of the tombstones that GC had to keep.
+    pub(super) fn kept_tombstone_bytes(&self) -> u64 {
+        self.frames.values().map(|info| info.kept_tombstone_bytes() as u64).sum()
     }
 
     /// Bytes of all frames, excluding the garbage in the last one, which GC never rewrites. The

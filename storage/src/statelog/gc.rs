@@ -5,11 +5,11 @@
 //!
 //! Two rules make it crash-safe. First, the change that superseded a record is flushed to the
 //! engine before the record is erased (`StateLog::try_flush`). Second, a dead tombstone is erased
-//! only after all dead puts of its key: a put that outlived its tombstone would be resurrected at
-//! the next start. Deltas become obsolete only once a newer image is flushed, so by the first rule
-//! that image is on disk before they are erased.
+//! only after all earlier puts of its key: a put that outlived its tombstone would be resurrected
+//! at the next start. Deltas become obsolete only once a newer image is flushed, so by the first
+//! rule that image is on disk before they are erased.
 
-use super::frame_table::{FrameInfo, FrameTable, key_hash};
+use super::frame_table::{DeadPut, FrameInfo, FrameTable, Payload};
 use super::recovery::damaged;
 use super::unit::{Change, LocatedChange, Units, encode_head, encode_raw_delta, encode_record};
 use super::{FULL_BYTES, StateLog};
@@ -33,6 +33,33 @@ const GARBAGE_DIVISOR: usize = 2;
 const THOROUGH_GARBAGE_DIVISOR: usize = 16;
 /// This many bytes of obsolete deltas trigger a cycle without a compaction.
 const OBSOLETE_BYTES_TRIGGER: usize = 1 << 20;
+/// Kept tombstones below this size are not worth an exhaustive cycle, except during `defrag`.
+const KEPT_TOMBSTONE_BYTES_TRIGGER: u64 = if cfg!(test) { 32 << 10 } else { 1 << 20 };
+
+/// How little garbage a frame must have to be left alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum GcDepth {
+    /// Up to 1/[`GARBAGE_DIVISOR`].
+    #[default]
+    Normal,
+    /// Up to 1/[`THOROUGH_GARBAGE_DIVISOR`].
+    Thorough,
+    /// No dead record at all. One dead put among live values keeps every later tombstone of its
+    /// key, so this runs when such tombstones take a noticeable part of the store.
+    Exhaustive,
+}
+
+impl GcDepth {
+    fn of(table: &FrameTable, is_requested: bool) -> Self {
+        let floor = if is_requested { 0 } else { KEPT_TOMBSTONE_BYTES_TRIGGER };
+        let tolerated = floor.max(table.held_bytes() / THOROUGH_GARBAGE_DIVISOR as u64);
+        match (table.kept_tombstone_bytes() > tolerated, is_requested) {
+            (true, _) => Self::Exhaustive,
+            (false, true) => Self::Thorough,
+            (false, false) => Self::Normal,
+        }
+    }
+}
 
 /// The progress of GC.
 #[derive(Debug, Default)]
@@ -41,8 +68,8 @@ pub struct GcState {
     next: u64,
     /// A thorough cycle is requested.
     wanted: bool,
-    /// This cycle also rewrites frames with little garbage.
-    thorough: bool,
+    /// Which frames this cycle rewrites.
+    depth: GcDepth,
     /// Another state has replaced this one, so its frames must not be touched any more.
     pub(super) retired: bool,
 }
@@ -54,30 +81,37 @@ struct MergedFrame {
     span: Span,
     records: usize,
     held: usize,
+    payload: Payload,
     last_delta: Option<u64>,
     delta_bytes: usize,
     erased: usize,
-    /// Hashes of the keys of the dead puts that were left out.
-    erased_puts: Vec<u32>,
+    /// The dead puts that were left out.
+    erased_puts: Vec<DeadPut>,
     old: Vec<FrameInfo>,
 }
 
 impl FrameInfo {
-    /// Whether more than 1/`divisor` of the records or of the bytes is dead.
+    /// Whether more than 1/`divisor` of the bytes is dead, or of the records, since each dead put
+    /// takes memory.
     fn is_dead(&self, image: Option<u64>, divisor: usize) -> bool {
-        self.dead * divisor > self.records || self.dead_bytes(image) * divisor > self.bytes
+        self.dead_bytes(image) * divisor > self.bytes || self.dead * divisor > self.records
     }
 
     fn is_all_garbage(&self, image: Option<u64>) -> bool {
         self.dead >= self.records && (self.last_delta.is_none() || self.obsolete(image))
     }
 
-    fn is_worth_rewriting(&self, image: Option<u64>, thorough: bool) -> bool {
+    fn is_worth_rewriting(&self, image: Option<u64>, depth: GcDepth) -> bool {
         // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
-        let divisor =
-            if thorough && !all_held { THOROUGH_GARBAGE_DIVISOR } else { GARBAGE_DIVISOR };
-        self.is_dead(image, divisor) || self.is_all_garbage(image)
+        let divisor = if depth != GcDepth::Normal && !all_held {
+            THOROUGH_GARBAGE_DIVISOR
+        } else {
+            GARBAGE_DIVISOR
+        };
+        self.is_dead(image, divisor)
+            || self.is_all_garbage(image)
+            || (depth == GcDepth::Exhaustive && self.dead > 0)
     }
 
     /// Whether the frame can be freed without reading it: it is all garbage and has no records, so
@@ -89,10 +123,7 @@ impl FrameInfo {
     /// Estimate of the bytes that remain of the frame, including dead tombstones that
     /// may have to stay.
     fn surviving_bytes(&self, image: Option<u64>) -> usize {
-        let held =
-            self.bytes.saturating_sub(self.delta_bytes).checked_div(self.records).unwrap_or(0)
-                * self.held;
-        (self.bytes + held).saturating_sub(self.dead_bytes(image))
+        (self.bytes + self.kept_tombstone_bytes()).saturating_sub(self.dead_bytes(image))
     }
 }
 
@@ -108,9 +139,9 @@ impl StateLog {
         }
         if gc.next == 0 {
             self.table.write().reset_obsolete_bytes();
-            gc.thorough = std::mem::take(&mut gc.wanted);
+            gc.depth = GcDepth::of(&self.table.read(), std::mem::take(&mut gc.wanted));
         }
-        let (chosen, next) = choose(&self.table.read(), gc.next, gc.thorough);
+        let (chosen, next) = choose(&self.table.read(), gc.next, gc.depth);
         if !chosen.is_empty() {
             self.rewrite(chosen, alive)?;
         }
@@ -157,13 +188,18 @@ impl StateLog {
                 // Nothing was erased from disk, so the dead puts are counted again. Otherwise the
                 // next try might erase a tombstone before them.
                 let mut table = self.table.write();
-                merged.erased_puts.iter().for_each(|hash| table.add_dead_put(*hash));
+                merged.erased_puts.iter().for_each(|put| table.add_dead_put(*put));
                 return Err(error);
             }
         }
         if merged.old.len() == 1 && merged.erased == 0 && merged.records > 0 {
             let mut table = self.table.write();
-            let info = FrameInfo { held: merged.held, dead: merged.held, ..merged.old[0] };
+            let info = FrameInfo {
+                held: merged.held,
+                dead: merged.held,
+                payload: merged.payload,
+                ..merged.old[0]
+            };
             table.insert(info);
             return Ok(());
         }
@@ -186,6 +222,7 @@ impl StateLog {
                 records,
                 dead: held,
                 held,
+                payload: merged.payload,
                 last_delta,
                 delta_bytes,
             });
@@ -196,22 +233,22 @@ impl StateLog {
 
 /// Chooses the next frames to merge from log index `from` on, and returns where to resume (`None`
 /// at the end). The last frame is never chosen, because it records the applied position.
-fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Option<u64>) {
+fn choose(table: &FrameTable, from: u64, depth: GcDepth) -> (Vec<FrameInfo>, Option<u64>) {
     let mut chosen: Vec<FrameInfo> = Vec::new();
     let (mut bytes, mut read) = (0, 0);
     let mut next = from;
     for _ in 0..FRAMES_PER_STEP {
         let Some(info) = table.from_index(next).filter(|info| !table.is_last(info)) else {
-            return (drop_if_pointless(chosen, table, thorough), None);
+            return (drop_if_pointless(chosen, table, depth), None);
         };
         let surviving_bytes = info.surviving_bytes(table.image);
         let to_read = if info.can_free_unread(table.image) { 0 } else { info.bytes };
-        let fits = info.is_worth_rewriting(table.image, thorough) || info.bytes < SMALL_BYTES;
+        let fits = info.is_worth_rewriting(table.image, depth) || info.bytes < SMALL_BYTES;
         let full = bytes + surviving_bytes > FULL_BYTES
             || read + to_read > READ_PER_STEP
             || chosen.len() == MERGES_PER_STEP;
         if !chosen.is_empty() && (!fits || full) {
-            let selected = drop_if_pointless(std::mem::take(&mut chosen), table, thorough);
+            let selected = drop_if_pointless(std::mem::take(&mut chosen), table, depth);
             if !selected.is_empty() {
                 return (selected, Some(next));
             }
@@ -224,12 +261,12 @@ fn choose(table: &FrameTable, from: u64, thorough: bool) -> (Vec<FrameInfo>, Opt
         }
         next = info.span.first.index + 1;
     }
-    (drop_if_pointless(chosen, table, thorough), Some(next))
+    (drop_if_pointless(chosen, table, depth), Some(next))
 }
 
 /// Drops a choice that isn't worth the work: a single small frame with nothing dead in it.
-fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, thorough: bool) -> Vec<FrameInfo> {
-    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, thorough) {
+fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, depth: GcDepth) -> Vec<FrameInfo> {
+    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, depth) {
         Vec::new()
     } else {
         chosen
@@ -303,14 +340,20 @@ impl MergedFrame {
         if !alive && !table.must_keep(record) {
             self.erased += 1;
             if !record.tombstone {
-                let hash = key_hash(&record.kv.key);
-                table.remove_dead_put(hash);
-                self.erased_puts.push(hash);
+                let put = DeadPut::new(&record.kv.key, record.revision);
+                table.remove_dead_put(put);
+                self.erased_puts.push(put);
             }
             return;
         }
         self.held += usize::from(!alive);
         self.records += 1;
+        let bytes = record.kv.key.len() + record.kv.value.len();
+        self.payload.total += bytes;
+        if !alive {
+            self.payload.dead += bytes;
+            self.payload.held += bytes;
+        }
         if self.span.first_revision == 0 {
             self.span.first_revision = record.revision.main;
         }

@@ -18,21 +18,20 @@ pub(crate) mod testing;
 mod tests;
 mod unit;
 
-pub use frame_table::{FrameInfo, FrameTable};
+pub use frame_table::{DeadRecord, FrameInfo, FrameTable, Payload};
 pub use recovery::{Recovered, Recovery};
 
 use crate::command::state::Delta;
 use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Measures;
-use crate::types::{LogPosition, Record, Revision};
+use crate::types::{LogPosition, Record};
 use bytes::Bytes;
 use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 
-/// The frame is closed once a unit ends at or beyond this size. The remainder allows for that last
-/// unit and the frame's header.
+/// The frame is closed once a unit ends at or beyond this size. Little else would fit.
 const FULL_BYTES: usize = FRAME_BYTES_MAX - 4096;
 
 /// How many dead records are counted per lock hold.
@@ -147,6 +146,10 @@ impl StateLog {
         if !open.in_unit() {
             return;
         }
+        // A frame that overflows its slot takes two reads and a copy, so this unit starts the next.
+        if open.bytes_with_unit() > FRAME_BYTES_MAX {
+            self.flush_open(&mut open);
+        }
         open.end();
         *self.applied.lock() = open.applied();
         if open.bytes() >= FULL_BYTES {
@@ -179,6 +182,7 @@ impl StateLog {
             records,
             dead,
             held: 0,
+            payload: summary.payload,
             last_delta,
             delta_bytes,
         });
@@ -218,25 +222,20 @@ impl StateLog {
 
     // ---- compaction
 
-    /// Counts a put or tombstone as dead: it was superseded at or below the compact revision. mvcc
-    /// calls this as it prunes its index; nothing is erased yet.
-    pub fn mark_dead(&self, key: &[u8], revision: Revision, tombstone: bool) {
-        self.mark_all_dead(std::iter::once((key, revision, tombstone)));
-    }
-
-    /// Does the same for many records. It locks the open buffer for a few of them at a time, since
-    /// no entry can be applied meanwhile.
-    pub fn mark_all_dead<'k>(&self, dead: impl Iterator<Item = (&'k [u8], Revision, bool)>) {
+    /// Counts records as dead: they were superseded at or below the compact revision. mvcc calls
+    /// this as it prunes its index; nothing is erased yet. It locks the open buffer for a few
+    /// records at a time, since no entry can be applied meanwhile.
+    pub fn mark_all_dead<'k>(&self, dead: impl Iterator<Item = DeadRecord<'k>>) {
         let mut dead = dead.peekable();
         while dead.peek().is_some() {
             let mut open = self.open.lock();
             let mut table = self.table.write();
-            for (key, revision, tombstone) in dead.by_ref().take(COUNT_BATCH_SIZE) {
-                if !table.count_dead(revision) {
-                    open.count_dead();
+            for record in dead.by_ref().take(COUNT_BATCH_SIZE) {
+                if !table.count_dead(&record) {
+                    open.count_dead(&record);
                 }
-                if !tombstone {
-                    table.add_dead_put(frame_table::key_hash(key));
+                if !record.tombstone {
+                    table.add_dead_put(frame_table::DeadPut::new(record.key, record.revision));
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! The write buffer (*open frame*): units not yet flushed, with an index of their records.
 
+use super::frame_table::{DeadRecord, Payload};
 use super::recovery::is_image;
 use super::unit::{RecordRef, RecordRefs, encode_delta, encode_head, encode_record};
 use crate::command::state::Delta;
@@ -10,6 +11,8 @@ use bytes::Bytes;
 /// The buffers keep up to this capacity when they are emptied, in bytes and in records.
 const RETAINED_BODY_BYTES: usize = 4 * super::FULL_BYTES;
 const RETAINED_LOCATIONS: usize = 8 << 10;
+/// Three varints.
+const MAX_UNIT_HEADER_BYTES: usize = 30;
 
 /// The location of a record in a buffer.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +27,7 @@ struct RecordLocation {
 pub struct FrameSummary {
     pub records: usize,
     pub dead: usize,
+    pub payload: Payload,
     pub last_delta: Option<u64>,
     pub delta_bytes: usize,
     pub image: Option<u64>,
@@ -36,6 +40,7 @@ struct Unit {
     body: Vec<u8>,
     changes: u64,
     locations: Vec<RecordLocation>,
+    payload_bytes: usize,
     delta_bytes: usize,
     image: bool,
 }
@@ -76,6 +81,7 @@ impl OpenFrame {
             len: unit.body.len() - offset,
         });
         unit.changes += 1;
+        unit.payload_bytes += record.kv.key.len() + record.kv.value.len();
     }
 
     pub fn delta(&mut self, delta: &Delta) {
@@ -101,6 +107,7 @@ impl OpenFrame {
             span.last_revision = last.revision.main;
         }
         self.summary.records += unit.locations.len();
+        self.summary.payload.total += std::mem::take(&mut unit.payload_bytes);
         self.locations.extend(
             unit.locations
                 .drain(..)
@@ -133,15 +140,21 @@ impl OpenFrame {
         self.body.len()
     }
 
-    /// Bytes of the ended units without those of dead records, which are an estimate.
+    /// An upper bound of [`Self::bytes`] once the open unit has ended.
+    pub fn bytes_with_unit(&self) -> usize {
+        self.body.len() + MAX_UNIT_HEADER_BYTES + self.unit.body.len()
+    }
+
+    /// Bytes of the ended units without those of dead records.
     pub fn live_bytes(&self) -> usize {
-        let FrameSummary { records, dead, delta_bytes, .. } = self.summary;
-        let of_records = self.body.len().saturating_sub(delta_bytes);
-        self.body.len() - of_records.checked_div(records).unwrap_or(0) * dead.min(records)
+        let FrameSummary { records, dead, payload, delta_bytes, .. } = self.summary;
+        let overhead = payload.overhead(self.body.len().saturating_sub(delta_bytes), records);
+        self.body.len() - payload.dead - overhead * dead.min(records)
     }
 
     /// Counts one record in the buffer as dead.
-    pub fn count_dead(&mut self) {
+    pub fn count_dead(&mut self, record: &DeadRecord<'_>) {
+        self.summary.payload.count_dead(record);
         self.summary.dead += 1;
     }
 

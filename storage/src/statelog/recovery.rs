@@ -1,6 +1,6 @@
 //! State recovery: rebuilds the frame table and collects the deltas when a store is opened.
 
-use super::frame_table::{FrameInfo, FrameTable};
+use super::frame_table::{FrameInfo, FrameTable, Payload};
 use super::unit::{Change, Units};
 use crate::command::state::{Delta, delta};
 use crate::engine::{FrameId, StateFrame};
@@ -58,6 +58,7 @@ impl Recovery {
             records: 0,
             dead: 0,
             held: 0,
+            payload: Payload::default(),
             last_delta: None,
             delta_bytes: 0,
         };
@@ -71,6 +72,7 @@ impl Recovery {
                         return Err(damaged(id, "a record lies outside its revisions"));
                     }
                     info.records += 1;
+                    info.payload.total += record.kv.key.len() + record.kv.value.len();
                     on_record(record);
                 }
                 Change::Delta(bytes) => {

@@ -3,7 +3,7 @@
 use super::testing::FakeFrames;
 use super::*;
 use crate::command::state::{Image, delta};
-use crate::types::KeyValue;
+use crate::types::{KeyValue, Revision};
 
 fn log() -> (Arc<FakeFrames>, StateLog) {
     let frames = Arc::new(FakeFrames::default());
@@ -32,6 +32,11 @@ fn write(log: &StateLog, index: u64, records: &[Record], deltas: &[delta::Delta]
     records.iter().for_each(|record| log.record(record));
     deltas.iter().for_each(|delta| log.delta(&Delta { delta: Some(delta.clone()) }));
     log.end();
+}
+
+fn dead(record: &Record) -> DeadRecord<'_> {
+    let Record { revision, tombstone, ref kv } = *record;
+    DeadRecord { key: &kv.key, revision, tombstone, value_len: kv.value.len() }
 }
 
 fn version(text: &str) -> delta::Delta {
@@ -129,7 +134,7 @@ fn the_last_frame_stays_for_what_was_applied() {
         let main = 1 + index;
         write(&log, main.unsigned_abs(), &[record(main, 0, 10)], &[]);
         log.flush();
-        log.mark_dead(b"k", Revision::new(main, 0), false);
+        log.mark_all_dead([dead(&record(main, 0, 10))].into_iter());
     }
     while log.compact_step(&|_| false).expect("sound") {}
     let (records, (applied, ..)) = recover(&frames);
@@ -157,8 +162,7 @@ fn a_tombstone_outlives_the_puts_before_it() {
     log.flush();
     write(&log, 21, &[alive(21)], &[]);
     log.flush();
-    log.mark_dead(&put.kv.key, put.revision, false);
-    log.mark_dead(&put.kv.key, tombstone.revision, true);
+    log.mark_all_dead([dead(&put), dead(&tombstone)].into_iter());
     let live = |record: &Record| record.kv.value.len() == 4000;
     while log.compact_step(&live).expect("sound") {}
     let (records, _) = recover(&frames);
@@ -199,7 +203,7 @@ fn thousands_of_frames_hold_through_every_step() {
             .filter(|record| record.revision.main / 50 % 2 == round % 2 || random(9) == 0)
             .cloned()
             .collect();
-        log.mark_all_dead(dead.iter().map(|record| (&record.kv.key[..], record.revision, false)));
+        log.mark_all_dead(dead.iter().map(self::dead));
         dead.iter().for_each(|record| drop(alive.remove(&record.revision)));
         let mut steps = 0;
         while log.compact_step(&|record| alive.contains_key(&record.revision)).expect("sound") {
@@ -241,4 +245,42 @@ fn a_malformed_frame_is_an_error() {
         let error = Recovery::new().frame(FrameId(7), frame, &mut |_| {}).expect_err("nonsense");
         assert!(error.to_string().contains("state frame 7"), "{error}");
     }
+}
+
+/// Kubernetes' pattern: large pods are rewritten, and the small events between them stay.
+#[test]
+fn garbage_is_counted_in_bytes() {
+    let (_, log) = log();
+    let records: Vec<Record> =
+        (2..902).map(|main| record(main, 0, if main % 3 == 0 { 20_000 } else { 300 })).collect();
+    for record in &records {
+        write(&log, record.revision.main.unsigned_abs(), std::slice::from_ref(record), &[]);
+    }
+    log.flush();
+    let is_live = |record: &Record| record.kv.value.len() == 300;
+    log.mark_all_dead(records.iter().filter(|record| !is_live(record)).map(dead));
+    let expected = 600 * 300..600 * 340;
+    assert!(expected.contains(&log.sizes().live), "{:?}", log.sizes());
+    while log.compact_step(&is_live).expect("sound") {}
+    assert!(expected.contains(&log.sizes().held), "{:?}", log.sizes());
+}
+
+#[test]
+fn a_frame_exceeds_its_slot_only_for_a_single_large_unit() {
+    let (frames, log) = log();
+    let records: Vec<Record> = (2..400)
+        .map(|main| record(main, 0, main.unsigned_abs() as usize * 7919 % 70_000))
+        .collect();
+    for record in &records {
+        write(&log, record.revision.main.unsigned_abs(), std::slice::from_ref(record), &[]);
+    }
+    log.flush();
+    for (_, StateFrame { span, body }) in frames.all() {
+        assert!(
+            body.len() <= FRAME_BYTES_MAX || span.first == span.last,
+            "{} bytes in {span:?}",
+            body.len()
+        );
+    }
+    assert_eq!(recover(&frames).0, records);
 }

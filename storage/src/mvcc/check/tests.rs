@@ -5,6 +5,7 @@ use super::super::item::PackedKv;
 use super::super::{StoreBuilder, WriteTxn};
 use super::*;
 use crate::command::{DeleteRange, Put};
+use crate::mvcc::entry::ChangeRef;
 use crate::statelog::testing::FakeFrames;
 use crate::statelog::{FrameTable, StateLog};
 use crate::types::{KeyValue, LogPosition, Revision};
@@ -104,11 +105,8 @@ fn injected_faults_are_found() {
         ("the frame table has lost a frame", &|fixture| fixture.log.lose_frame()),
         ("the disk has lost a frame", &|fixture| fixture.frames.lose()),
         ("a dead record was counted twice", &|fixture| {
-            fixture.log.mark_dead(
-                key(4000).as_bytes(),
-                Revision::new(fixture.store.revision() / 2, 0),
-                false,
-            )
+            let change = ChangeRef::new(Revision::new(fixture.store.revision() / 2, 0), false, 0);
+            fixture.log.mark_all_dead([change.dead(key(4000).as_bytes())].into_iter());
         }),
     ];
     for (what, inject) in faults {

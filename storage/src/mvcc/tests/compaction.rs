@@ -217,3 +217,118 @@ fn readers_writer_and_compaction_run_concurrently() {
     });
     assert!(store.resident_bytes() <= 21_000);
 }
+
+/// Applies one entry without the model, which is too slow for thousands of them.
+fn write_unmodelled(fixture: &mut Fixture, change: impl FnOnce(&mut WriteTxn<'_>)) {
+    fixture.index += 1;
+    fixture.log.begin(LogPosition { term: 1, index: fixture.index });
+    let mut txn = fixture.store.write();
+    change(&mut txn);
+    fixture.revision = txn.publish();
+    fixture.log.end();
+}
+
+fn put_unmodelled(fixture: &mut Fixture, key: usize, value: &str) {
+    write_unmodelled(fixture, |txn| {
+        txn.put(&put(&format!("k{key}"), value)).expect("storage").expect("accepted");
+    });
+}
+
+/// A lock's key is put and deleted forever, sometimes in a frame of values that stay.
+#[test]
+fn tombstones_of_a_recreated_key_do_not_accumulate() {
+    for live_keys in [0, 5] {
+        let mut fixture = Fixture::new(1 << 20);
+        let lock_and_unlock = |fixture: &mut Fixture| {
+            put_unmodelled(fixture, 99, "holder");
+            let delete = DeleteRange { key: "k99".into(), ..DeleteRange::default() };
+            write_unmodelled(fixture, |txn| drop(txn.delete_range(&delete).expect("storage")));
+        };
+        lock_and_unlock(&mut fixture);
+        (0..live_keys).for_each(|key| put_unmodelled(&mut fixture, key, &"v".repeat(13_000)));
+        for round in 0..25 {
+            (0..1000).for_each(|_| lock_and_unlock(&mut fixture));
+            fixture.compact(fixture.revision);
+            fixture.work();
+            let garbage = fixture.log.held_bytes().saturating_sub(live_keys as u64 * 13_000);
+            assert!(garbage < 128 << 10, "{garbage} bytes in round {round}, {live_keys} live keys");
+        }
+        fixture.restart();
+        assert_eq!(fixture.store.range(&range("k", "l")).expect("readable").kvs.len(), live_keys);
+    }
+}
+
+#[test]
+fn a_compaction_reads_only_what_changed() {
+    let mut fixture = Fixture::new(1 << 20);
+    let value = "v".repeat(12_000);
+    (0..2000).for_each(|key| put_unmodelled(&mut fixture, key, &value));
+    fixture.compact(fixture.revision);
+    fixture.work();
+    assert!(fixture.frames.reads() >= 399);
+    [3, 700, 1500].into_iter().for_each(|key| put_unmodelled(&mut fixture, key, &value));
+    fixture.compact(fixture.revision);
+    fixture.work();
+    let reads = fixture.frames.reads();
+    assert!(reads <= 6, "{reads} frames read for three changes");
+}
+
+#[test]
+fn a_batch_is_a_number_of_records_whatever_their_size() {
+    for value_len in [100, 15_000] {
+        let mut fixture = Fixture::new(1 << 20);
+        (0..3600)
+            .for_each(|number| put_unmodelled(&mut fixture, number / 9, &"v".repeat(value_len)));
+        fixture.compact(fixture.revision);
+        let mut batches = 1;
+        while fixture.store.compact_batch(1000, &|| true).expect("storage") {
+            batches += 1;
+        }
+        // Each record is hashed, pruned and collected: up to three times four batches.
+        assert!((5..=13).contains(&batches), "{batches} batches with values of {value_len} bytes");
+    }
+}
+
+proptest! {
+    /// A wrong hash would raise the CORRUPT alarm on a healthy cluster.
+    #[test]
+    fn the_incremental_hash_equals_a_full_scan(
+        steps in proptest::collection::vec((0..40_u8, 0..30_u8, 0..30_u8), 1..250),
+    ) {
+        let mut fixture = Fixture::new(1 << 20);
+        let mut expected = Vec::new();
+        let key = |number: u8| format!("k{number:02}");
+        for (action, one, other) in steps {
+            match action {
+                0..=17 => fixture.put(&key(one), &"v".repeat(usize::from(other).pow(3) / 2)),
+                18..=22 => fixture.entry(&[one, other, one].map(|number| Change::Put(put(&key(number), "txn")))),
+                23..=25 => fixture.delete(&key(one), ""),
+                26 => fixture.delete(&key(one), &key(other)),
+                27 => fixture.delete("k", "l"),
+                28..=35 => {
+                    let revision = fixture.revision - i64::from(one % 4);
+                    if revision > fixture.compacted.max(-1) {
+                        let mut full = fixture.store.begin_hash(revision, fixture.compacted, true);
+                        while !fixture.store.hash_some(&mut full).expect("storage") {}
+                        expected.push((revision, (full.hash, fixture.compacted)));
+                        fixture.compact(revision);
+                    }
+                }
+                36 if one < 8 => {
+                    fixture.work();
+                    fixture.log.flush();
+                    fixture.restart();
+                    expected.clear();
+                }
+                _ => (0..one).for_each(|_| _ = fixture.store.compact_step().expect("storage")),
+            }
+            for (revision, hash) in &expected {
+                prop_assert!(fixture.store.compaction_hash(*revision).is_none_or(|found| found == *hash));
+            }
+        }
+        fixture.work();
+        if let Some((revision, hash)) = expected.last() {
+            prop_assert_eq!(fixture.store.compaction_hash(*revision), Some(*hash));
+        }
+    }
+}
