@@ -465,7 +465,7 @@ async fn malformed_snapshots_are_refused() {
         assert!(status.code() == code && status.message().contains(why), "{why}: {status}");
     }
     eventually("a line", || async {
-        cluster.log(VICTIM).contains("refused a snapshot: ").then_some(())
+        cluster.log(VICTIM).contains("rejected a snapshot: ").then_some(())
     })
     .await;
     unharmed(&mut cluster, revision, &before).await;

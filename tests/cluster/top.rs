@@ -153,8 +153,8 @@ async fn writes_and_their_client_are_seen() {
         seen["prefixes"][0]["prefix"].as_str().is_some_and(|prefix| prefix.starts_with("/busy/")),
         "{seen:#}"
     );
-    assert_eq!(seen["clients"][0]["top_requests"], serde_json::json!(["Put /busy/*"]), "{seen:#}");
-    assert_eq!(top(&cluster, &["/other/"])["clients"][0]["top_requests"], serde_json::json!([]));
+    assert_eq!(seen["clients"][0]["asks_for"], serde_json::json!(["Put /busy/*"]), "{seen:#}");
+    assert_eq!(top(&cluster, &["/other/"])["clients"][0]["asks_for"], serde_json::json!([]));
     let slow = seen["slow_calls"].as_array().expect("a list");
     let put = slow
         .iter()

@@ -117,8 +117,9 @@ async fn add_users(client: &Client) {
 }
 
 /// Everything that a migration must preserve. Comparing two of them names the first difference.
+/// The archives in `stores/` hold its `Debug` output, so its names must not change.
 #[derive(Debug, PartialEq)]
-pub struct Contents {
+pub struct Stock {
     pub revision: i64,
     pub compact_revision: i64,
     /// Hashes of the whole history at some revisions.
@@ -140,7 +141,7 @@ async fn hash(client: &Client, revision: i64) -> HashKvResponse {
 
 /// Reads a server's contents. Hashes start above the compact revision, where a server may return
 /// the hash that it cached at compaction.
-pub async fn read_contents(client: &Client) -> Contents {
+pub async fn read_contents(client: &Client) -> Stock {
     let now = hash(client, 0).await;
     let (revision, compact_revision) = (now.hash_revision, now.compact_revision);
     let mut hashes = Vec::new();
@@ -174,7 +175,7 @@ pub async fn read_contents(client: &Client) -> Contents {
     }
     leases.sort_unstable();
     if !supports_auth(client).await {
-        return Contents {
+        return Stock {
             revision,
             compact_revision,
             hashes,
@@ -187,7 +188,7 @@ pub async fn read_contents(client: &Client) -> Contents {
     let status = auth.auth_status(AuthStatusRequest {}).await.expect("a status").into_inner();
     let users = auth.user_list(AuthUserListRequest {}).await.expect("users").into_inner().users;
     let roles = auth.role_list(AuthRoleListRequest {}).await.expect("roles").into_inner().roles;
-    Contents {
+    Stock {
         revision,
         compact_revision,
         hashes,

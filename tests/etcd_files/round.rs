@@ -1,6 +1,6 @@
 //! Snapshot round trips: from etcd to rusd, back to etcd, and to rusd again.
 
-use crate::etcd_files::dataset::{Contents, etcd_cluster, fill, read_contents, rng};
+use crate::etcd_files::dataset::{Stock, etcd_cluster, fill, read_contents, rng};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
@@ -80,8 +80,8 @@ pub async fn restored_by(tools: Kind, kind: Kind, snapshot: &Path, more: &[&str]
     cluster
 }
 
-fn with_revision(stock: Contents, revision: i64) -> Contents {
-    Contents { revision, ..stock }
+fn with_revision(stock: Stock, revision: i64) -> Stock {
+    Stock { revision, ..stock }
 }
 
 async fn round_trip(keys: usize) {

@@ -88,7 +88,7 @@ impl BusyConnection {
             match kind {
                 DATA => bytes.extend(payload),
                 PING if flags & ACK == 0 => {
-                    drop(self.wire.send(&frame(PING, ACK, 0, &payload)).await)
+                    self.wire.send(&frame(PING, ACK, 0, &payload)).await;
                 }
                 crate::robustness::wire::GOAWAY => {
                     panic!("sent away: {}", String::from_utf8_lossy(&payload[8..]))

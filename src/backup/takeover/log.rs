@@ -208,7 +208,7 @@ impl LogMembership {
                 self.voters.insert(change.member);
             }
             ConfChangeKind::AddLearner if !was_rejected(change, now) => {
-                drop(self.learners.insert(change.member))
+                self.learners.insert(change.member);
             }
             _ => {}
         }

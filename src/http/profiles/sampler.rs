@@ -121,7 +121,7 @@ struct ProfileGuard;
 impl Drop for ProfileGuard {
     fn drop(&mut self) {
         if let Err(error) = set_timer(Duration::ZERO) {
-            tracing::warn!(%error, "failed to stop the profiling timer");
+            tracing::warn!(%error, "failed to disable the profiling timer");
         }
         SLOTS.iter().for_each(|slot| *lock(slot) = None);
         IS_RUNNING.store(false, Ordering::Release);

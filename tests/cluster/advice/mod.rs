@@ -458,7 +458,7 @@ async fn a_taken_port_is_replaced() {
     let taken =
         std::net::TcpListener::bind(("127.0.0.1", cluster.members[0].client_port)).expect("a port");
     let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("--listen-client-urls chooses another port"), "{logged}");
+    assert!(logged.contains("--listen-client-urls selects another port"), "{logged}");
     let port = ports::free();
     cluster.members[0].flags.push(format!("--listen-client-urls=http://127.0.0.1:{port}"));
     cluster.start(0);

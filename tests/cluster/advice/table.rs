@@ -298,7 +298,7 @@ fn each_advice_is_followed_by_a_test() {
     for (part, test) in FOLLOWED {
         assert!(
             telling.iter().any(|(_, text)| text.contains(part)),
-            "nobody says {part:?} any more"
+            "no message contains {part:?}"
         );
         let (file, name) = test.split_once(' ').expect("a file and a name");
         let source = std::fs::read_to_string(root().join("tests").join(file))
