@@ -31,7 +31,7 @@ rusd-writer;sys_enter_pwrite64;the writer wakes up, looks at the free space, and
 rusd-writer;sys_enter_fdatasync;the disk takes the record of the journal
 rusd-writer;sys_exit_fdatasync;the disk makes it durable
 consensus;sched_waking: comm=front;`consensus` wakes up, commits and applies
-front;sys_exit_sendto;`front` wakes up, encodes and sends the answer'
+front;sys_exit_sendto;`front` wakes, encodes and sends the response'
 echo '| until the next step | microseconds |'
 echo '|---|---:|'
 perf script -i "$dir/trace" -F comm,time,event,trace 2>/dev/null | STEPS=$steps awk '

@@ -103,7 +103,7 @@ impl Passwords {
             .bytes()
             .fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()))
             % QUEUES];
-        let _first = tokio::time::timeout(QUEUE_TIMEOUT, queue.lock())
+        let _guard = tokio::time::timeout(QUEUE_TIMEOUT, queue.lock())
             .await
             .map_err(|_| Error::TooManyRequests)?;
         if is_cached() {
@@ -139,7 +139,7 @@ impl Passwords {
             .map_err(|_| Error::TooManyRequests)?;
         let work = move || {
             // Hold the permit until the work is done, even if the request is cancelled.
-            let _turn = permit.expect("never closed");
+            let _permit = permit.expect("never closed");
             work()
         };
         tokio::task::spawn_blocking(work).await.map_err(|_| Error::Stopped)

@@ -100,7 +100,7 @@ impl Maintenance for Api {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.access.require_root(&unpack(request).0).await?;
         let (_running, watch) = (self.server.requests.defragmenting.begin(), Stopwatch::start());
-        let _away =
+        let _not_serving =
             self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
         self.server.state.request_full_gc();
         self.compact_physically().await?;

@@ -18,7 +18,7 @@ pub fn clear(member: &Path, wal: &Path) -> Result<(), TakeOverError> {
         let path = snap.clone();
         move |error| TakeOverError::Io { action, path, error }
     };
-    if !snap.is_dir() || wal::exists(wal).map_err(failed("look for the log beside"))? {
+    if !snap.is_dir() || wal::exists(wal).map_err(failed("look for the WAL next to"))? {
         return Ok(());
     }
     let names =
