@@ -34,17 +34,17 @@ func TestSelection(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}
-	if err := knowAll([]string{"put", "nothing-like-this"}); err == nil {
+	if err := validateSelection([]string{"put", "nothing-like-this"}); err == nil {
 		t.Error("a name that selects nothing is a mistake")
 	}
 	for _, set := range []string{quickWorkloads, smokeWorkloads} {
-		if err := knowAll(strings.Split(set, ",")); err != nil {
+		if err := validateSelection(strings.Split(set, ",")); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-// Names must be unique, a needed workload must come earlier in the same scenario, and every budget must name an existing workload.
+// Names must be unique, a needed workload must come earlier in the same scenario, and every target must name an existing workload.
 func TestScenarios(t *testing.T) {
 	seen := map[string]bool{}
 	for _, s := range scenarios() {
@@ -56,9 +56,9 @@ func TestScenarios(t *testing.T) {
 			seen[w.ID], mine[w.ID] = true, true
 		}
 	}
-	for _, b := range report.Budgets {
+	for _, b := range report.Targets {
 		if !seen[b.Workload] && b.Workload != report.MicroID {
-			t.Errorf("a budget for %s", b.Workload)
+			t.Errorf("a target for %s", b.Workload)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestTurns(t *testing.T) {
 		t.Errorf("%+v", measured)
 	}
 	if err := failures(measured); err == nil || strings.Contains(err.Error(), "d on") {
-		t.Errorf("what isn't built is no failure: %v", err)
+		t.Errorf("an unimplemented RPC is not a failure: %v", err)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestLongestGap(t *testing.T) {
 		}
 	}
 	if got := longestGap(nil, start, moment(7)); got != 7*time.Millisecond {
-		t.Errorf("no answer at all: %v", got)
+		t.Errorf("no acknowledgements: %v", got)
 	}
 }
 

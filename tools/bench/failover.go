@@ -21,19 +21,19 @@ const (
 	writerPause      = 3 * time.Millisecond
 )
 
-// failover measures for how long a cluster accepts no writes when its leader exits.
+// failover measures the write outage when its leader exits.
 func failover(members, times int) Scenario {
 	prefix := ""
 	if members != 3 {
 		prefix = fmt.Sprintf("%dm-", members)
 	}
-	how := fmt.Sprintf("%d writers use each member's own endpoint. Each makes one put at a time with a deadline of %d ms, and a pause of %d ms after it. "+
-		"The gap is the longest time without an acknowledgement for any writer: the median of %d times, and the worst as the max.",
+	how := fmt.Sprintf("%d writers connect directly to each member. Each sends sequential puts with a deadline of %d ms and a think time of %d ms. "+
+		"The write outage is the longest time in which no writer gets an acknowledgement: the median of %d trials; max is the worst trial.",
 		writersPerMember, writerTimeout.Milliseconds(), writerPause.Milliseconds(), times)
 	return Scenario{ID: fmt.Sprintf("failover-%d", members), Members: members, Workloads: []Workload{
-		{ID: prefix + "kill-leader", Title: fmt.Sprintf("kill -9 of the leader of %d members", members), Note: how,
+		{ID: prefix + "kill-leader", Title: fmt.Sprintf("leader failover after kill -9, %d members", members), Note: how,
 			Run: func(r *Round) (report.Sample, error) { return r.gaps(syscall.SIGKILL, times) }},
-		{ID: prefix + "hand-over", Title: fmt.Sprintf("SIGTERM of the leader of %d members", members), Note: how,
+		{ID: prefix + "hand-over", Title: fmt.Sprintf("leader transfer on SIGTERM, %d members", members), Note: how,
 			Run: func(r *Round) (report.Sample, error) { return r.gaps(syscall.SIGTERM, times) }},
 	}}
 }
@@ -62,14 +62,14 @@ func (r *Round) gap(signal syscall.Signal) (time.Duration, error) {
 	}
 	defer writers.stop()
 	if err := writers.flow(r.ctx, time.Now()); err != nil {
-		return 0, fmt.Errorf("before the leader goes: %w", err)
+		return 0, fmt.Errorf("before stopping the leader: %w", err)
 	}
 	hit := time.Now()
 	if err := leader.Proc.Signal(signal); err != nil {
 		return 0, err
 	}
 	if err := writers.flow(r.ctx, hit); err != nil {
-		return 0, fmt.Errorf("after the leader went: %w", err)
+		return 0, fmt.Errorf("after stopping the leader: %w", err)
 	}
 	gap := writers.longest(hit)
 	writers.stop()
@@ -85,7 +85,7 @@ func (r *Round) gap(signal syscall.Signal) (time.Duration, error) {
 	return gap, err
 }
 
-// leader waits until all members name the same one, and returns it.
+// leader waits until all members agree on the leader, and returns it.
 func (r *Round) leader() (*proc.Member, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, startTimeout)
 	defer cancel()
@@ -125,7 +125,7 @@ func (r *Round) agreedLeader(ctx context.Context) *proc.Member {
 	return nil
 }
 
-// writers put all the time, and record when each put is acknowledged.
+// writers send puts continuously, and record when each put is acknowledged.
 type writers struct {
 	cancel context.CancelFunc
 	all    sync.WaitGroup
@@ -190,7 +190,7 @@ func (w *writers) flow(ctx context.Context, since time.Time) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("writes don't flow: %w", context.Cause(ctx))
+	return fmt.Errorf("writes are stalled: %w", context.Cause(ctx))
 }
 
 // longest returns the longest gap since just before `hit`.
@@ -204,7 +204,7 @@ func (w *writers) longestFrom(from time.Time) time.Duration {
 	return longestGap(w.acks, from, time.Now())
 }
 
-// longestGap returns the longest gap between the moments after `from`. The first gap begins at `from`, and the last one ends at `until`.
+// longestGap returns the longest gap between timestamps after `from`. The first gap begins at `from`, and the last one ends at `until`.
 func longestGap(moments []time.Time, from, until time.Time) time.Duration {
 	var longest time.Duration
 	last := from

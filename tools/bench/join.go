@@ -31,8 +31,8 @@ func joining() Scenario {
 			return r.putMany(r.joinKeys(), 20, fillers, func(i int) int { return i }, joinName, joinValue)
 		},
 		Workloads: []Workload{{
-			ID: "join", Title: "an empty member joins 3 members with 1 GB: add as learner, start, promote, first linearizable get",
-			Note: "The time counts from the start of the new member's process. A probe puts every 5 ms, before and meanwhile.", Run: join,
+			ID: "join", Title: "new member joins a 3-member cluster with 1 GB: add as learner, start, promote, first linearizable get",
+			Note: "Timed from the start of the new member's process. A probe sends a put every 5 ms, before and during the workload.", Run: join,
 		}},
 	}
 }
@@ -49,7 +49,7 @@ func join(r *Round) (report.Sample, error) {
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(r.ctx, 3*time.Minute)
 	defer cancel()
-	idle, err := r.meanwhile(func() error { sleep(ctx, 3*time.Second); return nil })
+	idle, err := r.withProbes(func() error { sleep(ctx, 3*time.Second); return nil })
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func join(r *Round) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, err := r.meanwhile(func() error {
+	sample, err := r.withProbes(func() error {
 		if err := r.cluster.Launch(seat); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ func connsFor(clients int) int {
 	return min(clients, 16+clients/12) // 1: 1, 64: 21, 1000: 99
 }
 
-// oneMember measures the most common calls on a single member.
+// oneMember measures the most common RPCs on a single member.
 func oneMember() Scenario {
 	s := Scenario{ID: "one-member", Members: 1, Setup: warmUp, Workloads: []Workload{politeWorkload()}}
 	for clients, total := range ordered(1, 4000, 64, 40000, 1000, 50000) {
@@ -34,14 +34,14 @@ func oneMember() Scenario {
 		s.Workloads = append(s.Workloads, rangeWorkload("", "s", clients, total))
 	}
 	s.Workloads = append(s.Workloads,
-		Workload{ID: "txn-put", Title: "txn of one put of 256 B, 64 clients", Run: func(r *Round) (report.Sample, error) {
+		Workload{ID: "txn-put", Title: "txn with one put of 256 B, 64 clients", Run: func(r *Round) (report.Sample, error) {
 			sample, _, err := r.Benchmark("txn-put", "--clients=64", "--conns=16", total(r, 40000, 64),
 				"--val-size=256", "--key-space-size="+strconv.Itoa(keySpace))
 			return sample, err
 		}},
-		Workload{ID: "txn-mixed", Title: "txn with a put or a range of up to 1,000 keys, half and half, 64 clients",
-			Note: "Rate and latencies are those of the puts first, and then those of the ranges. CPU is per operation of either kind.", Run: txnMixed},
-		Workload{ID: "stm", Title: "STM, 2 of 1,000 keys in a transaction, 1 of them written, 64 clients", Run: func(r *Round) (report.Sample, error) {
+		Workload{ID: "txn-mixed", Title: "txn, even mix of puts and ranges of up to 1,000 keys, 64 clients",
+			Note: "Throughput and latency are reported separately for puts and ranges. CPU is per operation of either kind.", Run: txnMixed},
+		Workload{ID: "stm", Title: "STM, 2 of 1,000 keys per transaction, 1 written, 64 clients", Run: func(r *Round) (report.Sample, error) {
 			sample, _, err := r.Benchmark("stm", "--clients=64", "--conns=16", total(r, 15000, 64),
 				"--keys=1000", "--keys-per-txn=2", "--txn-wr-percent=50", "--val-size=256", "--isolation=r")
 			return sample, err

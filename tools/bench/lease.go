@@ -22,14 +22,14 @@ const (
 func leasing() Scenario {
 	return Scenario{ID: "leasing", Long: true, Members: 1, Setup: warmUp, Workloads: []Workload{
 		keepAlive(64, 40000), keepAlive(1000, 50000),
-		{ID: "lease-grant", Title: "100,000 leases with a key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
-		{ID: "lease-restart", Title: "restart after kill -9 with 100,000 leases, to the first linearizable get", Needs: "lease-grant", Run: restartLeases},
-		{ID: "lease-expiry", Title: "100,000 leases expire at once", Needs: "lease-restart", Note: fmt.Sprintf("Leases revoked per second during the first %v. A probe puts and gets every 5 ms meanwhile.", expiryWatched), Run: expireLeases},
+		{ID: "lease-grant", Title: "grant of 100,000 leases, one key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
+		{ID: "lease-restart", Title: "restart after kill -9 with 100,000 leases, until the first linearizable get", Needs: "lease-grant", Run: restartLeases},
+		{ID: "lease-expiry", Title: "simultaneous expiry of 100,000 leases", Needs: "lease-restart", Note: fmt.Sprintf("Leases revoked per second during the first %v. A concurrent probe sends a put and a get every 5 ms.", expiryWatched), Run: expireLeases},
 	}}
 }
 
 func keepAlive(clients, n int) Workload {
-	return Workload{ID: fmt.Sprintf("keep-alive-%d", clients), Title: "keep-alives of " + clientsOf(clients), Note: "`benchmark lease-keepalive`, with a stream for each client.",
+	return Workload{ID: fmt.Sprintf("keep-alive-%d", clients), Title: "lease keep-alive, " + clientsOf(clients), Note: "`benchmark lease-keepalive`, with a stream for each client.",
 		Run: func(r *Round) (report.Sample, error) {
 			sample, _, err := r.Benchmark("lease-keepalive", fmt.Sprintf("--clients=%d", clients), fmt.Sprintf("--conns=%d", connsFor(clients)), total(r, n, clients))
 			return sample, err
@@ -172,7 +172,7 @@ func expireLeases(r *Round) (report.Sample, error) {
 	}
 	begin := time.Now()
 	var rest int64
-	sample, err := r.meanwhile(func() error {
+	sample, err := r.withProbes(func() error {
 		for rest = 1; rest > 0 && time.Since(begin) < expiryWatched; sleep(ctx, 100*time.Millisecond) {
 			if rest, err = left(); err != nil {
 				return err

@@ -25,34 +25,34 @@ const (
 	probePace    = 5 * time.Millisecond
 )
 
-// million measures a store as large as that of a big Kubernetes cluster. It is filled once per server, and each round starts with a copy,
+// million measures a store the size of a large Kubernetes cluster's. It is filled once per server, and each round starts with a copy,
 // in the state that a kill -9 has left.
 func million() Scenario {
-	probes := "Meanwhile another process puts and gets every 5 ms."
+	probes := "A concurrent probe process sends a put and a get every 5 ms."
 	return Scenario{
 		ID: "million", Long: true, Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"}, Prepare: fillMillion,
 		Workloads: []Workload{
-			{ID: "fill", Title: "1M keys of 50 + 512 B: memory and disk once they are in",
-				Note: "The keys are put in random order, by transactions of 10 operations, and the last 20,000 one by one. This is done once per server.", Run: fillCost},
-			{ID: "restart", Title: "restart after kill -9 with 1M keys, to the first linearizable get", Run: func(r *Round) (report.Sample, error) {
+			{ID: "fill", Title: "1M keys of 50 + 512 B: memory and disk usage after loading",
+				Note: "Keys are written in random order, in transactions of 10 operations, and the last 20,000 as individual puts. Loaded once per server.", Run: fillCost},
+			{ID: "restart", Title: "restart after kill -9 with 1M keys, until the first linearizable get", Run: func(r *Round) (report.Sample, error) {
 				return r.boot, nil
 			}},
-			{ID: "list-whole", Title: "LIST of 1M keys in one answer", Note: probes + " The client counts the keys and discards them.", Run: func(r *Round) (report.Sample, error) {
+			{ID: "list-whole", Title: "unpaginated LIST of 1M keys", Note: probes + " The client counts the keys and discards them.", Run: func(r *Round) (report.Sample, error) {
 				return r.list("/etcdserverpb.KV/Range", false)
 			}},
 			{ID: "list-stream", Title: "RangeStream of 1M keys", Note: probes + " The client counts the keys and discards them.", Run: func(r *Round) (report.Sample, error) {
 				return r.list("/etcdserverpb.KV/RangeStream", true)
 			}},
-			{ID: "list-pages", Title: "LIST of 200k of 1M keys in pages of 500", Note: probes + " All pages are read at the revision of the first one.", Run: listPages},
-			{ID: "snapshot-save", Title: "snapshot of 1M keys of 50 + 512 B into a file", Note: probes, Run: saveSnapshot},
-			{ID: "snapshot-restore", Title: "restore of that snapshot, to the first linearizable get", Needs: "snapshot-save",
+			{ID: "list-pages", Title: "paginated LIST of 200k of 1M keys, page size 500", Note: probes + " All pages are read at the revision of the first one.", Run: listPages},
+			{ID: "snapshot-save", Title: "snapshot save, 1M keys of 50 + 512 B", Note: probes, Run: saveSnapshot},
+			{ID: "snapshot-restore", Title: "snapshot restore, until the first linearizable get", Needs: "snapshot-save",
 				Note: "With `etcdutl snapshot restore`, and with `rusd snapshot restore`.", Run: restoreSnapshot},
-			{ID: "take-over", Title: "start on the data directory of an etcd with 1M keys, to the first linearizable get", Needs: "snapshot-save",
-				Note: "For etcd this is a plain start.", Run: takeOver},
-			{ID: "compact", Title: "physical compaction after half of 1M keys was overwritten",
-				Note: probes + " \"Before\" is the same process while nothing else runs.", Run: compactHalf},
-			{ID: "million", Title: "1M keys of 50 + 512 B: memory and disk after restart, LISTs and compaction",
-				Needs: "compact", Note: "Measured after `compact`, when the size of the directory no longer changes.", Run: settled},
+			{ID: "take-over", Title: "startup on an etcd data directory with 1M keys, until the first linearizable get", Needs: "snapshot-save",
+				Note: "For etcd this is a normal startup.", Run: takeOver},
+			{ID: "compact", Title: "physical compaction after overwriting half of 1M keys",
+				Note: probes + " \"Idle\" is the same probe on an otherwise idle server.", Run: compactHalf},
+			{ID: "million", Title: "1M keys of 50 + 512 B: memory and disk usage after restart, LISTs and compaction",
+				Needs: "compact", Note: "Measured after `compact`, once the directory size is stable.", Run: settled},
 		},
 	}
 }
@@ -105,7 +105,7 @@ func fillMillion(r *Round) error {
 
 func logicalMib(keys int) float64 { return mib(int64(keys) * (millionKey + millionValue)) }
 
-// fillCost returns what the filling has measured, once per server.
+// fillCost returns the measurements of the initial load, once per server.
 func fillCost(r *Round) (report.Sample, error) {
 	if r.turn > 0 {
 		return nil, nil
@@ -117,7 +117,7 @@ func fillCost(r *Round) (report.Sample, error) {
 const fillers = 128
 
 // putMany puts n keys in transactions of `batch`, by this many concurrent callers. The keys come in random order, as users write them. Keys
-// that are written in key order lie side by side on disk and in memory, which would make all later workloads look faster than they are.
+// that are written in key order are adjacent on disk and in memory, which would make all later workloads look faster than they are.
 func (r *Round) putMany(n, batch, callers int, index func(int) int, name func(int) string, size int) error {
 	const conns = 8
 	order := scattered(n)
@@ -179,8 +179,8 @@ func commit1(ctx context.Context, client *clientv3.Client, ops []clientv3.Op) er
 	return err
 }
 
-// meanwhile runs f while probes put and get, and adds to the sample how slow these were, and how much memory the server used.
-func (r *Round) meanwhile(f func() error) (report.Sample, error) {
+// withProbes runs f while probes put and get, and adds their latency and the server's memory usage to the sample.
+func (r *Round) withProbes(f func() error) (report.Sample, error) {
 	before, err := r.cluster.Usage()
 	if err != nil {
 		return nil, err
@@ -216,12 +216,12 @@ func (r *Round) meanwhile(f func() error) (report.Sample, error) {
 	}, nil
 }
 
-// list measures one call for all keys, while probes put and get.
+// list measures an unpaginated LIST of all keys, while probes put and get.
 func (r *Round) list(path string, nested bool) (report.Sample, error) {
-	return r.meanwhile(func() error { return r.listAll(path, nested, r.million()) })
+	return r.withProbes(func() error { return r.listAll(path, nested, r.million()) })
 }
 
-// listAll requests all keys in one call, and fails unless as many come as are wanted.
+// listAll requests all keys in one RPC, and fails unless the expected number is returned.
 func (r *Round) listAll(path string, nested bool, want int) error {
 	request, err := proto.Marshal(&etcdserverpb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")})
 	if err != nil {
@@ -262,7 +262,7 @@ func listPages(r *Round) (report.Sample, error) {
 	defer client.Close()
 	want := min(pagedKeys, r.million())
 	end := millionName(want)
-	return r.meanwhile(func() error {
+	return r.withProbes(func() error {
 		ctx, cancel := context.WithTimeout(r.ctx, 3*time.Minute)
 		defer cancel()
 		seen, from, revision := 0, millionName(0), int64(0)
@@ -292,7 +292,7 @@ func compactHalf(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	sleep(r.ctx, 2*time.Second)
-	idle, err := r.meanwhile(func() error { sleep(r.ctx, 3*time.Second); return nil })
+	idle, err := r.withProbes(func() error { sleep(r.ctx, 3*time.Second); return nil })
 	if err != nil {
 		return nil, err
 	}
@@ -301,7 +301,7 @@ func compactHalf(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	defer client.Close()
-	sample, err := r.meanwhile(func() error { return r.compactAll(client) })
+	sample, err := r.withProbes(func() error { return r.compactAll(client) })
 	if err != nil {
 		return nil, err
 	}

@@ -10,18 +10,18 @@ import (
 	"rusd/tools/bench/report"
 )
 
-// politePause is long enough for all threads of a server to fall asleep between two puts, as they do in most clusters.
-const politePause = time.Millisecond
+// thinkTime is long enough for all server threads to go idle between two puts, as they do in most clusters.
+const thinkTime = time.Millisecond
 
 func politeWorkload() Workload {
-	return Workload{ID: "put-polite", Title: "put 256 B, 1 client that pauses 1 ms", Run: func(r *Round) (report.Sample, error) {
+	return Workload{ID: "put-polite", Title: "put 256 B, 1 client, 1 ms think time", Run: func(r *Round) (report.Sample, error) {
 		n, made := r.N(3000, 1), 0
-		return r.politePuts(func() bool { made++; return made <= n })
+		return r.pacedPuts(func() bool { made++; return made <= n })
 	}}
 }
 
-// politePuts makes one put after the other with a pause in between, as long as `goesOn` says so.
-func (r *Round) politePuts(goesOn func() bool) (report.Sample, error) {
+// pacedPuts sends sequential puts separated by thinkTime while `keepGoing` returns true.
+func (r *Round) pacedPuts(keepGoing func() bool) (report.Sample, error) {
 	client, err := r.Client()
 	if err != nil {
 		return nil, err
@@ -33,13 +33,13 @@ func (r *Round) politePuts(goesOn func() bool) (report.Sample, error) {
 		_, err := client.Put(ctx, fmt.Sprintf("polite/%03d", i%1000), valueAt(i, valueSize))
 		return err
 	}
-	if err := put(0); err != nil { // it connects
+	if err := put(0); err != nil { // establishes the connection
 		return nil, err
 	}
 	var times []float64
 	sample, err := r.Cost(func() (float64, error) {
-		for len(times) == 0 || goesOn() {
-			time.Sleep(politePause)
+		for len(times) == 0 || keepGoing() {
+			time.Sleep(thinkTime)
 			begin := time.Now()
 			if err := put(len(times)); err != nil {
 				return 0, err

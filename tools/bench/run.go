@@ -105,13 +105,13 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 		if s.Prepare == nil || ctx.Err() != nil {
 			continue
 		}
-		env.say("%s: filling %s", s.ID, server.Name)
+		env.logf("%s: filling %s", s.ID, server.Name)
 		seed, err := env.prepare(ctx, s, server)
 		if seed != nil {
 			seeds[server.Name] = seed
 		}
 		if err != nil {
-			env.say("%s: filling %s failed: %v", s.ID, server.Name, err)
+			env.logf("%s: filling %s failed: %v", s.ID, server.Name, err)
 			failAll(server.Name, err)
 		}
 	}
@@ -123,10 +123,10 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 			continue // filling failed
 		}
 		env.listen(ctx, workloads)
-		env.say("%s: round %d of %d, %s", s.ID, min(i/len(env.Servers)+1, env.rounds(s)), env.rounds(s), server.Name)
+		env.logf("%s: round %d of %d, %s", s.ID, min(i/len(env.Servers)+1, env.rounds(s)), env.rounds(s), server.Name)
 		round := &Round{ctx: ctx, env: env, server: server, turn: i / len(env.Servers)}
 		if err := env.turn(round, s, seeds[server.Name], workloads); err != nil && ctx.Err() == nil {
-			env.say("%s: %s: %v", s.ID, server.Name, err)
+			env.logf("%s: %s: %v", s.ID, server.Name, err)
 			failAll(server.Name, err)
 		}
 	}
@@ -136,10 +136,10 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 func (env *Env) listen(ctx context.Context, workloads map[string]*report.Workload) {
 	busy, err := proc.Busy(ctx, 300*time.Millisecond)
 	if err != nil {
-		return // only the remark about the busy machine is missing then
+		return // only the noise warning is lost
 	}
 	if busy > report.DisturbedMax {
-		env.say("the machine isn't quiet: others use %.0f %% of its CPUs", 100*busy)
+		env.logf("noisy machine: other processes use %.0f %% of its CPUs", 100*busy)
 	}
 	for _, w := range workloads {
 		w.Disturbed = max(w.Disturbed, busy)
@@ -215,20 +215,20 @@ func (env *Env) turn(round *Round, s Scenario, from *seed, workloads map[string]
 		case errors.Is(err, errNotBuilt):
 			workloads[w.ID].Failed[server.Name] = errNotBuilt.Error()
 		case err != nil:
-			env.say("%s: %s: FAILED: %v", w.ID, server.Name, err)
+			env.logf("%s: %s: FAILED: %v", w.ID, server.Name, err)
 			workloads[w.ID].Failed[server.Name] = err.Error()
 		default:
 			workloads[w.ID].Samples[server.Name] = append(workloads[w.ID].Samples[server.Name], sample)
-			env.say("  %-16s %-5s %5.1f s  %s", w.ID, server.Name, time.Since(begin).Seconds(), sample.Brief())
+			env.logf("  %-16s %-5s %5.1f s  %s", w.ID, server.Name, time.Since(begin).Seconds(), sample.Brief())
 		}
 	}
 	return nil
 }
 
-// errNotBuilt marks calls that a server answers with Unimplemented. The table shows this, and it is no failure of the run.
+// errNotBuilt marks RPCs for which a server returns Unimplemented. The table shows it, but the run does not fail.
 var errNotBuilt = errors.New("not built")
 
-func (env *Env) say(format string, args ...any) {
+func (env *Env) logf(format string, args ...any) {
 	if env.Quiet {
 		return
 	}

@@ -18,7 +18,7 @@ type Scenario struct {
 	ID        string
 	Members   int
 	Flags     []string // in addition to names, ports and directories
-	TLS       bool     // beside the plain client port there is one that asks for certificates
+	TLS       bool     // adds a client port that requires certificates
 	Long      bool     // a round takes minutes, so a run of everything has only one
 	Prepare   func(*Round) error
 	Setup     func(*Round) error
@@ -28,7 +28,7 @@ type Scenario struct {
 // Workload is one table of the report. Run is called at most once per cluster.
 type Workload struct {
 	ID, Title string
-	Note      string // what exactly is measured, if the title doesn't say it
+	Note      string // what exactly is measured, if the title is not enough
 	Needs     string // a workload that must have succeeded before, in the same round
 	Run       func(*Round) (report.Sample, error)
 }
@@ -40,11 +40,11 @@ type Round struct {
 	server    proc.Server
 	cluster   *proc.Cluster    // none while a scenario without members runs
 	boot      report.Sample    // how the cluster started
-	filled    report.Sample    // what it has cost to fill the seed
-	who       load.Credentials // what its clients show; with a certificate they use TLS
+	filled    report.Sample    // cost of filling the seed
+	who       load.Credentials // client credentials; with a certificate they use TLS
 	certified load.Credentials // the certificate for that, if the scenario has TLS
-	users     bool             // there are some, who log in while auth is enabled
-	auth      bool             // it was enabled
+	users     bool             // users exist, and clients authenticate while auth is enabled
+	auth      bool             // auth is enabled
 	leaseTTL  time.Duration    // of the leases that an earlier workload has granted
 	turn      int              // number of earlier rounds of this server
 }
@@ -70,7 +70,7 @@ func (r *Round) Client(endpoints ...string) (*clientv3.Client, error) {
 	return load.Client(r.who, endpoints...)
 }
 
-// endpoints returns the client URLs of all members that fit what the clients show.
+// endpoints returns the client URLs of all members that match the clients' credentials.
 func (r *Round) endpoints() []string {
 	if r.who.Cert != "" {
 		return r.cluster.SecureEndpoints()
@@ -83,7 +83,7 @@ func (r *Round) Watch(conns, streams, each, window int, revision int64, name fun
 	return load.Watch(r.who, r.endpoints()[0], conns, streams, each, window, revision, name)
 }
 
-// Benchmark runs the load generator on all endpoints, and adds what the servers have used meanwhile. The latencies are those of the first
+// Benchmark runs the load generator on all endpoints, and adds the servers' resource usage. The latencies are those of the first
 // summary, and the operations of all summaries count.
 func (r *Round) Benchmark(args ...string) (report.Sample, []load.Summary, error) {
 	var summaries []load.Summary
@@ -110,7 +110,7 @@ func (r *Round) Benchmark(args ...string) (report.Sample, []load.Summary, error)
 	return cost, summaries, nil
 }
 
-// Cost runs f, which returns its number of operations, and returns what one operation has cost the servers.
+// Cost runs f, which returns its number of operations, and returns the server cost per operation.
 func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 	if err := r.cluster.ResetPeak(); err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 // frontThreads is the name of the threads with which rusd serves clients. There is one for each core, so they set no limit on a larger machine.
 const frontThreads = "front"
 
-// threadTimes returns what the threads of a single rusd have used, and nil for others: Go moves all work from thread to thread.
+// threadTimes returns the per-thread CPU time of a single rusd, and nil otherwise: goroutines migrate between threads.
 func (r *Round) threadTimes() proc.ThreadTimes {
 	if members := r.cluster.Members; r.server.Name == "rusd" && len(members) == 1 && members[0].Proc != nil {
 		return proc.ReadThreadTimes(members[0].Proc.Pid())

@@ -15,7 +15,7 @@ const (
 	smokeWorkloads = "put-polite,put-64,range-l-64,txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64"
 )
 
-// matches says whether a workload was requested: by the name of its scenario, by its own name, or by a prefix of it that isn't a whole name
+// matches reports whether a workload was requested: by the name of its scenario, by its own name, or by a prefix of it that isn't a whole name
 // itself (`put` stands for all puts, but `put-1` doesn't match `put-1000`).
 func matches(only []string, scenario, workload string) bool {
 	if len(only) == 0 {

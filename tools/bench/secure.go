@@ -14,7 +14,7 @@ import (
 
 const crowd = 1000
 
-// overTLS measures the same calls with and without TLS, on the same member.
+// overTLS measures the same RPCs with and without TLS, on the same member.
 func overTLS() Scenario {
 	s := Scenario{ID: "tls", Long: true, Members: 1, TLS: true, Setup: warmUp}
 	for _, w := range []Workload{
@@ -23,8 +23,8 @@ func overTLS() Scenario {
 		s.Workloads = append(s.Workloads, compared(w, "tls", "TLS", (*Round).useTLS))
 	}
 	s.Workloads = append(s.Workloads, Workload{
-		ID: "tls-reconnect", Title: "1,000 clients connect at once over TLS",
-		Note: "The time until each has its answer to a linearizable get. " + aboutProbes,
+		ID: "tls-reconnect", Title: "connection storm: 1,000 clients connect over TLS",
+		Note: "Time until every client has completed a linearizable get. " + aboutProbes,
 		Run: func(r *Round) (report.Sample, error) {
 			r.who = r.certified
 			return r.crowd()
@@ -33,11 +33,11 @@ func overTLS() Scenario {
 	return s
 }
 
-const aboutProbes = "A probe puts every 5 ms, before and meanwhile."
+const aboutProbes = "A probe sends a put every 5 ms, before and during the workload."
 
-// withUsers measures the same calls with auth on and off, on the same member.
+// withUsers measures the same RPCs with auth on and off, on the same member.
 func withUsers() Scenario {
-	s := Scenario{ID: "auth", Long: true, Members: 1, Setup: setUpUsers, Flags: []string{"--bcrypt-cost=4"}} // logins shall not count
+	s := Scenario{ID: "auth", Long: true, Members: 1, Setup: setUpUsers, Flags: []string{"--bcrypt-cost=4"}} // keeps login cost out of the result
 	for _, w := range []Workload{
 		putWorkload("", 64, 40000), putWorkload("", 1000, 50000), rangeWorkload("", "l", 64, 60000), fanOutShort(), keepAliveStreams(),
 	} {
@@ -49,8 +49,8 @@ func withUsers() Scenario {
 // loggingIn measures logins with the default cost of bcrypt.
 func loggingIn() Scenario {
 	return Scenario{ID: "logins", Long: true, Members: 1, Setup: setUpUsers, Workloads: []Workload{{
-		ID: "auth-login", Title: "1,000 clients connect and log in at once",
-		Note: "All are the same user. The time until each has its answer to a linearizable get. " + aboutProbes,
+		ID: "auth-login", Title: "connection storm: 1,000 clients connect and authenticate",
+		Note: "All clients authenticate as the same user. Time until every client has completed a linearizable get. " + aboutProbes,
 		Run: func(r *Round) (report.Sample, error) {
 			if err := r.useAuth(true); err != nil {
 				return nil, err
@@ -60,12 +60,12 @@ func loggingIn() Scenario {
 	}}}
 }
 
-// compared makes a workload that runs another one without and with something: off, on, on, off. So a machine that gets slower, or a store
-// that grows, changes both alike.
+// compared wraps a workload to run with a feature off, on, on, off, so that machine drift and store growth
+// affect both variants equally.
 func compared(w Workload, prefix, what string, use func(r *Round, on bool) error) Workload {
 	run := w.Run
 	w.ID, w.Title = prefix+"-"+w.ID, w.Title+", with "+what
-	w.Note = joinNotes(w.Note, "Plain is without "+what+", on the same member just before and after.")
+	w.Note = joinNotes(w.Note, "The baseline runs without "+what+", on the same member just before and after.")
 	w.Run = func(r *Round) (report.Sample, error) {
 		samples := map[bool][]report.Sample{}
 		for _, on := range []bool{false, true, true, false} {
@@ -99,7 +99,7 @@ func fanOutShort() Workload {
 
 // keepAliveStreams renews over streams that stay open, so that no login counts.
 func keepAliveStreams() Workload {
-	return Workload{ID: "keep-alive-64", Title: "keep-alives of 64 clients", Note: "Each has a stream that stays open.", Run: func(r *Round) (report.Sample, error) {
+	return Workload{ID: "keep-alive-64", Title: "lease keep-alive, 64 clients", Note: "Each client uses a long-lived stream.", Run: func(r *Round) (report.Sample, error) {
 		leases, err := load.NewKeepAlive(r.who, r.endpoints()[0], r.conns(64), 64)
 		if err != nil {
 			return nil, err
@@ -123,11 +123,11 @@ func keepAliveStreams() Workload {
 
 // crowd measures how long a connection storm takes, and its effect on other clients' puts.
 func (r *Round) crowd() (report.Sample, error) {
-	idle, err := r.meanwhile(func() error { sleep(r.ctx, 3*time.Second); return nil })
+	idle, err := r.withProbes(func() error { sleep(r.ctx, 3*time.Second); return nil })
 	if err != nil {
 		return nil, err
 	}
-	sample, err := r.meanwhile(func() error { return load.Arrive(r.ctx, r.who, r.endpoints()[0], r.N(crowd, 1)) })
+	sample, err := r.withProbes(func() error { return load.Arrive(r.ctx, r.who, r.endpoints()[0], r.N(crowd, 1)) })
 	if err != nil {
 		return nil, err
 	}

@@ -23,7 +23,7 @@ func saveSnapshot(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	defer client.Close()
-	return r.meanwhile(func() error {
+	return r.withProbes(func() error {
 		ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
 		defer cancel()
 		blobs, err := client.Snapshot(ctx)
@@ -64,7 +64,7 @@ func (r *Round) restore(tool string) (*proc.Cluster, float64, error) {
 	return cluster, float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024, nil
 }
 
-// etcdutl lies beside the etcd that is measured.
+// etcdutl is in the same directory as the etcd under test.
 func (r *Round) etcdutl() string { return filepath.Join(filepath.Dir(r.env.Servers[0].Bin), "etcdutl") }
 
 // restoreSnapshot measures from the beginning of the restore to the first linearizable get.

@@ -15,16 +15,16 @@ const (
 	churnRounds = 12
 )
 
-// space measures what a store takes on disk whose keys are overwritten again and again. In production that is most of what happens to it.
+// space measures disk usage under repeated overwrites, the dominant write pattern in production.
 func space() Scenario {
 	return Scenario{
 		ID: "space", Long: true, Members: 1, Flags: []string{"--quota-backend-bytes=8589934592"},
 		Workloads: []Workload{
-			{ID: "churn", Title: "200k keys of 50 + 512 B, overwritten twelve times: disk",
-				Note: "Each time the keys are overwritten in another random order, by transactions of 100, and then everything is compacted. " +
-					"Measured ten seconds later, when the size of the directory no longer changes.", Run: churn},
-			{ID: "defrag", Title: "defragmentation after that", Needs: "churn",
-				Note: "As `etcdctl defrag` does it. Meanwhile another process puts and gets every 5 ms.", Run: defragmentChurned},
+			{ID: "churn", Title: "200k keys of 50 + 512 B, overwritten twelve times: disk usage",
+				Note: "Each pass overwrites the keys in a different random order, in transactions of 100, and then compacts all history. " +
+					"Measured ten seconds later, once the directory size is stable.", Run: churn},
+			{ID: "defrag", Title: "defragmentation after those overwrites", Needs: "churn",
+				Note: "Equivalent to `etcdctl defrag`. A concurrent probe process sends a put and a get every 5 ms.", Run: defragmentChurned},
 		},
 	}
 }
@@ -70,7 +70,7 @@ func defragmentChurned(r *Round) (report.Sample, error) {
 	return sample, nil
 }
 
-// diskOf returns the size of the directory beside that of its keys and values. A server that frees space by itself gets a moment to begin.
+// diskOf returns the directory size and the logical size, after a delay that lets background space reclamation start.
 func (r *Round) diskOf(keys int) (report.Sample, error) {
 	sleep(r.ctx, 10*time.Second)
 	disk, err := r.cluster.WaitDiskSettled(r.ctx, time.Minute)

@@ -13,7 +13,7 @@ import (
 
 const startTimeout = 2 * time.Minute
 
-// start starts the cluster, and records how long it took until it answered a linearizable get, and how much memory it had then.
+// start starts the cluster, and records how long it took until it served a linearizable get, and how much memory it had then.
 func (r *Round) start() error {
 	ctx, cancel := context.WithTimeout(r.ctx, startTimeout)
 	defer cancel()
@@ -54,8 +54,8 @@ func (r *Round) start() error {
 // emptyStart measures a member without data from its start to its ready line. Test suites start hundreds of such members.
 func emptyStart() Scenario {
 	return Scenario{ID: "start", Workloads: []Workload{{
-		ID: "empty-start", Title: "start of an empty member to `ready to serve client requests`",
-		Note: "The median of 5 starts, and the worst as the max.",
+		ID: "empty-start", Title: "startup of an empty member, until `ready to serve client requests`",
+		Note: "The median of 5 starts; max is the slowest.",
 		Run: func(r *Round) (report.Sample, error) {
 			var times []float64
 			var usage proc.Usage

@@ -20,26 +20,26 @@ const (
 // smallStore measures the memory of a member that has never held more than a few small keys.
 func smallStore() Scenario {
 	return Scenario{ID: "small", Members: 1, Workloads: []Workload{
-		{ID: "small-store", Title: "100k keys of 50 + 64 B, put one by one by 64 clients", Run: func(r *Round) (report.Sample, error) {
+		{ID: "small-store", Title: "100k keys of 50 + 64 B, individual puts from 64 clients", Run: func(r *Round) (report.Sample, error) {
 			n := r.N(smallKeys, 64)
 			return r.Cost(func() (float64, error) { return float64(n), r.putMany(n, 1, 64, itself, millionName, 64) })
 		}},
 	}}
 }
 
-// usualStore measures what operators do to a store of a usual size, whose keys were written in random order.
+// usualStore measures maintenance operations on a store of typical size, whose keys were written in random order.
 func usualStore() Scenario {
-	probes := "Meanwhile another process puts and gets every 5 ms."
+	probes := "A concurrent probe process sends a put and a get every 5 ms."
 	return Scenario{
 		ID: "usual", Members: 1,
 		Setup: func(r *Round) error { return r.putMany(r.usual(), 10, fillers, itself, millionName, millionValue) },
 		Workloads: []Workload{
-			{ID: "usual-lists", Title: "200k keys of 50 + 512 B: puts that pause 1 ms, beside whole LISTs", Run: putsBesideLists},
-			{ID: "usual-snapshot", Title: "the same store: snapshot into a file", Note: probes, Run: func(r *Round) (report.Sample, error) {
+			{ID: "usual-lists", Title: "200k keys of 50 + 512 B: puts with 1 ms think time during unpaginated LISTs", Run: putsDuringLists},
+			{ID: "usual-snapshot", Title: "same store: snapshot save", Note: probes, Run: func(r *Round) (report.Sample, error) {
 				defer os.Remove(r.snapshot())
 				return saveSnapshot(r)
 			}},
-			{ID: "usual-defrag", Title: "the same store: defragmentation", Note: probes, Run: (*Round).defragment},
+			{ID: "usual-defrag", Title: "same store: defragmentation", Note: probes, Run: (*Round).defragment},
 		},
 	}
 }
@@ -48,7 +48,7 @@ func itself(i int) int { return i }
 
 func (r *Round) usual() int { return r.N(usualKeys, 10) / 10 * 10 }
 
-func putsBesideLists(r *Round) (report.Sample, error) {
+func putsDuringLists(r *Round) (report.Sample, error) {
 	var ended atomic.Bool
 	listed := make(chan error, 1)
 	begin := time.Now()
@@ -60,11 +60,11 @@ func putsBesideLists(r *Round) (report.Sample, error) {
 		}
 		listed <- err
 	}()
-	puts, err := r.politePuts(func() bool { return !ended.Load() })
+	puts, err := r.pacedPuts(func() bool { return !ended.Load() })
 	if err := errors.Join(err, <-listed); err != nil {
 		return nil, err
 	}
-	// CPU and written bytes are mostly those of the LISTs, so they say nothing about a put.
+	// CPU and written bytes are mostly those of the LISTs, so they are not reported per put.
 	return report.Sample{
 		"time_s": time.Since(begin).Seconds() / usualLists, "p50_ms": puts["p50_ms"], "p99_ms": puts["p99_ms"], "max_ms": puts["max_ms"],
 	}, nil
@@ -77,7 +77,7 @@ func (r *Round) defragment() (report.Sample, error) {
 		return nil, err
 	}
 	defer client.Close()
-	return r.meanwhile(func() error {
+	return r.withProbes(func() error {
 		ctx, cancel := context.WithTimeout(r.ctx, 3*time.Minute)
 		defer cancel()
 		_, err := client.Defragment(ctx, r.endpoints()[0])

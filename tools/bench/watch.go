@@ -21,30 +21,30 @@ const watchTimeout = 2 * time.Minute
 func watching() Scenario {
 	const discards = "The client counts events and discards them."
 	return Scenario{ID: "watching", Members: 1, Setup: warmUp, Workloads: []Workload{
-		{ID: "watch-idle", Title: "10,000 watchers on keys that nobody writes, puts of 64 clients beside them",
-			Note: "100 streams with 100 watches each. Throughput kept is that with the watchers, divided by the mean of those before and after.", Run: idleWatchers},
+		{ID: "watch-idle", Title: "10,000 idle watchers, puts from 64 clients on other keys",
+			Note: "100 streams with 100 watches each. Retained throughput is the throughput with watchers divided by the mean of the runs before and after.", Run: idleWatchers},
 		{ID: "fanout-one-key", Title: "fan-out: 1,000 watchers on one key", Note: "10 streams with 100 watches each. " + discards, Run: func(r *Round) (report.Sample, error) {
 			return r.fanOut(fan{conns: 10, streams: 1, each: 100, keys: 1, puts: r.N(3000, 1), callers: 16})
 		}},
-		{ID: "fanout-own-keys", Title: "fan-out: 10,000 watchers on a key of their own", Note: "100 streams with 100 watches each. " + discards, Run: func(r *Round) (report.Sample, error) {
+		{ID: "fanout-own-keys", Title: "fan-out: 10,000 watchers, one key each", Note: "100 streams with 100 watches each. " + discards, Run: func(r *Round) (report.Sample, error) {
 			return r.fanOut(fan{conns: 10, streams: 10, each: r.N(100, 10), keys: 100 * r.N(100, 10), puts: r.N(40000, 1), callers: 64})
 		}},
 		{ID: "fanout-streams", Title: "fan-out: 100 streams of 100 watchers, all on one key", Note: discards, Run: func(r *Round) (report.Sample, error) {
 			return r.fanOut(fan{conns: 10, streams: 10, each: 100, keys: 1, puts: r.N(300, 1), callers: 4})
 		}},
 		benchmarkWatch("watch-one-key", "1,000 watchers on one key", 10, 1, 300),
-		benchmarkWatch("watch-own-keys", "10,000 watchers on a key of their own", 100, 10000, 20000),
+		benchmarkWatch("watch-own-keys", "10,000 watchers, one key each", 100, 10000, 20000),
 		benchmarkWatch("watch-streams", "100 streams of 100 watchers, all on one key", 100, 1, 40),
 		{ID: "watch-latency", Title: "watch latency, `benchmark watch-latency`: 100 watchers, 200 puts/s", Note: "The time from the acknowledgement of the put to the event; 0 if the event came first.",
 			Run: watchLatency},
-		{ID: "watch-delivery", Title: "watch latency from the call of the put: 100 watchers, 500 puts/s", Note: "10 streams with 10 watches each, and one put at a time.", Run: watchDelivery},
-		{ID: "watch-catch-up", Title: "catch-up: 1,000 watchers from 2,000 revisions ago", Note: "10 streams with 100 watches each, and 2M events in all. " + discards, Run: catchUp},
+		{ID: "watch-delivery", Title: "watch latency from put request to event: 100 watchers, 500 puts/s", Note: "10 streams with 10 watches each, and one put at a time.", Run: watchDelivery},
+		{ID: "watch-catch-up", Title: "catch-up: 1,000 watchers starting 2,000 revisions behind", Note: "10 streams with 100 watches each, 2M events in total. " + discards, Run: catchUp},
 		{ID: "watch-get", Title: "`benchmark watch-get`: serializable gets while 10,000 watchers catch up", Run: func(r *Round) (report.Sample, error) {
 			sample, _, err := r.Benchmark("watch-get", "--watchers="+strconv.Itoa(r.N(10000, 10)), "--streams=10", "--events=8", "--conns=10", "--clients=10")
 			return sample, err
 		}},
-		{ID: "watch-stalled", Title: "puts of 64 clients while 10,000 watchers listen, 1,000 of which have stopped reading",
-			Note: "100 streams with 100 watches each, ten of them on each key. The stalled ones have ten separate connections. Throughput kept is relative to puts without watchers just before.", Run: stalledWatchers},
+		{ID: "watch-stalled", Title: "puts from 64 clients with 10,000 watchers, 1,000 of them stalled",
+			Note: "100 streams with 100 watches each, ten of them on each key. The stalled watchers use ten separate connections. Retained throughput is relative to puts without watchers just before.", Run: stalledWatchers},
 	}}
 }
 
@@ -213,7 +213,7 @@ func catchUp(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	want := int64(1000 * events)
-	sample, err := r.meanwhile(func() error {
+	sample, err := r.withProbes(func() error {
 		watchers, err := r.Watch(10, 1, 100, load.WideWindow, first.Header.Revision, func(int) string { return prefix + "*" })
 		if err != nil {
 			return err

@@ -8,46 +8,48 @@ import (
 
 const pageHead = `# Benchmarks
 
-rusd and etcd ran in turns on one machine, with the same flags, and each time with fresh directories on a real disk.
-[performance.md](performance.md#how-to-measure) says how to measure. The command writes this page; don't edit it.
-[benchmarks.json](benchmarks.json) has all other measured values.
+rusd and etcd ran alternately on one machine, with the same flags and fresh data directories on a real disk.
+[performance.md](performance.md#how-to-measure) explains how to run the benchmarks. This page is generated; do not edit it.
+[benchmarks.json](benchmarks.json) has the raw results, including metrics not shown here.
 
 | rusd | etcd | machine | date | command |
 |---|---|---|---|---|
 `
 
 const legend = `
-![how much better than etcd](benchmarks.svg)
+![Improvement factor over etcd](benchmarks.svg)
 
-- **Ratio** is rusd's value divided by etcd's in the same round: the median over the rounds, and the lowest and the highest,
-  unless there was only one. Where a budget names something else, the ratio is to that: "plain" is without TLS or users,
-  "before" is while nothing else runs.
-- A **bold** budget is missed. The number behind it is that of [the reason](#why-budgets-are-missed).
-- CPU is that of all members for 1,000 operations. The load runs on the same cores as the members.
+- **Ratio** is rusd's value divided by etcd's in the same round: the median across rounds, with the min-max range if there
+  was more than one. If a target names another reference, the ratio is relative to that: "baseline" is the same workload without
+  TLS or authentication, "idle" is an otherwise idle server, and "logical size" is the total size of keys and values.
+- A **bold** target was missed. The number after it refers to [the reason](#why-targets-are-missed).
+- **CPU** is the CPU time of all members per 1,000 operations. The load generator shares its cores with the members.
+- **Concurrent put** latency comes from a probe that sends puts during the workload.
+- **Write outage** is the longest interval between acknowledged puts.
 
 `
 
-// page is what has been written so far.
+// page is the Markdown page under construction.
 type page struct {
 	strings.Builder
 	explained   map[string]string // docs/benchmarks-missed.json
-	reasons     []string          // those that were needed; the page names them by their number
+	reasons     []string          // reasons in use; the page refers to them by number
 	unexplained []string
 }
 
-// Markdown makes the page, and returns the missed budgets that have no explanation.
+// Markdown renders the page, and returns the missed targets that have no explanation.
 func Markdown(r *Results, reasons map[string]string) (text string, unexplained []string) {
 	p := &page{explained: reasons}
 	p.WriteString(pageHead)
 	p.origin(r.ordered())
 	p.WriteString(legend)
-	p.countBudgets(r)
+	p.countTargets(r)
 	p.disturbed(r.ordered())
-	p.WriteString("\n| workload | what | etcd | rusd | ratio | budget |\n|---|---|---:|---:|---:|---|\n")
+	p.WriteString("\n| workload | metric | etcd | rusd | ratio | target |\n|---|---|---:|---:|---:|---|\n")
 	for _, w := range r.ordered() {
 		p.workload(w)
 	}
-	p.WriteString("\n## Why budgets are missed\n\n")
+	p.WriteString("\n## Why targets are missed\n\n")
 	for i, reason := range p.reasons {
 		fmt.Fprintf(p, "%d. %s\n", i+1, reason)
 	}
@@ -68,7 +70,7 @@ func (r *Results) ordered() []*Workload {
 	return all
 }
 
-// origin writes what was measured where, which is the same for all workloads, and when and by which commands.
+// origin writes the versions and the machine, which all workloads share, and the dates and commands of the runs.
 func (p *page) origin(all []*Workload) {
 	var dates, commands []string
 	for _, w := range all {
@@ -83,20 +85,20 @@ func (p *page) origin(all []*Workload) {
 	}
 }
 
-func (p *page) countBudgets(r *Results) {
+func (p *page) countTargets(r *Results) {
 	met, missed := 0, 0
-	for _, budget := range Budgets {
-		switch j := budget.Judge(r.Workloads[budget.Workload]); {
+	for _, target := range Targets {
+		switch j := target.Judge(r.Workloads[target.Workload]); {
 		case j.Met:
 			met++
 		case j.Known:
 			missed++
 		}
 	}
-	fmt.Fprintf(p, "Of %d budgets %d are met, %d missed, and %d not measured.\n", len(Budgets), met, missed, len(Budgets)-met-missed)
+	fmt.Fprintf(p, "Of %d targets, %d are met, %d missed and %d not measured.\n", len(Targets), met, missed, len(Targets)-met-missed)
 }
 
-// disturbed says which workloads ran on a machine that wasn't quiet.
+// disturbed lists the workloads that ran on a noisy machine.
 func (p *page) disturbed(all []*Workload) {
 	var ids []string
 	most := 0.0
@@ -106,30 +108,30 @@ func (p *page) disturbed(all []*Workload) {
 		}
 	}
 	if len(ids) > 0 {
-		fmt.Fprintf(p, "Just before a round, other programs used up to %.0f %% of the CPUs: %s.\n", 100*most, strings.Join(ids, ", "))
+		fmt.Fprintf(p, "Just before a round, other processes used up to %.0f %% of the CPUs: %s.\n", 100*most, strings.Join(ids, ", "))
 	}
 }
 
-// workload writes a row for each metric that has a budget, or one for the first metric if none has.
+// workload writes a row for each metric that has a target, or one for the first metric if none has.
 func (p *page) workload(w *Workload) {
 	rows := Rows(w)
-	judged := slices.DeleteFunc(slices.Clone(rows), func(row Row) bool { return row.Budget == "" })
+	judged := slices.DeleteFunc(slices.Clone(rows), func(row Row) bool { return row.Target == "" })
 	if len(judged) == 0 {
 		judged = rows[:min(1, len(rows))]
 	}
 	name := describe(w) + " "
 	for _, row := range judged {
 		ratio, limits := row.Ratio, ""
-		for _, budget := range Budgets {
-			if budget.Workload != w.ID || budget.Metric != row.Metric.ID {
+		for _, target := range Targets {
+			if target.Workload != w.ID || target.Metric != row.Metric.ID {
 				continue
 			}
-			j, limit := budget.Judge(w), budget.Limit()
+			j, limit := target.Judge(w), target.Limit()
 			if j.Known && !j.Met {
-				limit = fmt.Sprintf("**%s** (%d)", limit, p.reason(budget))
+				limit = fmt.Sprintf("**%s** (%d)", limit, p.reason(target))
 			}
 			limits += limit + " "
-			if budget.Kind != Own && budget.Kind != OverSync {
+			if target.Kind != Own && target.Kind != OverSync {
 				ratio = j.Measured
 			}
 		}
@@ -139,12 +141,12 @@ func (p *page) workload(w *Workload) {
 	}
 }
 
-// reason returns the number of the reason why a budget is missed.
-func (p *page) reason(missed Budget) int {
+// reason returns the number of the reason why a target is missed.
+func (p *page) reason(missed Target) int {
 	key := missed.Workload + " " + missed.Metric
 	reason := p.explained[key]
 	if reason == "" {
-		reason = "No reason is known yet."
+		reason = "Cause not yet known."
 		p.unexplained = append(p.unexplained, key)
 	}
 	if !slices.Contains(p.reasons, reason) {
@@ -153,7 +155,7 @@ func (p *page) reason(missed Budget) int {
 	return 1 + slices.Index(p.reasons, reason)
 }
 
-// describe returns the title and the id of a workload, and what went wrong with it.
+// describe returns the title and the id of a workload, and any failures.
 func describe(w *Workload) string {
 	text := fmt.Sprintf("%s (`%s`)", w.Title, w.ID)
 	for _, server := range []string{"etcd", "rusd"} {

@@ -5,46 +5,46 @@ import "fmt"
 // Metric is a measured property. Tables have their rows in the order of Metrics.
 type Metric struct {
 	ID, Title, Unit string
-	Higher          bool // more is better
+	Higher          bool // higher is better
 }
 
 // Metrics are all metrics that a workload may report.
 var Metrics = []Metric{
 	{"rate", "throughput", "/s", true},
-	{"plain_rate", "throughput, plain", "/s", true},
-	{"read_rate", "reads", "/s", true},
+	{"plain_rate", "throughput, baseline", "/s", true},
+	{"read_rate", "read throughput", "/s", true},
 	{"events_rate", "events delivered", "/s", true},
-	{"plain_events_rate", "events delivered, plain", "/s", true},
+	{"plain_events_rate", "events delivered, baseline", "/s", true},
 	{"time_s", "time", "s", false},
-	{"gap_ms", "longest gap between acknowledged puts", "ms", false},
+	{"gap_ms", "write outage", "ms", false},
 	{"p50_ms", "p50", "ms", false},
 	{"p99_ms", "p99", "ms", false},
 	{"max_ms", "max", "ms", false},
-	{"read_p50_ms", "p50 of the reads", "ms", false},
-	{"read_p99_ms", "p99 of the reads", "ms", false},
-	{"read_max_ms", "max of the reads", "ms", false},
-	{"idle_put_p99_ms", "p99 of a put before", "ms", false},
-	{"idle_put_max_ms", "worst put before", "ms", false},
-	{"put_p99_ms", "p99 of a put meanwhile", "ms", false},
-	{"put_max_ms", "worst put meanwhile", "ms", false},
-	{"get_max_ms", "worst get meanwhile", "ms", false},
-	{"put_kept", "put throughput kept", "x", true},
+	{"read_p50_ms", "read p50", "ms", false},
+	{"read_p99_ms", "read p99", "ms", false},
+	{"read_max_ms", "read max", "ms", false},
+	{"idle_put_p99_ms", "idle put p99", "ms", false},
+	{"idle_put_max_ms", "idle put max", "ms", false},
+	{"put_p99_ms", "concurrent put p99", "ms", false},
+	{"put_max_ms", "concurrent put max", "ms", false},
+	{"get_max_ms", "concurrent get max", "ms", false},
+	{"put_kept", "put throughput retained", "x", true},
 	{"cpu_ms", "server CPU per 1,000 operations", "ms", false},
-	{"plain_cpu_ms", "server CPU per 1,000 operations, plain", "ms", false},
-	{"thread_us", "CPU of the busiest threads that all operations pass", "us", false},
+	{"plain_cpu_ms", "server CPU per 1,000 operations, baseline", "ms", false},
+	{"thread_us", "CPU per operation in the busiest serial stage", "us", false},
 	{"cpu_s", "server CPU", "s", false},
-	{"rss_mib", "resident", "MiB", false},
+	{"rss_mib", "RSS", "MiB", false},
 	{"peak_mib", "peak RSS", "MiB", false},
-	{"extra_mib", "peak RSS beyond what it was before", "MiB", false},
+	{"extra_mib", "peak RSS increase", "MiB", false},
 	{"watcher_kib", "memory per watcher", "KiB", false},
 	{"lease_b", "memory per lease", "B", false},
-	{"disk_mib", "on disk", "MiB", false},
-	{"logical_mib", "keys and values", "MiB", false},
-	{"written_b", "written per operation", "B", false},
-	{"engine_cpu_us", "CPU per put logged and applied, batches of 16", "us", false},
-	{"engine_cpu64_us", "CPU per put logged and applied, batches of 64", "us", false},
-	{"append_us", "log append until durable, per entry of a batch of 16", "us", false},
-	{"apply_us", "apply, per put of a batch of 16", "us", false},
+	{"disk_mib", "disk usage", "MiB", false},
+	{"logical_mib", "logical size", "MiB", false},
+	{"written_b", "disk writes per operation", "B", false},
+	{"engine_cpu_us", "CPU per put (log append and apply), batch size 16", "us", false},
+	{"engine_cpu64_us", "CPU per put (log append and apply), batch size 64", "us", false},
+	{"append_us", "durable log append per entry, batch size 16", "us", false},
+	{"apply_us", "apply per put, batch size 16", "us", false},
 	{"get_us", "range of one key", "us", false},
 	{"page_us", "range of 500 of 50,000 keys", "us", false},
 	{"count_us", "count of 50,000 keys", "us", false},
@@ -62,10 +62,10 @@ func MetricOf(id string) Metric {
 	panic("report: no metric " + id)
 }
 
-// Sample is what one run of a workload on one server has measured, by metric id.
+// Sample holds the measurements of one run of a workload on one server, by metric id.
 type Sample map[string]float64
 
-// Compared returns the mean of some samples, the greatest of their maxima and peaks, and what plain ones have reached and needed beside them.
+// Compared returns the mean of the samples (the maximum for maxima and peaks), plus the baseline's throughput and CPU as plain_*.
 func Compared(plain, with []Sample) Sample {
 	all := Sample{}
 	for _, sample := range with {
@@ -107,7 +107,7 @@ func Format(v float64) string {
 	}
 }
 
-// Count formats a number of things.
+// Count formats an integer with thousands separators.
 func Count(n int) string { return thousands(int64(n)) }
 
 func thousands(n int64) string {

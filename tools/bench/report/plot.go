@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// The plot has one line for each budget that compares with etcd: a dot for the ratio, a whisker for its spread over the rounds, and a tick
-// for the budget. The axis is logarithmic, and better values are always further to the right, so "2x" means twice the throughput or half
+// The plot has one line for each target that compares with etcd: a dot for the ratio, a whisker for its spread over the rounds, and a tick
+// for the target. The axis is logarithmic, and better values are always further to the right, so "2x" means twice the throughput or half
 // the time.
 
 const (
@@ -30,7 +30,7 @@ type dot struct {
 // Plot draws the ratios as SVG, for light and dark pages.
 func Plot(r *Results) string {
 	var dots []dot
-	for _, b := range budgetsOf(r) {
+	for _, b := range targetsOf(r) {
 		w := r.Workloads[b.Workload]
 		if b.Kind != RatioToEtcd || w == nil {
 			continue
@@ -59,8 +59,8 @@ func draw(dots []dot) string {
 </style>
 `)
 	fmt.Fprintf(&b, `<rect class="page" width="%d" height="%d"/>`+"\n", plotWidth, height)
-	fmt.Fprintf(&b, `<text class="text" x="12" y="22" font-size="15" font-weight="600">How many times better than etcd</text>`+"\n")
-	fmt.Fprintf(&b, `<text class="soft" x="%d" y="22">dot: median, line: spread over the rounds, tick: budget; right is better</text>`+"\n", plotLeft)
+	fmt.Fprintf(&b, `<text class="text" x="12" y="22" font-size="15" font-weight="600">Improvement factor over etcd</text>`+"\n")
+	fmt.Fprintf(&b, `<text class="soft" x="%d" y="22">dot: median, line: range across rounds, tick: target; right is better</text>`+"\n", plotLeft)
 	for x := plotLowest; x <= plotTopMax; x *= 2 {
 		class := "grid"
 		if x == 1 {
@@ -97,12 +97,8 @@ func shorten(title string) string {
 	switch title {
 	case "server CPU per 1,000 operations":
 		return "CPU"
-	case "longest gap between acknowledged puts":
-		return "gap"
 	case "events delivered":
 		return "events"
-	case "memory per watcher":
-		return "memory"
 	}
 	return title
 }

@@ -16,7 +16,7 @@ const (
 	ReasonsFile = "benchmarks-missed.json"
 )
 
-// Fits returns an error if DIR/benchmarks.json has values of another build or machine than what is stamped like this.
+// Fits returns an error if DIR/benchmarks.json holds results from a different build or machine than stamp.
 func Fits(dir string, stamp *Workload) error {
 	results, err := Load(filepath.Join(dir, resultsFile))
 	if err != nil {
@@ -25,7 +25,7 @@ func Fits(dir string, stamp *Workload) error {
 	return results.fits(stamp)
 }
 
-// Render merges new workloads into DIR/benchmarks.json, and makes the page and the plot from all of them. It returns the missed budgets
+// Render merges new workloads into DIR/benchmarks.json, and renders the page and the plot from all results. It returns the missed targets
 // that DIR/benchmarks-missed.json doesn't explain.
 func Render(dir string, now []*Workload) (unexplained []string, err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -56,7 +56,7 @@ func Render(dir string, now []*Workload) (unexplained []string, err error) {
 	return unexplained, os.WriteFile(filepath.Join(dir, plotFile), []byte(Plot(results)), 0o644)
 }
 
-// loadReasons reads why budgets are missed: "put-64 cpu_ms" -> a sentence. The file is written by hand.
+// loadReasons reads why targets are missed: "put-64 cpu_ms" -> a sentence. The file is written by hand.
 func loadReasons(path string) (map[string]string, error) {
 	reasons := map[string]string{}
 	text, err := os.ReadFile(path)

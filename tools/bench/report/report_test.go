@@ -22,7 +22,7 @@ func TestPercentileByNearestRank(t *testing.T) {
 		}
 	}
 	if Percentile(nil, 50) != 0 || Percentile([]float64{7}, 1) != 7 {
-		t.Error("none or one")
+		t.Error("empty or single-element input")
 	}
 }
 
@@ -32,7 +32,7 @@ func TestMedian(t *testing.T) {
 		t.Error("median")
 	}
 	if !slices.Equal(values, []float64{9, 1, 5}) {
-		t.Error("its argument is not its to sort")
+		t.Error("Median must not sort its argument in place")
 	}
 }
 
@@ -43,7 +43,7 @@ func TestRatiosPairRounds(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if _, ok := Ratios(nil, []float64{1}); ok {
-		t.Error("a ratio to nothing")
+		t.Error("ratio without etcd values")
 	}
 	floor, ok := NoiseFloor([]float64{100, 110, 105})
 	if !ok || floor < 0.099 || floor > 0.101 {
@@ -77,7 +77,7 @@ func TestTable(t *testing.T) {
 	w.Disturbed = 0.4
 	PrintTable(&out, w)
 	for _, want := range []string{
-		"put 256 B, 64 clients", "others used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", "±5 %", ">= 1.80x met", "<= 0.70x missed", "<= 0.45x met",
+		"put 256 B, 64 clients", "other processes used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", "±5 %", ">= 1.80x met", "<= 0.70x missed", "<= 0.45x met",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())
@@ -88,27 +88,27 @@ func TestTable(t *testing.T) {
 func TestJudge(t *testing.T) {
 	w := &Workload{Machine: Machine{SyncMs: 2}, Samples: map[string][]Sample{"rusd": {{"put_max_ms": 11.5, "disk_mib": 130, "logical_mib": 100}}}}
 	for _, c := range []struct {
-		budget Budget
+		target Target
 		want   string
 	}{
-		{Budget{"", "put_max_ms", false, 10, OverSync}, "met"},
-		{Budget{"", "put_max_ms", false, 9, OverSync}, "missed"},
-		{Budget{"", "put_max_ms", false, 11, Own}, "missed"},
-		{Budget{"", "disk_mib", false, 1.2, OverLogical}, "missed"},
-		{Budget{"", "disk_mib", false, 1.3, OverLogical}, "met"},
-		{Budget{"", "put_max_ms", false, 1, RatioToEtcd}, "not measured"},
+		{Target{"", "put_max_ms", false, 10, OverSync}, "met"},
+		{Target{"", "put_max_ms", false, 9, OverSync}, "missed"},
+		{Target{"", "put_max_ms", false, 11, Own}, "missed"},
+		{Target{"", "disk_mib", false, 1.2, OverLogical}, "missed"},
+		{Target{"", "disk_mib", false, 1.3, OverLogical}, "met"},
+		{Target{"", "put_max_ms", false, 1, RatioToEtcd}, "not measured"},
 	} {
-		if got := c.budget.Judge(w).Verdict(); got != c.want {
-			t.Errorf("%+v: %s, want %s", c.budget, got, c.want)
+		if got := c.target.Judge(w).Verdict(); got != c.want {
+			t.Errorf("%+v: %s, want %s", c.target, got, c.want)
 		}
 	}
-	if (Budget{Kind: Own}).Judge(nil).Verdict() != "not measured" {
+	if (Target{Kind: Own}).Judge(nil).Verdict() != "not measured" {
 		t.Error("no workload")
 	}
 }
 
 // With TLS etcd keeps half of its throughput here, and rusd 60 %. So the ratio between the two gets better by a fifth.
-func TestBesidePlain(t *testing.T) {
+func TestRatioToBaseline(t *testing.T) {
 	sample := func(plain, first, second float64) Sample {
 		return Compared([]Sample{{"rate": plain - 10, "max_ms": 1}, {"rate": plain + 10}}, []Sample{{"rate": first, "max_ms": 4}, {"rate": second, "max_ms": 8}})
 	}
@@ -120,18 +120,18 @@ func TestBesidePlain(t *testing.T) {
 		kind     Kind
 		measured string
 	}{{OverPlainRatio, "1.20x"}, {OverPlain, "0.60x"}} {
-		if got := (Budget{"", "rate", true, 0.9, c.kind}).Judge(w); got.Measured != c.measured || !got.Known {
+		if got := (Target{"", "rate", true, 0.9, c.kind}).Judge(w); got.Measured != c.measured || !got.Known {
 			t.Errorf("%+v", got)
 		}
 	}
-	if (Budget{"", "cpu_ms", true, 0.9, OverPlainRatio}).Judge(w).Known {
-		t.Error("nothing is known of the CPU")
+	if (Target{"", "cpu_ms", true, 0.9, OverPlainRatio}).Judge(w).Known {
+		t.Error("CPU was not measured")
 	}
 }
 
-// Every budget names a metric that exists; MetricOf panics otherwise.
-func TestBudgetsName(t *testing.T) {
-	for _, b := range Budgets {
+// Every target names a metric that exists; MetricOf panics otherwise.
+func TestTargetsName(t *testing.T) {
+	for _, b := range Targets {
 		MetricOf(b.Metric)
 		if b.Limit() == "" {
 			t.Error(b)
@@ -200,11 +200,11 @@ func TestOneBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Render(dir, nil); err == nil {
-		t.Error("a page was made of two builds")
+		t.Error("rendered a page from two builds")
 	}
 }
 
-// The page compares each budget with its value, takes the explanations of missed ones from the file, and says what was measured, and how.
+// The page compares each target with its value, takes the explanations of missed ones from the file, and records dates and commands.
 func TestPage(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, ReasonsFile), []byte(`{"put-64 p99_ms": "the disk is slow."}`), 0o644); err != nil {
@@ -215,7 +215,7 @@ func TestPage(t *testing.T) {
 		sample["cpu_ms"] = 60
 	}
 	w.Date, w.Command = "2026-01-01", "make bench"
-	// It was measured later, and has no budgets.
+	// It was measured later, and has no targets.
 	other := example()
 	other.ID, other.Order, other.Date, other.Command = "range-l-1", 1, "2026-01-02", "make bench ONLY=range-l-1"
 	unexplained, err := Render(dir, []*Workload{w, other})
@@ -234,7 +234,7 @@ func TestPage(t *testing.T) {
 		"1 are met, 2 missed",
 		"| put 256 B, 64 clients (`put-64`) | throughput, /s | 10,250 | 19,975 | 1.95x (1.90-2.00) | >= 1.80x |",
 		"| | p99, ms | 10.5 | 10.0 | 0.95x (0.90-1.00) | **<= 0.70x** (1) |",
-		"1. the disk is slow.\n2. No reason is known yet.\n",
+		"1. the disk is slow.\n2. Cause not yet known.\n",
 		"| put 256 B, 64 clients (`range-l-1`) | throughput, /s | 10,250 | 19,975 | 1.95x (1.90-2.00) | |",
 	} {
 		if !strings.Contains(string(page), want) {
@@ -243,7 +243,7 @@ func TestPage(t *testing.T) {
 	}
 }
 
-// The plot must be well-formed XML and have a dot for each comparable budget. Shorter times must be further to the right.
+// The plot must be well-formed XML and have a dot for each comparable target. Shorter times must be further to the right.
 func TestPlot(t *testing.T) {
 	r := &Results{Workloads: map[string]*Workload{"put-64": example()}}
 	plot := Plot(r)

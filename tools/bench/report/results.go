@@ -23,7 +23,7 @@ type Workload struct {
 	Rusd    string  `json:"rusd"` // version and commit
 	Etcd    string  `json:"etcd"`
 
-	// Disturbed is the highest share of the CPUs that other programs used just before a round.
+	// Disturbed is the highest share of the CPUs that other processes used just before a round.
 	Disturbed float64 `json:"disturbed"`
 
 	Samples map[string][]Sample `json:"samples"`          // by server
@@ -41,7 +41,7 @@ func (w *Workload) Values(server, metric string) []float64 {
 	return all
 }
 
-// origin says what was measured where. Only values of one origin can be compared, so the report has no others.
+// origin identifies the builds and the machine. Only results of one origin are comparable, so a report holds only one.
 type origin struct{ rusd, etcd, machine string }
 
 func (w *Workload) origin() origin { return origin{w.Rusd, w.Etcd, w.Machine.Place()} }
@@ -67,19 +67,19 @@ func Load(path string) (*Results, error) {
 	return r, nil
 }
 
-// fits returns an error if there are values of another build or machine than those of w.
+// fits returns an error if any result is from a different build or machine than w.
 func (r *Results) fits(w *Workload) error {
 	for _, other := range r.Workloads {
 		if was, is := other.origin(), w.origin(); was != is {
-			return fmt.Errorf("values of rusd %s and etcd %s on %s can't stand beside those of rusd %s and etcd %s on %s; "+
-				"`make bench` measures all anew", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
+			return fmt.Errorf("results for rusd %s and etcd %s on %s cannot be merged with those for rusd %s and etcd %s on %s; "+
+				"`make bench` reruns everything", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
 		}
 	}
 	return nil
 }
 
-// Merge takes over the new workloads, and drops what was measured with another build or machine. One that has failed on every server
-// leaves the old numbers alone.
+// Merge adds the new workloads, and drops results from another build or machine. A workload that failed on every server keeps its
+// previous results.
 func (r *Results) Merge(now []*Workload) {
 	for _, w := range now {
 		if len(w.Samples) > 0 {

@@ -7,7 +7,7 @@ import (
 	"text/tabwriter"
 )
 
-// DisturbedMax is the share of the CPUs that other programs may use before the report mentions it.
+// DisturbedMax is the share of the CPUs that other processes may use before the report mentions it.
 const DisturbedMax = 0.1
 
 // Row is one metric of a workload, as tables show it.
@@ -16,8 +16,8 @@ type Row struct {
 	Etcd, Rusd string // medians of the rounds, or "-"
 	Ratio      string // "1.52x (1.49-1.60)"
 	Floor      string // "±3 %": how much etcd's own runs differ
-	Budget     string // ">= 1.5x"
-	Verdict    string // "met", "missed", "not measured", or "" where there is no budget
+	Target     string // ">= 1.5x"
+	Verdict    string // "met", "missed", "not measured", or "" where there is no target
 }
 
 // Rows returns the metrics that any server has reported for a workload.
@@ -38,9 +38,9 @@ func Rows(w *Workload) []Row {
 		if floor, ok := NoiseFloor(etcd); ok {
 			row.Floor = fmt.Sprintf("±%.0f %%", 100*floor)
 		}
-		for _, b := range Budgets {
+		for _, b := range Targets {
 			if b.Workload == w.ID && b.Metric == m.ID {
-				row.Budget, row.Verdict = b.Limit(), b.Judge(w).Verdict()
+				row.Target, row.Verdict = b.Limit(), b.Judge(w).Verdict()
 			}
 		}
 		rows = append(rows, row)
@@ -69,15 +69,15 @@ func ratio(v float64) string { return Format(v) + "x" }
 func PrintTable(out io.Writer, w *Workload) {
 	fmt.Fprintf(out, "\n%s  [%s]\n", w.Title, w.ID)
 	if w.Disturbed > DisturbedMax {
-		fmt.Fprintf(out, "  others used up to %.0f %% of the CPUs before its rounds\n", 100*w.Disturbed)
+		fmt.Fprintf(out, "  other processes used up to %.0f %% of the CPUs before its rounds\n", 100*w.Disturbed)
 	}
 	for server, why := range w.Failed {
 		fmt.Fprintf(out, "  %s: %s\n", server, firstLine(why))
 	}
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "\tetcd\trusd\tratio (spread)\tetcd to itself\tbudget\t")
+	fmt.Fprintln(t, "\tetcd\trusd\tratio (spread)\tetcd noise\ttarget\t")
 	for _, row := range Rows(w) {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t\n", row.title(), row.Etcd, row.Rusd, row.Ratio, row.Floor, strings.TrimSpace(row.Budget+" "+row.Verdict))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t\n", row.title(), row.Etcd, row.Rusd, row.Ratio, row.Floor, strings.TrimSpace(row.Target+" "+row.Verdict))
 	}
 	t.Flush()
 }

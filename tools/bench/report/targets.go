@@ -7,15 +7,15 @@ import (
 	"slices"
 )
 
-// Budget is the value that a metric must reach. The limit is a ratio to etcd in the same run, or an absolute value for rusd.
-type Budget struct {
+// Target is the value that a metric must reach. The limit is a ratio to etcd in the same run, or an absolute value for rusd.
+type Target struct {
 	Workload, Metric string
 	AtLeast          bool
 	Bound            float64
 	Kind             Kind
 }
 
-// Kind says what the limit refers to.
+// Kind is the reference that a target's limit is relative to.
 type Kind int
 
 const (
@@ -27,7 +27,7 @@ const (
 	OverLogical
 	// OverSync is rusd's own value less the time of one fdatasync.
 	OverSync
-	// OverIdle is the ratio of rusd's own value to the same value when nothing else runs.
+	// OverIdle is the ratio of rusd's own value to the same value on an idle server.
 	OverIdle
 	// OverPlain is the ratio of rusd's own value to the same value without TLS or auth.
 	OverPlain
@@ -35,24 +35,24 @@ const (
 	OverPlainRatio
 )
 
-// Budgets are the budgets of the project.
-var Budgets = budgets()
+// Targets are the project's performance targets.
+var Targets = targets()
 
-func budgets() []Budget {
-	var all []Budget
+func targets() []Target {
+	var all []Target
 	atLeast := func(metric string, bound float64, workloads ...string) {
 		for _, w := range workloads {
-			all = append(all, Budget{w, metric, true, bound, RatioToEtcd})
+			all = append(all, Target{w, metric, true, bound, RatioToEtcd})
 		}
 	}
 	atMost := func(metric string, bound float64, workloads ...string) {
 		for _, w := range workloads {
-			all = append(all, Budget{w, metric, false, bound, RatioToEtcd})
+			all = append(all, Target{w, metric, false, bound, RatioToEtcd})
 		}
 	}
 	own := func(metric string, bound float64, workloads ...string) {
 		for _, w := range workloads {
-			all = append(all, Budget{w, metric, false, bound, Own})
+			all = append(all, Target{w, metric, false, bound, Own})
 		}
 	}
 	atMost("p50_ms", 0.8, "put-polite")
@@ -87,12 +87,12 @@ func budgets() []Budget {
 	atMost("time_s", 1.0, "snapshot-save")
 	atMost("time_s", 0.7, "snapshot-restore")
 	all = append(all,
-		Budget{"snapshot-save", "put_max_ms", false, 10, OverSync},
-		Budget{"compact", "put_max_ms", false, 10, OverSync},
-		Budget{"million", "disk_mib", false, 1.2, OverLogical},
-		Budget{"churn", "disk_mib", false, 3, OverLogical},
-		Budget{"defrag", "disk_mib", false, 1.5, OverLogical},
-		Budget{"defrag", "put_max_ms", false, 10, OverSync})
+		Target{"snapshot-save", "put_max_ms", false, 10, OverSync},
+		Target{"compact", "put_max_ms", false, 10, OverSync},
+		Target{"million", "disk_mib", false, 1.2, OverLogical},
+		Target{"churn", "disk_mib", false, 3, OverLogical},
+		Target{"defrag", "disk_mib", false, 1.5, OverLogical},
+		Target{"defrag", "put_max_ms", false, 10, OverSync})
 	atMost("rss_mib", 0.6, "fill", "million")
 	atMost("time_s", 0.4, "restart")
 	own("time_s", 0.3, "empty-start")
@@ -102,13 +102,13 @@ func budgets() []Budget {
 	own("gap_ms", 50, "hand-over", "5m-hand-over")
 	atMost("gap_ms", 0.2, "hand-over", "5m-hand-over")
 	atMost("time_s", 0.5, "join")
-	all = append(all, Budget{"join", "put_p99_ms", false, 2, OverIdle})
+	all = append(all, Target{"join", "put_p99_ms", false, 2, OverIdle})
 
 	atLeast("events_rate", 1.5, "fanout-one-key", "fanout-own-keys", "fanout-streams")
 	atMost("p99_ms", 0.7, "watch-latency", "watch-delivery")
 	atLeast("rate", 1.4, "keep-alive-64", "keep-alive-1000")
 	atMost("cpu_ms", 0.6, "keep-alive-64", "keep-alive-1000")
-	all = append(all, Budget{"watch-idle", "put_kept", true, 0.95, Own})
+	all = append(all, Target{"watch-idle", "put_kept", true, 0.95, Own})
 	atMost("watcher_kib", 0.5, "watch-idle")
 
 	for _, w := range []string{"put-64", "put-1000", "range-l-64", "fanout", "keep-alive-64"} {
@@ -117,30 +117,30 @@ func budgets() []Budget {
 			rate = "events_rate"
 		}
 		all = append(all,
-			Budget{"tls-" + w, rate, true, 0.9, OverPlainRatio},
-			Budget{"tls-" + w, "cpu_ms", false, 1.1, OverPlainRatio},
-			Budget{"auth-" + w, "cpu_ms", false, 1.03, OverPlain})
+			Target{"tls-" + w, rate, true, 0.9, OverPlainRatio},
+			Target{"tls-" + w, "cpu_ms", false, 1.1, OverPlainRatio},
+			Target{"auth-" + w, "cpu_ms", false, 1.03, OverPlain})
 	}
 	for _, w := range []string{"tls-reconnect", "auth-login"} {
 		atMost("time_s", 0.5, w)
-		all = append(all, Budget{w, "put_p99_ms", false, 2, OverIdle})
+		all = append(all, Target{w, "put_p99_ms", false, 2, OverIdle})
 	}
 	return all
 }
 
-// budgetsOf returns the budgets in the order of the measured workloads. Those without a measurement come last.
-func budgetsOf(r *Results) []Budget {
-	place := func(b Budget) int {
+// targetsOf returns the targets in the order of the measured workloads. Those without a measurement come last.
+func targetsOf(r *Results) []Target {
+	place := func(b Target) int {
 		if w := r.Workloads[b.Workload]; w != nil {
 			return w.Order
 		}
 		return math.MaxInt
 	}
-	return slices.SortedStableFunc(slices.Values(Budgets), func(a, b Budget) int { return cmp.Compare(place(a), place(b)) })
+	return slices.SortedStableFunc(slices.Values(Targets), func(a, b Target) int { return cmp.Compare(place(a), place(b)) })
 }
 
 // Limit returns the limit as text.
-func (b Budget) Limit() string {
+func (b Target) Limit() string {
 	sign := "<="
 	if b.AtLeast {
 		sign = ">="
@@ -149,13 +149,13 @@ func (b Budget) Limit() string {
 	case RatioToEtcd:
 		return fmt.Sprintf("%s %sx", sign, Format(b.Bound))
 	case OverLogical:
-		return fmt.Sprintf("%s %sx of keys and values", sign, Format(b.Bound))
+		return fmt.Sprintf("%s %sx logical size", sign, Format(b.Bound))
 	case OverIdle:
-		return fmt.Sprintf("%s %sx of before", sign, Format(b.Bound))
+		return fmt.Sprintf("%s %sx idle", sign, Format(b.Bound))
 	case OverPlain:
-		return fmt.Sprintf("%s %sx of plain", sign, Format(b.Bound))
+		return fmt.Sprintf("%s %sx baseline", sign, Format(b.Bound))
 	case OverPlainRatio:
-		return fmt.Sprintf("%s %sx of the plain ratio", sign, Format(b.Bound))
+		return fmt.Sprintf("%s %sx baseline ratio", sign, Format(b.Bound))
 	case OverSync:
 		return fmt.Sprintf("%s %s %s + one fdatasync", sign, Format(b.Bound), MetricOf(b.Metric).Unit)
 	default:
@@ -163,17 +163,17 @@ func (b Budget) Limit() string {
 	}
 }
 
-// Judgement is a budget with the measured value.
+// Judgement is a target with the measured value.
 type Judgement struct {
-	Budget   Budget
+	Target   Target
 	Measured string
 	Known    bool
 	Met      bool
 }
 
 // Judge compares the median over the rounds with the limit.
-func (b Budget) Judge(w *Workload) Judgement {
-	j := Judgement{Budget: b, Measured: "-"}
+func (b Target) Judge(w *Workload) Judgement {
+	j := Judgement{Target: b, Measured: "-"}
 	if w == nil {
 		return j
 	}
