@@ -66,19 +66,6 @@ impl Database {
         Ok(Some(Bucket { source: Arc::clone(&self.source), tree, contents: Contents::Values }))
     }
 
-    /// Reads the file sequentially to warm the page cache. A tree's pages are scattered, so this
-    /// pays off on a slow disk if the file fits in memory.
-    pub fn warm(&self) -> Result<(), ReadError> {
-        let mut buffer = vec![0; 1 << 20];
-        let mut at = 0;
-        loop {
-            match std::os::unix::fs::FileExt::read_at(&self.source.file, &mut buffer, at)? {
-                0 => return Ok(()),
-                read => at += read as u64,
-            }
-        }
-    }
-
     /// Returns the size of the database, excluding any digest trailer.
     pub fn bytes(&self) -> u64 {
         self.source.pages * self.source.page_bytes
