@@ -96,7 +96,7 @@ fn a_snapshot_is_rejected_until_there_is_disk_space() {
             world
                 .cluster
                 .log(follower)
-                .contains("a snapshot was refused: the state takes")
+                .contains("rejected a snapshot: not enough disk space")
                 .then_some(())
         })
         .await;

@@ -113,9 +113,7 @@ fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
     // The branch that isn't taken counts as well.
     let txn =
         pb::TxnRequest { compare: vec![compared], success: vec![hidden], failure: Vec::new() };
-    let (ghost, role) = ("ghost".to_owned(), "ghost".to_owned());
-    let perm = Some(authpb::Permission { perm_type: 0, key: key.clone(), range_end: Bytes::new() });
-    vec![
+    let mut rows = vec![
         kv("etcdserverpb.KV/Range", Readers, range.encode_to_vec()),
         kv("etcdserverpb.KV/RangeStream", Readers, range.encode_to_vec()),
         kv("etcdserverpb.KV/Put", Writers, put.encode_to_vec()),
@@ -191,6 +189,67 @@ fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
             Root,
             pb::DowngradeRequest { action: 2, version: String::new() }.encode_to_vec(),
         ),
+    ];
+    rows.extend(auth_rows());
+    rows.extend([
+        kv(
+            "v3lockpb.Lock/Lock",
+            Writers,
+            lock::LockRequest { name: own.clone(), lease: 0 }.encode_to_vec(),
+        ),
+        kv(
+            "v3lockpb.Lock/Unlock",
+            Writers,
+            lock::UnlockRequest { key: "gone".into() }.encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Campaign",
+            Writers,
+            election::CampaignRequest {
+                name: Bytes::from(format!("c-{caller}")),
+                lease: 0,
+                value: Bytes::new(),
+            }
+            .encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Proclaim",
+            Writers,
+            election::ProclaimRequest { leader: Some(leader.clone()), value: Bytes::new() }
+                .encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Leader",
+            Readers,
+            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Observe",
+            Readers,
+            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
+        ),
+        kv(
+            "v3electionpb.Election/Resign",
+            Writers,
+            election::ResignRequest { leader: Some(leader) }.encode_to_vec(),
+        ),
+        kv("grpc.health.v1.Health/Check", Open, Vec::new()),
+        kv("grpc.health.v1.Health/List", Open, Vec::new()),
+        kv("grpc.health.v1.Health/Watch", Open, Vec::new()),
+    ]);
+    rows
+}
+
+fn auth_rows() -> Vec<Row> {
+    use Rule::{Anonymous, Open, Root};
+    let kv = |method, rule, message| -> Row { (method, rule, message) };
+    let (ghost, role) = ("ghost".to_owned(), "ghost".to_owned());
+    let perm = Some(authpb::Permission {
+        perm_type: 0,
+        key: Bytes::from_static(b"k"),
+        range_end: Bytes::new(),
+    });
+    vec![
         kv("etcdserverpb.Auth/AuthEnable", Root, Vec::new()),
         kv("etcdserverpb.Auth/AuthStatus", Anonymous, Vec::new()),
         kv(
@@ -257,50 +316,6 @@ fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
             Root,
             pb::AuthRoleRevokePermissionRequest { role, key, ..Default::default() }.encode_to_vec(),
         ),
-        kv(
-            "v3lockpb.Lock/Lock",
-            Writers,
-            lock::LockRequest { name: own.clone(), lease: 0 }.encode_to_vec(),
-        ),
-        kv(
-            "v3lockpb.Lock/Unlock",
-            Writers,
-            lock::UnlockRequest { key: "gone".into() }.encode_to_vec(),
-        ),
-        kv(
-            "v3electionpb.Election/Campaign",
-            Writers,
-            election::CampaignRequest {
-                name: Bytes::from(format!("c-{caller}")),
-                lease: 0,
-                value: Bytes::new(),
-            }
-            .encode_to_vec(),
-        ),
-        kv(
-            "v3electionpb.Election/Proclaim",
-            Writers,
-            election::ProclaimRequest { leader: Some(leader.clone()), value: Bytes::new() }
-                .encode_to_vec(),
-        ),
-        kv(
-            "v3electionpb.Election/Leader",
-            Readers,
-            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
-        ),
-        kv(
-            "v3electionpb.Election/Observe",
-            Readers,
-            election::LeaderRequest { name: "led".into() }.encode_to_vec(),
-        ),
-        kv(
-            "v3electionpb.Election/Resign",
-            Writers,
-            election::ResignRequest { leader: Some(leader) }.encode_to_vec(),
-        ),
-        kv("grpc.health.v1.Health/Check", Open, Vec::new()),
-        kv("grpc.health.v1.Health/List", Open, Vec::new()),
-        kv("grpc.health.v1.Health/Watch", Open, Vec::new()),
     ]
 }
 

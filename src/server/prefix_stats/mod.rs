@@ -2,7 +2,7 @@
 //!
 //! | statistic | source | cost |
 //! |---|---|---|
-//! | keys, bytes, history | sums in the index (`storage/src/mvcc/partitions.rs`) | a few µs per prefix |
+//! | keys, bytes, history | index sums (`storage/src/mvcc/partitions.rs`) | a few µs per prefix |
 //! | changes | sampled recent history (`write_rate.rs`) | about 4 MiB read per request |
 //! | watchers | the watch dispatcher's index (`watchers.rs`) | 0.1 µs per watched range |
 //!

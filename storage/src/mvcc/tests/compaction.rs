@@ -301,7 +301,7 @@ proptest! {
         for (action, one, other) in steps {
             match action {
                 0..=17 => fixture.put(&key(one), &"v".repeat(usize::from(other).pow(3) / 2)),
-                18..=22 => fixture.entry(&[one, other, one].map(|number| Change::Put(put(&key(number), "txn")))),
+                18..=22 => fixture.entry(&[one, other, one].map(|number| Change::Put(Put { prev_kv: true, ..put(&key(number), "txn") }))),
                 23..=25 => fixture.delete(&key(one), ""),
                 26 => fixture.delete(&key(one), &key(other)),
                 27 => fixture.delete("k", "l"),
