@@ -107,7 +107,7 @@ impl Logging {
         };
         if outputs.len() > 1 && outputs.contains(&JOURNAL) {
             return Err(LoggingError::JournalWithOthers(
-                outputs.iter().map(|output| quote(output)).collect::<Vec<_>>().join(" "),
+                outputs.iter().map(quote).collect::<Vec<_>>().join(" "),
             ));
         }
         let (level, only_fatal) = level(flags.text("log-level"))?;

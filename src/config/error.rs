@@ -219,6 +219,6 @@ impl ConfigError {
 
 /// Formats a list of strings like Go's `%q`.
 fn list(texts: &[String]) -> String {
-    let quoted: Vec<String> = texts.iter().map(|text| quote(text)).collect();
+    let quoted: Vec<String> = texts.iter().map(quote).collect();
     format!("[{}]", quoted.join(" "))
 }

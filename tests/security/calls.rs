@@ -88,7 +88,7 @@ fn rusd_rows() -> Vec<Row> {
 }
 
 fn etcd_rows(caller: usize, taken: &str) -> Vec<Row> {
-    use Rule::{Anonymous, Open, Readers, Root, Users, Writers};
+    use Rule::{Open, Readers, Root, Users, Writers};
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
     let own = Bytes::from(format!("own-{caller}"));
     let leader = election::LeaderKey {
@@ -314,7 +314,12 @@ fn auth_rows() -> Vec<Row> {
         kv(
             "etcdserverpb.Auth/RoleRevokePermission",
             Root,
-            pb::AuthRoleRevokePermissionRequest { role, key, ..Default::default() }.encode_to_vec(),
+            pb::AuthRoleRevokePermissionRequest {
+                role,
+                key: Bytes::from_static(b"k"),
+                ..Default::default()
+            }
+            .encode_to_vec(),
         ),
     ]
 }
