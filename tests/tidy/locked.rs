@@ -19,7 +19,7 @@ fn dependents(lock: &str, on: &str) -> Vec<String> {
 }
 
 #[test]
-fn only_those_use_the_substitutes_for_whom_they_are_made() {
+fn patches_are_used_only_by_their_dependencies() {
     let lock = read("Cargo.lock");
     assert_eq!(dependents(&lock, "parking_lot 0.11."), ["rusd-storage", "sled"]);
     assert_eq!(dependents(&lock, "base2histogram "), ["openraft"]);

@@ -275,7 +275,7 @@ fn a_compaction_reads_only_what_changed() {
 
 #[test]
 fn a_batch_is_a_number_of_records_whatever_their_size() {
-    for value_len in [100, 15_000] {
+    let [small, large] = [100, 15_000].map(|value_len| {
         let mut fixture = Fixture::new(1 << 20);
         (0..3600)
             .for_each(|number| put_unmodelled(&mut fixture, number / 9, &"v".repeat(value_len)));
@@ -284,9 +284,10 @@ fn a_batch_is_a_number_of_records_whatever_their_size() {
         while fixture.store.compact_batch(1000, &|| true).expect("storage") {
             batches += 1;
         }
-        // Each record is hashed, pruned and collected: up to three times four batches.
-        assert!((5..=13).contains(&batches), "{batches} batches with values of {value_len} bytes");
-    }
+        batches
+    });
+    // 3,600 records take at least four batches, and 150 times the bytes take hardly more.
+    assert!(small >= 4 && large <= small + 3, "{small} and {large} batches");
 }
 
 proptest! {
