@@ -10,6 +10,8 @@ CARGO ?= cargo
 comma := ,
 # Where tests write what they had to skip.
 skipped = $(CURDIR)/target/skipped.txt
+# CI reuses the binary of `make test`: a plain build has other features, and would compile it all again.
+debug_build = [ "$$RUSD_BIN" -ef target/debug/rusd ] || $(CARGO) build --bin rusd
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 14
@@ -93,7 +95,7 @@ envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/e
 	tools/bin/envelope $(if $(ONLY),-only '$(ONLY)',-out docs/envelope.md) $(if $(SEED),-seed $(SEED))
 
 envelope-corners: ## four cells of that on a debug build, in about two minutes; skipped without root
-	$(CARGO) build --bin rusd
+	$(debug_build)
 	tools/build.sh etcd envelope
 	tools/bin/envelope -corners -rusd target/debug/rusd $(if $(SEED),-seed $(SEED))
 
@@ -136,7 +138,7 @@ bench-quick: build ## the main workloads in less than three minutes; prints only
 	tools/bin/bench -quick -command "$(bench_command)"
 
 bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
-	$(CARGO) build --bin rusd
+	$(debug_build)
 	$(bench_tools)
 	cd tools/bench && go test ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
