@@ -286,8 +286,9 @@ fn a_batch_is_a_number_of_records_whatever_their_size() {
         }
         batches
     });
-    // 3,600 records take at least four batches, and 150 times the bytes take hardly more.
-    assert!(small >= 4 && large <= small + 3, "{small} and {large} batches");
+    // Pruning is the same for both sizes. Hashing and GC take up to four batches each, although
+    // the large values are 900 frames.
+    assert!(small >= 4 && large <= small + 2 * 4, "{small} and {large} batches");
 }
 
 proptest! {
