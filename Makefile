@@ -124,18 +124,27 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response co
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
 		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
-.PHONY: bench bench-quick bench-smoke bench-micro bench-list timeline small-machine
+.PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
 # The report records the command that produced it.
-bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))
+bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))$(if $(SEED), SEED=$(SEED))$(if $(PODS), PODS=$(PODS))
 bench_tools = tools/build.sh etcd etcdutl benchmark bench
+bench_flags = $(if $(SEED),-seed $(SEED)) $(if $(PODS),-pods $(PODS)) $(if $(BEFORE),-before $(BEFORE))
 
-bench: build ## etcd and rusd side by side, into docs/benchmarks.*: ONLY=put,range ROUNDS=3
+bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 PODS=10000 SEED=1; BEFORE=path adds an earlier rusd
 	$(bench_tools)
-	tools/bin/bench -rounds $(ROUNDS) -only "$(ONLY)" -out docs -command "$(bench_command)"
+	tools/bin/bench -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-quick: build ## the main workloads in less than three minutes; prints only
+bench-publish: build ## measure and write docs/benchmarks.md, in about 15 minutes on a quiet machine; ONLY= measures some rows again
 	$(bench_tools)
-	tools/bin/bench -quick -command "$(bench_command)"
+	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags) -command "$(bench_command)"
+
+bench-scale: build ## time and memory of each operation with PODS=150000; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
+	$(bench_tools)
+	tools/bin/bench -rounds 1 -only scale $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
+
+bench-quick: build ## the main workloads with small values, in less than three minutes; BEFORE=path adds an earlier rusd
+	$(bench_tools)
+	tools/bin/bench -quick $(bench_flags)
 
 bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
 	$(debug_build)
@@ -143,10 +152,10 @@ bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests
 	cd tools/bench && go test ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
-bench-micro: build ## criterion micro-benches of the storage, into docs/benchmarks.*
+bench-micro: build ## criterion micro-benches of the storage
 	$(CARGO) bench --bench storage
 	$(bench_tools)
-	tools/bin/bench -micro target/criterion -out docs -command "$(bench_command)"
+	tools/bin/bench -micro target/criterion
 
 timeline: build ## latency breakdown of a single put; needs root and perf
 	scripts/put-timeline.sh

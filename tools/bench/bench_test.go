@@ -37,7 +37,7 @@ func TestSelection(t *testing.T) {
 	if err := validateSelection([]string{"put", "nothing-like-this"}); err == nil {
 		t.Error("a name that selects nothing is a mistake")
 	}
-	for _, set := range []string{quickWorkloads, smokeWorkloads} {
+	for _, set := range []string{quickWorkloads, smokeWorkloads, strings.Join(report.PublishedWorkloads(), ",")} {
 		if err := validateSelection(strings.Split(set, ",")); err != nil {
 			t.Error(err)
 		}
@@ -97,6 +97,28 @@ func TestLongScenariosHaveOneRoundUnlessNamed(t *testing.T) {
 	env.Only = []string{"s"}
 	if named := len(env.turns(Scenario{ID: "s", Long: true})); named != 6 {
 		t.Errorf("%d turns of a long one that was named", named)
+	}
+}
+
+func TestScaleRunsOnlyByName(t *testing.T) {
+	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 1}
+	if len(env.selected(atScale())) != 0 {
+		t.Error("it is in a run of everything")
+	}
+	env.Only = []string{"scale"}
+	if workloads, turns := len(env.selected(atScale())), len(env.turns(atScale())); workloads != 7 || turns != 2 {
+		t.Errorf("%d workloads in %d turns", workloads, turns)
+	}
+}
+
+func TestFlags(t *testing.T) {
+	if o, err := parse([]string{"-quick", "-rounds=3"}); err != nil || o.rounds != 3 || o.scale != 0.4 || o.only != quickWorkloads {
+		t.Errorf("%+v, %v", o, err)
+	}
+	for _, args := range []string{"-publish -rounds=2", "-publish -rusd-only", "-publish -quick -rounds=3", "-pods=5", "-encrypted=2"} {
+		if _, err := parse(strings.Fields(args)); err == nil {
+			t.Errorf("%s is accepted", args)
+		}
 	}
 }
 

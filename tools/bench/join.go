@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"rusd/tools/bench/load"
+	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
 )
 
@@ -61,15 +62,7 @@ func join(r *Round) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, err := r.withProbes(func() error {
-		if err := r.cluster.Launch(seat); err != nil {
-			return err
-		}
-		if err := promote(ctx, client, id); err != nil {
-			return err
-		}
-		return load.FirstGet(ctx, seat.ClientURL)
-	})
+	sample, err := r.withProbes(func() error { return r.launchLearner(ctx, client, seat, id) })
 	if err != nil {
 		return nil, err
 	}
@@ -79,6 +72,17 @@ func join(r *Round) (report.Sample, error) {
 	sample["idle_put_p99_ms"], sample["idle_put_max_ms"] = idle["put_p99_ms"], idle["put_max_ms"]
 	delete(sample, "extra_mib")
 	return sample, nil
+}
+
+// launchLearner starts a learner that was added, promotes it, and waits for its first linearizable get.
+func (r *Round) launchLearner(ctx context.Context, client *clientv3.Client, seat *proc.Member, id uint64) error {
+	if err := r.cluster.Launch(seat); err != nil {
+		return err
+	}
+	if err := r.promote(ctx, client, id); err != nil {
+		return err
+	}
+	return load.FirstGet(ctx, seat.ClientURL)
 }
 
 // addLearner retries while the cluster doesn't consider itself healthy, because members must have been connected for five seconds.
@@ -98,7 +102,7 @@ func addLearner(ctx context.Context, client *clientv3.Client, peerURL string) (u
 }
 
 // promote retries until the learner has caught up.
-func promote(ctx context.Context, client *clientv3.Client, id uint64) error {
+func (r *Round) promote(ctx context.Context, client *clientv3.Client, id uint64) error {
 	for {
 		one, cancel := context.WithTimeout(ctx, load.CallTimeout)
 		_, err := client.MemberPromote(one, id)
@@ -108,6 +112,9 @@ func promote(ctx context.Context, client *clientv3.Client, id uint64) error {
 			return nil
 		case ctx.Err() != nil:
 			return fmt.Errorf("promote: %w", errors.Join(err, ctx.Err()))
+		}
+		if err := r.cluster.Check(); err != nil {
+			return err
 		}
 		sleep(ctx, 20*time.Millisecond)
 	}

@@ -16,13 +16,21 @@ import (
 type Env struct {
 	Servers   []proc.Server // etcd is first, because ratios refer to it
 	Benchmark string        // the load generator
+	Etcdutl   string        // restores etcd's snapshots
 	Self      string        // this binary, for helper processes
 	Dir       string        // data directories go below it
 	Rounds    int
 	Scale     float64
-	Only      []string        // empty: all workloads
-	Quiet     bool            // prints nothing
-	Stamp     report.Workload // date, command, machine, versions: the same in every workload
+	Only      []string          // empty: all workloads
+	Quiet     bool              // prints nothing
+	Stamp     report.Workload   // date, command, machine, versions: the same in every workload
+	Reasons   map[string]string // why targets are missed
+
+	// These apply to the scenarios with pods.
+	Seed         uint64
+	Pods         int     // 0: the scenario's default
+	Encrypted    float64 // share of incompressible objects in the variant that has them
+	BumpRevision bool
 }
 
 // Run measures the selected scenarios, and returns their workloads. A failure is recorded in its workload, and doesn't end the run.
@@ -37,7 +45,6 @@ func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workloa
 		for _, w := range selected {
 			record := env.Stamp
 			record.ID, record.Title, record.Note, record.Members = w.ID, w.Title, w.Note, s.Members
-			record.Order = orderOf(scenarios, w.ID)
 			record.Samples, record.Failed = map[string][]report.Sample{}, map[string]string{}
 			workloads[w.ID] = &record
 		}
@@ -46,7 +53,7 @@ func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workloa
 		for _, w := range selected {
 			all = append(all, workloads[w.ID])
 			if !env.Quiet {
-				report.PrintTable(os.Stdout, workloads[w.ID])
+				report.PrintTable(os.Stdout, workloads[w.ID], env.Reasons)
 			}
 		}
 	}
@@ -55,6 +62,9 @@ func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workloa
 
 // selected returns the requested workloads, and those that they need, which come earlier in the list.
 func (env *Env) selected(s Scenario) []Workload {
+	if s.Optional && len(env.Only) == 0 {
+		return nil
+	}
 	var some []Workload
 	needed := map[string]bool{}
 	for _, w := range slices.Backward(s.Workloads) {
@@ -83,7 +93,7 @@ func (env *Env) turns(s Scenario) []proc.Server {
 	for range env.rounds(s) {
 		turns = append(turns, env.Servers...)
 	}
-	if env.Rounds == 1 && len(env.Servers) > 1 {
+	if env.Rounds == 1 && env.Servers[0].Name == "etcd" && !s.Optional {
 		turns = append(turns, env.Servers[0])
 	}
 	return turns
@@ -219,7 +229,7 @@ func (env *Env) turn(round *Round, s Scenario, from *seed, workloads map[string]
 			workloads[w.ID].Failed[server.Name] = err.Error()
 		default:
 			workloads[w.ID].Samples[server.Name] = append(workloads[w.ID].Samples[server.Name], sample)
-			env.logf("  %-16s %-5s %5.1f s  %s", w.ID, server.Name, time.Since(begin).Seconds(), sample.Brief())
+			env.logf("  %-21s %-6s %5.1f s  %s", w.ID, server.Name, time.Since(begin).Seconds(), sample.Brief())
 		}
 	}
 	return nil

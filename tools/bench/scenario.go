@@ -7,6 +7,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"rusd/tools/bench/kube"
 	"rusd/tools/bench/load"
 	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
@@ -20,6 +21,7 @@ type Scenario struct {
 	Flags     []string // in addition to names, ports and directories
 	TLS       bool     // adds a client port that requires certificates
 	Long      bool     // a round takes minutes, so a run of everything has only one
+	Optional  bool     // runs only if it is selected by name, and without an extra turn of etcd
 	Prepare   func(*Round) error
 	Setup     func(*Round) error
 	Workloads []Workload
@@ -46,6 +48,7 @@ type Round struct {
 	users     bool             // users exist, and clients authenticate while auth is enabled
 	auth      bool             // auth is enabled
 	leaseTTL  time.Duration    // of the leases that an earlier workload has granted
+	kube      *kube.Driver     // the pods of a Kubernetes scenario
 	turn      int              // number of earlier rounds of this server
 }
 
@@ -150,7 +153,7 @@ const frontThreads = "front"
 
 // threadTimes returns the per-thread CPU time of a single rusd, and nil otherwise: goroutines migrate between threads.
 func (r *Round) threadTimes() proc.ThreadTimes {
-	if members := r.cluster.Members; r.server.Name == "rusd" && len(members) == 1 && members[0].Proc != nil {
+	if members := r.cluster.Members; r.server.Name != "etcd" && len(members) == 1 && members[0].Proc != nil {
 		return proc.ReadThreadTimes(members[0].Proc.Pid())
 	}
 	return nil

@@ -18,29 +18,34 @@ const snapshotTimeout = 10 * time.Minute
 
 // saveSnapshot saves the whole store as `etcdctl snapshot save` does. The file stays for the workloads that need it.
 func saveSnapshot(r *Round) (report.Sample, error) {
-	client, err := r.Client()
-	if err != nil {
-		return nil, err
-	}
-	defer client.Close()
 	return r.withProbes(func() error {
 		ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
 		defer cancel()
-		blobs, err := client.Snapshot(ctx)
-		if err != nil {
-			return err
-		}
-		defer blobs.Close()
 		file, err := os.Create(r.snapshot())
 		if err != nil {
 			return err
 		}
 		defer file.Close()
-		if _, err := io.Copy(file, blobs); err != nil {
+		if _, err := r.copySnapshot(ctx, file); err != nil {
 			return err
 		}
 		return file.Sync()
 	})
+}
+
+// copySnapshot streams a snapshot, and returns its size.
+func (r *Round) copySnapshot(ctx context.Context, to io.Writer) (int64, error) {
+	client, err := r.Client()
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	blobs, err := client.Snapshot(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer blobs.Close()
+	return io.Copy(to, blobs)
 }
 
 func (r *Round) snapshot() string {
@@ -53,28 +58,34 @@ func (r *Round) restore(tool string) (*proc.Cluster, float64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	m := cluster.Members[0]
-	ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, tool, "snapshot", "restore", r.snapshot(), "--name", m.Name, "--data-dir", m.Dir,
-		"--initial-cluster", m.Name+"="+m.PeerURL, "--initial-advertise-peer-urls", m.PeerURL)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return cluster, 0, fmt.Errorf("restore: %w: %s", err, out)
-	}
-	return cluster, float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024, nil
+	peak, err := r.restoreInto(cluster.Members[0], tool)
+	return cluster, peak, err
 }
 
-// etcdutl is in the same directory as the etcd under test.
-func (r *Round) etcdutl() string { return filepath.Join(filepath.Dir(r.env.Servers[0].Bin), "etcdutl") }
+// restoreInto makes the data directory of a single member, and returns the tool's peak memory in MiB.
+func (r *Round) restoreInto(m *proc.Member, tool string, flags ...string) (float64, error) {
+	ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, tool, append([]string{"snapshot", "restore", r.snapshot(), "--name", m.Name, "--data-dir", m.Dir,
+		"--initial-cluster", m.Name + "=" + m.PeerURL, "--initial-advertise-peer-urls", m.PeerURL}, flags...)...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return 0, fmt.Errorf("restore: %w: %s", err, out)
+	}
+	return float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024, nil
+}
+
+// restoreTool returns the program that restores this server's snapshots.
+func (r *Round) restoreTool() string {
+	if r.server.Name == "etcd" {
+		return r.env.Etcdutl
+	}
+	return r.server.Bin
+}
 
 // restoreSnapshot measures from the beginning of the restore to the first linearizable get.
 func restoreSnapshot(r *Round) (report.Sample, error) {
-	tool := r.server.Bin
-	if r.server.Name == "etcd" {
-		tool = r.etcdutl()
-	}
 	begin := time.Now()
-	cluster, peak, err := r.restore(tool)
+	cluster, peak, err := r.restore(r.restoreTool())
 	if cluster != nil {
 		defer cluster.Remove()
 	}
@@ -91,7 +102,7 @@ func restoreSnapshot(r *Round) (report.Sample, error) {
 
 // takeOver starts the server on the data directory of an etcd. For etcd that is a restart.
 func takeOver(r *Round) (report.Sample, error) {
-	cluster, _, err := r.restore(r.etcdutl())
+	cluster, _, err := r.restore(r.env.Etcdutl)
 	if cluster != nil {
 		defer cluster.Remove()
 	}

@@ -14,8 +14,10 @@ import (
 const startTimeout = 2 * time.Minute
 
 // start starts the cluster, and records how long it took until it served a linearizable get, and how much memory it had then.
-func (r *Round) start() error {
-	ctx, cancel := context.WithTimeout(r.ctx, startTimeout)
+func (r *Round) start() error { return r.startWithin(startTimeout) }
+
+func (r *Round) startWithin(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(r.ctx, timeout)
 	defer cancel()
 	begin := time.Now()
 	for _, m := range r.cluster.Members {

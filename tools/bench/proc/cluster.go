@@ -11,12 +11,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
 )
 
 // Server is the binary that is measured.
 type Server struct {
-	Name string // "etcd" or "rusd"
+	Name string // "etcd", "rusd", or "before" for an earlier build of rusd
 	Bin  string
 }
 
@@ -39,6 +41,9 @@ type Cluster struct {
 
 	dir   string
 	flags []string
+
+	mu       sync.Mutex
+	launched []*Process // for SamplePeaks, which runs concurrently with Launch
 }
 
 // NewCluster reserves ports and a directory, and starts nothing yet. The flags are the same for both servers.
@@ -135,8 +140,26 @@ func (c *Cluster) Start(ctx context.Context) error {
 
 // Launch starts one member without waiting for it.
 func (c *Cluster) Launch(m *Member) (err error) {
-	m.Proc, err = Start(c.Server.Bin, m.args)
-	return err
+	if m.Proc, err = Start(c.Server.Bin, m.args); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.launched = append(c.launched, m.Proc)
+	return nil
+}
+
+// Stop shuts the members down with SIGTERM, one after the other.
+func (c *Cluster) Stop(ctx context.Context) error {
+	for _, m := range c.Members {
+		if err := m.Proc.Signal(syscall.SIGTERM); err != nil {
+			return err
+		}
+		if err := m.Proc.WaitGone(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Kill9 kills all members at once.

@@ -9,17 +9,6 @@ import (
 	"time"
 )
 
-func TestStatWithAnOddName(t *testing.T) {
-	line := "17 (a (b) c) S 1 17 17 0 -1 4194560 9 0 0 0 250 75 3 4 20 0 9 0 100 1 2\n"
-	took, err := parseStat([]byte(line))
-	if err != nil || took != 3250*time.Millisecond {
-		t.Errorf("%v, %v", took, err)
-	}
-	if _, err := parseStat([]byte("17 (x) S 1")); err == nil {
-		t.Error("a short line is an error")
-	}
-}
-
 func TestFieldOf(t *testing.T) {
 	status := []byte("Name:\trusd\nVmHWM:\t  2048 kB\nVmRSS:\t\n")
 	if n := fieldOf(status, "VmHWM:"); n != 2048 {
@@ -52,7 +41,7 @@ func TestUsageOfMyself(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if after.PeakBytes-before.ResidentByte < 32<<20 || after.ResidentByte == 0 || after.CPU < before.CPU {
+	if after.PeakBytes-before.ResidentByte < 32<<20 || after.ResidentByte == 0 || after.CPU <= before.CPU {
 		t.Errorf("%+v then %+v", before, after)
 	}
 	if OnRealDisk(t.TempDir()) && after.WrittenBytes-before.WrittenBytes < 1<<20 {

@@ -2,13 +2,13 @@
 package proc
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Usage is what a process has used since its start, or several processes together.
@@ -24,20 +24,16 @@ func (u Usage) Add(o Usage) Usage {
 	return Usage{u.CPU + o.CPU, u.WrittenBytes + o.WrittenBytes, u.PeakBytes + o.PeakBytes, u.ResidentByte + o.ResidentByte}
 }
 
-// clockTick is USER_HZ, which is 100 on every Linux that Go supports.
-const clockTick = 10 * time.Millisecond
-
-// ReadUsage reads /proc/PID/{stat,status,io}.
+// ReadUsage reads /proc/PID/{status,io} and the process's CPU clock.
 func ReadUsage(pid int) (Usage, error) {
 	var u Usage
 	dir := fmt.Sprintf("/proc/%d/", pid)
-	stat, err := os.ReadFile(dir + "stat")
-	if err != nil {
-		return u, err
+	// This is the clock of clock_getcpuclockid(3). The ticks of 10 ms in /proc/PID/stat are too coarse for short operations.
+	var cpu unix.Timespec
+	if err := unix.ClockGettime(^int32(pid)<<3|2, &cpu); err != nil {
+		return u, fmt.Errorf("proc: CPU clock of process %d: %w", pid, err)
 	}
-	if u.CPU, err = parseStat(stat); err != nil {
-		return u, err
-	}
+	u.CPU = time.Duration(cpu.Nano())
 	status, err := os.ReadFile(dir + "status")
 	if err != nil {
 		return u, err
@@ -55,27 +51,6 @@ func ReadUsage(pid int) (Usage, error) {
 // ResetPeak sets VmHWM to the current resident memory.
 func ResetPeak(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
-}
-
-// parseStat adds up fields 14 and 15 of /proc/PID/stat. The name in field 2 may itself contain spaces and parentheses.
-func parseStat(stat []byte) (time.Duration, error) {
-	end := bytes.LastIndexByte(stat, ')')
-	if end < 0 {
-		return 0, errors.New("proc: no ')' in stat")
-	}
-	fields := strings.Fields(string(stat[end+1:]))
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("proc: %d fields in stat", len(fields))
-	}
-	var ticks int64
-	for _, field := range fields[11:13] {
-		n, err := strconv.ParseInt(field, 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("proc: stat: %w", err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * clockTick, nil
 }
 
 // fieldOf finds "NAME  123 kB" and returns 123, or 0.

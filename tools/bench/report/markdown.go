@@ -6,162 +6,158 @@ import (
 	"strings"
 )
 
+const (
+	// SpreadMax is how much etcd's own rounds may differ before a published row is marked as noisy.
+	SpreadMax = 0.2
+	// PublishedRoundsMin is the number of rounds from which the spread means something.
+	PublishedRoundsMin = 3
+)
+
+// PublishedRow is one row of the page.
+type PublishedRow struct{ Workload, Metric, Title string }
+
+// Section is one table of the page.
+type Section struct {
+	Title, Text string
+	Rows        []PublishedRow
+}
+
+// Published is the content of the page. Rows are chosen for what users ask, not for their results.
+var Published = []Section{
+	{
+		Title: "Kubernetes",
+		Text: `64 writers create pods of 4 to 70 KB (median 12 KB) and write each ten times by compare-and-swap, along with two events and one
+node lease renewal per pod. Each prefix is watched with ` + "`prev_kv`" + `, history is compacted periodically, and pods are listed in pages of
+500. A physical compaction, a restart and a LIST with RangeStream follow. The values are synthetic, and each shrinks about three times
+with zstd. Every event and every LIST is verified. etcd is not defragmented. One member, unless a row names more.`,
+		Rows: []PublishedRow{
+			{"k8s-1m-load", "rate", "updates"},
+			{"k8s-1m-load", "cpu_ms", "server CPU per 1,000 updates"},
+			{"k8s-1m-load", "event_p50_ms", "watch event delay, p50"},
+			{"k8s-1m-load", "progress_p50_ms", "watch progress request, p50"},
+			{"k8s-1m-load", "list_s", "LIST under load"},
+			{"k8s-1m-load", "written_b", "disk writes per update"},
+			{"k8s-1m-load", "peak_disk_mib", "peak disk usage"},
+			{"k8s-1m-compact", "disk_mib", "disk usage after the last compaction"},
+			{"k8s-1m-compact", "cpu_s", "CPU of the last compaction"},
+			{"k8s-1m-list", "cpu_s", "CPU of the first LIST after a restart"},
+			{"k8s-1m-list", "anon_mib", "peak anonymous memory of that restart and LIST"},
+			{"k8s-3m-load", "rate", "updates, 3 members"},
+			{"k8s-3m-load", "cpu_ms", "server CPU per 1,000 updates, 3 members"},
+			{"k8s-encrypted-load", "cpu_ms", "server CPU per 1,000 updates, half of the objects encrypted"},
+			{"k8s-encrypted-load", "written_b", "disk writes per update, half of the objects encrypted"},
+		},
+	},
+	{
+		Title: "Small values",
+		Text:  "Values have 256 bytes, and 512 in the snapshot. The write outage is the longest interval between acknowledged puts.",
+		Rows: []PublishedRow{
+			{"put-64", "rate", "puts, 64 clients"},
+			{"put-64", "peak_mib", "peak resident memory under those puts"},
+			{"3m-put-1", "rate", "puts, 3 members, 1 client"},
+			{"3m-put-64", "rate", "puts, 3 members, 64 clients"},
+			{"3m-range-l-64", "rate", "linearizable reads, 3 members, 64 clients"},
+			{"usual-snapshot", "time_s", "`snapshot save` of 200,000 keys written in random order"},
+			{"kill-leader", "gap_ms", "write outage after `kill -9` of the leader, 3 members"},
+		},
+	},
+}
+
+// PublishedWorkloads returns the ids of the workloads on the page.
+func PublishedWorkloads() []string {
+	var ids []string
+	for _, section := range Published {
+		for _, row := range section.Rows {
+			if !slices.Contains(ids, row.Workload) {
+				ids = append(ids, row.Workload)
+			}
+		}
+	}
+	return ids
+}
+
 const pageHead = `# Benchmarks
 
-rusd and etcd ran alternately on one machine, with the same flags and fresh data directories on a real disk.
-[performance.md](performance.md#how-to-measure) explains how to run the benchmarks. This page is generated; do not edit it.
-[benchmarks.json](benchmarks.json) has the raw results, including metrics not shown here.
+rusd and etcd ran alternately on one machine, with the same flags and fresh data directories on a real disk. The load generator
+shared its cores with them. This page is generated; do not edit it. [benchmarks.json](benchmarks.json) has every round and more
+metrics, and [performance.md](performance.md#how-to-measure) explains how to run these and other workloads.
 
 | rusd | etcd | machine | date | command |
 |---|---|---|---|---|
 `
 
 const legend = `
-![Improvement factor over etcd](benchmarks.svg)
-
-- **Ratio** is rusd's value divided by etcd's in the same round: the median across rounds, with the min-max range if there
-  was more than one. If a target names another reference, the ratio is relative to that: "baseline" is the same workload without
-  TLS or authentication, "idle" is an otherwise idle server, and "logical size" is the total size of keys and values.
-- A **bold** target was missed. The number after it refers to [the reason](#why-targets-are-missed).
-- **CPU** is the CPU time of all members per 1,000 operations. The load generator shares its cores with the members.
-- **Concurrent put** latency comes from a probe that sends puts during the workload.
-- **Write outage** is the longest interval between acknowledged puts.
-
+- The figures are medians of at least %d rounds. **rusd / etcd** is rusd's figure divided by etcd's, in every row.
+- **Spread** is how far a server's highest round is above its lowest.
+- A **loss** is a row in which rusd is worse than etcd.
+- A row is **noisy** if etcd's spread exceeds %.0f %%. Do not rely on its ratio.
 `
 
-// page is the Markdown page under construction.
-type page struct {
-	strings.Builder
-	explained   map[string]string // docs/benchmarks-missed.json
-	reasons     []string          // reasons in use; the page refers to them by number
-	unexplained []string
-}
+const tableHead = `
+| measure | better | etcd | rusd | rusd / etcd | etcd's spread | rusd's spread | workload | note |
+|---|---|---:|---:|---:|---:|---:|---|---|
+`
 
-// Markdown renders the page, and returns the missed targets that have no explanation.
-func Markdown(r *Results, reasons map[string]string) (text string, unexplained []string) {
-	p := &page{explained: reasons}
-	p.WriteString(pageHead)
-	p.origin(r.ordered())
-	p.WriteString(legend)
-	p.countTargets(r)
-	p.disturbed(r.ordered())
-	p.WriteString("\n| workload | metric | etcd | rusd | ratio | target |\n|---|---|---:|---:|---:|---|\n")
-	for _, w := range r.ordered() {
-		p.workload(w)
-	}
-	p.WriteString("\n## Why targets are missed\n\n")
-	for i, reason := range p.reasons {
-		fmt.Fprintf(p, "%d. %s\n", i+1, reason)
-	}
-	return p.String(), p.unexplained
-}
-
-func (r *Results) ordered() []*Workload {
-	var all []*Workload
-	for _, w := range r.Workloads {
-		all = append(all, w)
-	}
-	slices.SortFunc(all, func(a, b *Workload) int {
-		if a.Order != b.Order {
-			return a.Order - b.Order
+// Markdown renders the page, and returns the rows that are marked as noisy. It fails unless every row has enough rounds.
+func Markdown(r *Results) (text string, noisy []PublishedRow, err error) {
+	var tables strings.Builder
+	for _, section := range Published {
+		fmt.Fprintf(&tables, "\n## %s\n\n%s\n%s", section.Title, section.Text, tableHead)
+		for _, row := range section.Rows {
+			line, isNoisy, err := row.render(r.Workloads[row.Workload])
+			if err != nil {
+				return "", nil, err
+			}
+			if tables.WriteString(line); isNoisy {
+				noisy = append(noisy, row)
+			}
 		}
-		return strings.Compare(a.ID, b.ID)
-	})
-	return all
-}
-
-// origin writes the versions and the machine, which all workloads share, and the dates and commands of the runs.
-func (p *page) origin(all []*Workload) {
+	}
 	var dates, commands []string
-	for _, w := range all {
-		dates, commands = append(dates, w.Date), append(commands, "`"+w.Command+"`")
+	var from origin
+	for _, id := range PublishedWorkloads() {
+		w := r.Workloads[id]
+		from, dates, commands = w.origin(), append(dates, w.Date), append(commands, "`"+w.Command+"`")
 	}
-	slices.Sort(dates)
-	slices.Sort(commands)
-	dates, commands = slices.Compact(dates), slices.Compact(commands)
-	if len(all) > 0 {
-		from := all[0].origin()
-		fmt.Fprintf(p, "| %s | %s | %s | %s | %s |\n", from.rusd, from.etcd, from.machine, strings.Join(dates, ", "), strings.Join(commands, ", "))
+	distinct := func(all []string) string {
+		return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), ", ")
 	}
+	return pageHead + fmt.Sprintf("| %s | %s | %s | %s | %s |\n", from.rusd, from.etcd, from.machine, distinct(dates), distinct(commands)) +
+		fmt.Sprintf(legend, PublishedRoundsMin, 100*SpreadMax) + tables.String(), noisy, nil
 }
 
-func (p *page) countTargets(r *Results) {
-	met, missed := 0, 0
-	for _, target := range Targets {
-		switch j := target.Judge(r.Workloads[target.Workload]); {
-		case j.Met:
-			met++
-		case j.Known:
-			missed++
-		}
+func (row PublishedRow) render(w *Workload) (line string, noisy bool, err error) {
+	if w == nil {
+		return "", false, fmt.Errorf("%s was not measured", row.Workload)
 	}
-	fmt.Fprintf(p, "Of %d targets, %d are met, %d missed and %d not measured.\n", len(Targets), met, missed, len(Targets)-met-missed)
-}
-
-// disturbed lists the workloads that ran on a noisy machine.
-func (p *page) disturbed(all []*Workload) {
-	var ids []string
-	most := 0.0
-	for _, w := range all {
-		if w.Disturbed > DisturbedMax {
-			ids, most = append(ids, "`"+w.ID+"`"), max(most, w.Disturbed)
-		}
+	if len(w.Failed) > 0 {
+		return "", false, fmt.Errorf("%s failed", row.Workload)
 	}
-	if len(ids) > 0 {
-		fmt.Fprintf(p, "Just before a round, other processes used up to %.0f %% of the CPUs: %s.\n", 100*most, strings.Join(ids, ", "))
+	etcd, rusd, metric := w.Values("etcd", row.Metric), w.Values("rusd", row.Metric), MetricOf(row.Metric)
+	if rounds := min(len(etcd), len(rusd)); rounds < PublishedRoundsMin {
+		return "", false, fmt.Errorf("%s has %d rounds of %s, but needs %d", row.Workload, rounds, row.Metric, PublishedRoundsMin)
 	}
-}
-
-// workload writes a row for each metric that has a target, or one for the first metric if none has.
-func (p *page) workload(w *Workload) {
-	rows := Rows(w)
-	judged := slices.DeleteFunc(slices.Clone(rows), func(row Row) bool { return row.Target == "" })
-	if len(judged) == 0 {
-		judged = rows[:min(1, len(rows))]
+	etcdSpread, etcdOK := NoiseFloor(etcd)
+	rusdSpread, rusdOK := NoiseFloor(rusd)
+	if !etcdOK || !rusdOK {
+		return "", false, fmt.Errorf("%s has a round in which %s is not positive", row.Workload, row.Metric)
 	}
-	name := describe(w) + " "
-	for _, row := range judged {
-		ratio, limits := row.Ratio, ""
-		for _, target := range Targets {
-			if target.Workload != w.ID || target.Metric != row.Metric.ID {
-				continue
-			}
-			j, limit := target.Judge(w), target.Limit()
-			if j.Known && !j.Met {
-				limit = fmt.Sprintf("**%s** (%d)", limit, p.reason(target))
-			}
-			limits += limit + " "
-			if target.Kind != Own && target.Kind != OverSync {
-				ratio = j.Measured
-			}
-		}
-		row.Metric.Title = shorten(row.Metric.Title)
-		fmt.Fprintf(p, "| %s| %s | %s | %s | %s | %s|\n", name, row.title(), row.Etcd, row.Rusd, ratio, limits)
-		name = ""
+	ratio := Median(rusd) / Median(etcd)
+	better, loss := "lower", ratio > 1
+	if metric.Higher {
+		better, loss = "higher", ratio < 1
 	}
-}
-
-// reason returns the number of the reason why a target is missed.
-func (p *page) reason(missed Target) int {
-	key := missed.Workload + " " + missed.Metric
-	reason := p.explained[key]
-	if reason == "" {
-		reason = "Cause not yet known."
-		p.unexplained = append(p.unexplained, key)
+	var notes []string
+	if loss {
+		notes = append(notes, "**loss**")
 	}
-	if !slices.Contains(p.reasons, reason) {
-		p.reasons = append(p.reasons, reason)
+	if noisy = etcdSpread > SpreadMax; noisy {
+		notes = append(notes, "**noisy**")
 	}
-	return 1 + slices.Index(p.reasons, reason)
-}
-
-// describe returns the title and the id of a workload, and any failures.
-func describe(w *Workload) string {
-	text := fmt.Sprintf("%s (`%s`)", w.Title, w.ID)
-	for _, server := range []string{"etcd", "rusd"} {
-		if why := w.Failed[server]; why != "" {
-			text += fmt.Sprintf("; %s failed: %s", server, firstLine(why))
-		}
+	workload := "`" + w.ID + "`"
+	if pods := Median(w.Values("rusd", "pods")); pods > 0 {
+		workload += ", " + Count(int(pods)) + " pods"
 	}
-	return text
+	return fmt.Sprintf("| %s (%s) | %s | %s | %s | %s | %.0f %% | %.0f %% | %s | %s |\n", row.Title, metric.Unit, better, Format(Median(etcd)),
+		Format(Median(rusd)), Format(ratio), 100*etcdSpread, 100*rusdSpread, workload, strings.Join(notes, ", ")), noisy, nil
 }

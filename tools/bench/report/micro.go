@@ -45,7 +45,7 @@ func Micro(dir string, stamp Workload) (*Workload, error) {
 		sample[m.metric] = estimates.Mean.PointEstimate / m.per / 1000
 	}
 	w := stamp
-	w.ID, w.Title, w.Order = MicroID, "storage engine microbenchmark", 1000
+	w.ID, w.Title = MicroID, "storage engine microbenchmark"
 	w.Note = "`cargo bench --bench storage`: 100,000 keys of 50 B with values of 256 B, one member without consensus or gRPC."
 	w.Samples = map[string][]Sample{"rusd": {sample}}
 	return &w, nil

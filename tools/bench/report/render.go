@@ -3,6 +3,7 @@ package report
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,9 +12,6 @@ import (
 const (
 	resultsFile = "benchmarks.json"
 	pageFile    = "benchmarks.md"
-	plotFile    = "benchmarks.svg"
-	// ReasonsFile is written by hand.
-	ReasonsFile = "benchmarks-missed.json"
 )
 
 // Fits returns an error if DIR/benchmarks.json holds results from a different build or machine than stamp.
@@ -25,18 +23,11 @@ func Fits(dir string, stamp *Workload) error {
 	return results.fits(stamp)
 }
 
-// Render merges new workloads into DIR/benchmarks.json, and renders the page and the plot from all results. It returns the missed targets
-// that DIR/benchmarks-missed.json doesn't explain.
-func Render(dir string, now []*Workload) (unexplained []string, err error) {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, err
-	}
+// Render merges new workloads into DIR/benchmarks.json, renders the page from all results, and returns its noisy rows. If a row is missing
+// or has failed, it writes nothing.
+func Render(dir string, now []*Workload) (noisy []PublishedRow, err error) {
 	path := filepath.Join(dir, resultsFile)
 	results, err := Load(path)
-	if err != nil {
-		return nil, err
-	}
-	reasons, err := loadReasons(filepath.Join(dir, ReasonsFile))
 	if err != nil {
 		return nil, err
 	}
@@ -46,18 +37,21 @@ func Render(dir string, now []*Workload) (unexplained []string, err error) {
 			return nil, err
 		}
 	}
+	page, noisy, err := Markdown(results)
+	if err != nil {
+		return nil, fmt.Errorf("nothing is published: %w", err)
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
+	}
 	if err := results.Save(path); err != nil {
 		return nil, err
 	}
-	page, unexplained := Markdown(results, reasons)
-	if err := os.WriteFile(filepath.Join(dir, pageFile), []byte(page), 0o644); err != nil {
-		return nil, err
-	}
-	return unexplained, os.WriteFile(filepath.Join(dir, plotFile), []byte(Plot(results)), 0o644)
+	return noisy, os.WriteFile(filepath.Join(dir, pageFile), []byte(page), 0o644)
 }
 
-// loadReasons reads why targets are missed: "put-64 cpu_ms" -> a sentence. The file is written by hand.
-func loadReasons(path string) (map[string]string, error) {
+// LoadReasons reads why targets are missed: "put-64 cpu_ms" -> a sentence. The file is written by hand.
+func LoadReasons(path string) (map[string]string, error) {
 	reasons := map[string]string{}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

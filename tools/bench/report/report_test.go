@@ -2,8 +2,6 @@ package report
 
 import (
 	"bytes"
-	"encoding/xml"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -75,9 +73,11 @@ func TestTable(t *testing.T) {
 	var out bytes.Buffer
 	w := example()
 	w.Disturbed = 0.4
-	PrintTable(&out, w)
+	w.Samples["before"] = []Sample{{"rate": 40000}, {"rate": 39900}}
+	PrintTable(&out, w, map[string]string{"put-64 p99_ms": "The disk is slow."})
 	for _, want := range []string{
-		"put 256 B, 64 clients", "other processes used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", "±5 %", ">= 1.80x met", "<= 0.70x missed", "<= 0.45x met",
+		"put 256 B, 64 clients", "other processes used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", " 5 %", "39,950", "0.50x",
+		"missed p99: The disk is slow.", ">= 1.80x met", "<= 0.70x missed", "<= 0.45x met",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())
@@ -139,136 +139,76 @@ func TestTargetsName(t *testing.T) {
 	}
 }
 
-// A run replaces only the workloads that it has measured, and a failed workload replaces nothing.
-func TestMerge(t *testing.T) {
-	dir := t.TempDir()
-	path := dir + "/benchmarks.json"
-	first := example()
-	other := example()
-	other.ID = "stm"
-	if _, err := Render(dir, []*Workload{first, other}); err != nil {
-		t.Fatal(err)
+// published returns three equal rounds of all published workloads, in which rusd's figures are half of etcd's.
+func published(build string) []*Workload {
+	var all []*Workload
+	for _, id := range PublishedWorkloads() {
+		w := &Workload{ID: id, Rusd: build, Date: "2026-01-01", Command: "make bench-publish", Samples: map[string][]Sample{}}
+		for server, value := range map[string]float64{"etcd": 100, "rusd": 50} {
+			for range PublishedRoundsMin {
+				sample := Sample{}
+				for _, m := range Metrics {
+					sample[m.ID] = value
+				}
+				w.Samples[server] = append(w.Samples[server], sample)
+			}
+		}
+		all = append(all, w)
 	}
-	again := example()
-	again.Samples["rusd"] = []Sample{{"rate": 5}}
-	failed := &Workload{ID: "stm", Failed: map[string]string{"rusd": "no"}}
-	if _, err := Render(dir, []*Workload{again, failed}); err != nil {
-		t.Fatal(err)
-	}
-	r, err := Load(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := r.Workloads["put-64"].Values("rusd", "rate"); !slices.Equal(got, []float64{5}) {
-		t.Errorf("%v", got)
-	}
-	if got := r.Workloads["stm"].Values("rusd", "rate"); !slices.Equal(got, []float64{20000, 19950}) {
-		t.Errorf("%v", got)
-	}
+	return all
 }
 
-// Results of two builds never share a page: a partial run is rejected before it starts, and a full
-// run drops the old results.
-func TestOneBuild(t *testing.T) {
-	dir := t.TempDir()
-	old, now := example(), example()
-	old.ID, old.Rusd, now.Rusd = "stm", "0.1.0 (a)", "0.1.0 (b)"
-	if err := Fits(dir, now); err != nil {
-		t.Errorf("nothing was measured yet: %v", err)
-	}
-	if _, err := Render(dir, []*Workload{old}); err != nil {
-		t.Fatal(err)
-	}
-	if err := Fits(dir, old); err != nil {
-		t.Errorf("the same build: %v", err)
-	}
-	if err := Fits(dir, now); err == nil || !strings.Contains(err.Error(), "rusd 0.1.0 (b)") {
-		t.Errorf("another build: %v", err)
-	}
-	if _, err := Render(dir, []*Workload{now}); err != nil {
-		t.Fatal(err)
-	}
-	r, err := Load(filepath.Join(dir, resultsFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(r.Workloads) != 1 || r.Workloads[now.ID] == nil {
-		t.Errorf("%v", r.Workloads)
-	}
-	r.Workloads["stm"] = old
-	if err := r.Save(filepath.Join(dir, resultsFile)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := Render(dir, nil); err == nil {
-		t.Error("rendered a page from two builds")
-	}
-}
-
-// The page compares each target with its value, takes the explanations of missed ones from the file, and records dates and commands.
-func TestPage(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, ReasonsFile), []byte(`{"put-64 p99_ms": "the disk is slow."}`), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	w := example()
-	for _, sample := range w.Samples["rusd"] {
-		sample["cpu_ms"] = 60
-	}
-	w.Date, w.Command = "2026-01-01", "make bench"
-	// It was measured later, and has no targets.
-	other := example()
-	other.ID, other.Order, other.Date, other.Command = "range-l-1", 1, "2026-01-02", "make bench ONLY=range-l-1"
-	unexplained, err := Render(dir, []*Workload{w, other})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !slices.Equal(unexplained, []string{"put-64 cpu_ms"}) {
-		t.Errorf("unexplained: %v", unexplained)
-	}
+func readPage(t *testing.T, dir string) string {
 	page, err := os.ReadFile(filepath.Join(dir, pageFile))
 	if err != nil {
 		t.Fatal(err)
 	}
+	return string(page)
+}
+
+// Every ratio is rusd / etcd, and losses and noise are marked. A later run replaces only the workloads that it has measured.
+func TestPage(t *testing.T) {
+	dir, first := t.TempDir(), published("a")
+	first[0].Samples["etcd"][0]["cpu_ms"] = 121
+	first[0].Samples["etcd"][0]["rate"] = 119
+	noisy, err := Render(dir, first)
+	if err != nil || len(noisy) != 1 || noisy[0].Metric != "cpu_ms" {
+		t.Fatal(noisy, err)
+	}
 	for _, want := range []string{
-		"| 2026-01-01, 2026-01-02 | `make bench ONLY=range-l-1`, `make bench` |",
-		"1 are met, 2 missed",
-		"| put 256 B, 64 clients (`put-64`) | throughput, /s | 10,250 | 19,975 | 1.95x (1.90-2.00) | >= 1.80x |",
-		"| | p99, ms | 10.5 | 10.0 | 0.95x (0.90-1.00) | **<= 0.70x** (1) |",
-		"1. the disk is slow.\n2. Cause not yet known.\n",
-		"| put 256 B, 64 clients (`range-l-1`) | throughput, /s | 10,250 | 19,975 | 1.95x (1.90-2.00) | |",
+		"| updates (/s) | higher | 100 | 50.0 | 0.50 | 19 % | 0 % | `k8s-1m-load`, 50 pods | **loss** |",
+		"| server CPU per 1,000 updates (ms) | lower | 100 | 50.0 | 0.50 | 21 % | 0 % | `k8s-1m-load`, 50 pods | **noisy** |",
 	} {
-		if !strings.Contains(string(page), want) {
+		if page := readPage(t, dir); !strings.Contains(page, want) {
 			t.Errorf("no %q in\n%s", want, page)
 		}
 	}
+	again := published("a")[:1]
+	again[0].Date = "2026-01-02"
+	if noisy, err := Render(dir, again); err != nil || len(noisy) != 0 || !strings.Contains(readPage(t, dir), "| 2026-01-01, 2026-01-02 |") {
+		t.Error(noisy, err, readPage(t, dir))
+	}
 }
 
-// The plot must be well-formed XML and have a dot for each comparable target. Shorter times must be further to the right.
-func TestPlot(t *testing.T) {
-	r := &Results{Workloads: map[string]*Workload{"put-64": example()}}
-	plot := Plot(r)
-	decoder := xml.NewDecoder(strings.NewReader(plot))
-	circles := 0
-	for {
-		token, err := decoder.Token()
-		if err == io.EOF {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		if start, ok := token.(xml.StartElement); ok && start.Name.Local == "circle" {
-			circles++
+// An incomplete run leaves the page as it is, and results of two builds never share it.
+func TestPublishingIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := Render(dir, published("a")); err != nil {
+		t.Fatal(err)
+	}
+	page, short, failed := readPage(t, dir), published("b"), published("b")
+	short[1].Samples["etcd"] = short[1].Samples["etcd"][1:]
+	failed[1].Failed = map[string]string{"rusd": "wrong prev_kv"}
+	for name, run := range map[string][]*Workload{"two rounds": short, "failure": failed, "part of another build": published("b")[1:]} {
+		if _, err := Render(dir, run); err == nil || readPage(t, dir) != page {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if circles != 3 {
-		t.Errorf("%d dots", circles)
+	if same, other := Fits(dir, published("a")[0]), Fits(dir, published("b")[0]); same != nil || other == nil {
+		t.Error(same, other)
 	}
-	if !strings.Contains(plot, ">1.95x<") || !strings.Contains(plot, ">2.35x<") {
-		t.Error(plot)
-	}
-	if !(at(0.01) == plotLeft && at(0.5) < at(1) && at(1000) == plotWidth-plotRight) {
-		t.Error("the axis")
+	if _, err := Render(dir, published("b")); err != nil || readPage(t, dir) == page {
+		t.Errorf("a complete run of another build: %v", err)
 	}
 }
 

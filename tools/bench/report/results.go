@@ -15,7 +15,6 @@ type Workload struct {
 	Title   string `json:"title"`
 	Note    string `json:"note,omitempty"`
 	Members int    `json:"members"`
-	Order   int    `json:"order"` // its position in the document
 
 	Date    string  `json:"date"`
 	Command string  `json:"command"`
@@ -72,7 +71,7 @@ func (r *Results) fits(w *Workload) error {
 	for _, other := range r.Workloads {
 		if was, is := other.origin(), w.origin(); was != is {
 			return fmt.Errorf("results for rusd %s and etcd %s on %s cannot be merged with those for rusd %s and etcd %s on %s; "+
-				"`make bench` reruns everything", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
+				"`make bench-publish` reruns everything", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
 		}
 	}
 	return nil

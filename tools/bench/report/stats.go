@@ -1,4 +1,4 @@
-// Package report turns measured rounds into comparable numbers, and writes these as tables, JSON, Markdown and a plot.
+// Package report turns measured rounds into comparable numbers, and writes these as tables, JSON and Markdown.
 package report
 
 import (

@@ -12,12 +12,13 @@ const DisturbedMax = 0.1
 
 // Row is one metric of a workload, as tables show it.
 type Row struct {
-	Metric     Metric
-	Etcd, Rusd string // medians of the rounds, or "-"
-	Ratio      string // "1.52x (1.49-1.60)"
-	Floor      string // "±3 %": how much etcd's own runs differ
-	Target     string // ">= 1.5x"
-	Verdict    string // "met", "missed", "not measured", or "" where there is no target
+	Metric         Metric
+	Etcd, Rusd     string   // medians of the rounds, or "-"
+	Ratio          string   // "1.52x (1.49-1.60)"
+	Floor          string   // "3 %": how much etcd's own runs differ
+	Before, Change string   // the median of an earlier build of rusd, and rusd's ratio to it
+	Targets        []string // ">= 1.5x met"
+	Missed         bool     // any of them
 }
 
 // Rows returns the metrics that any server has reported for a workload.
@@ -35,12 +36,22 @@ func Rows(w *Workload) []Row {
 		if ratio, ok := Ratios(etcd, rusd); ok {
 			row.Ratio = ratio.String()
 		}
+		before := w.Values("before", m.ID)
+		row.Before, row.Change = median(before), "-"
+		if ratio, ok := Ratios(before, rusd); ok {
+			row.Change = ratio.String()
+		}
 		if floor, ok := NoiseFloor(etcd); ok {
-			row.Floor = fmt.Sprintf("±%.0f %%", 100*floor)
+			row.Floor = fmt.Sprintf("%.0f %%", 100*floor)
 		}
 		for _, b := range Targets {
 			if b.Workload == w.ID && b.Metric == m.ID {
-				row.Target, row.Verdict = b.Limit(), b.Judge(w).Verdict()
+				j := b.Judge(w)
+				text := b.Limit() + " " + j.Verdict()
+				if j.Known && b.Kind != RatioToEtcd && b.Kind != Own && b.Kind != OverSync {
+					text += " with " + j.Measured // no other column has this ratio
+				}
+				row.Targets, row.Missed = append(row.Targets, text), row.Missed || j.Known && !j.Met
 			}
 		}
 		rows = append(rows, row)
@@ -65,8 +76,8 @@ func (r Ratio) String() string {
 
 func ratio(v float64) string { return Format(v) + "x" }
 
-// PrintTable prints a workload on a terminal.
-func PrintTable(out io.Writer, w *Workload) {
+// PrintTable prints a workload on a terminal, with its targets and the known reasons why some are missed.
+func PrintTable(out io.Writer, w *Workload, reasons map[string]string) {
 	fmt.Fprintf(out, "\n%s  [%s]\n", w.Title, w.ID)
 	if w.Disturbed > DisturbedMax {
 		fmt.Fprintf(out, "  other processes used up to %.0f %% of the CPUs before its rounds\n", 100*w.Disturbed)
@@ -75,11 +86,24 @@ func PrintTable(out io.Writer, w *Workload) {
 		fmt.Fprintf(out, "  %s: %s\n", server, firstLine(why))
 	}
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "\tetcd\trusd\tratio (spread)\tetcd noise\ttarget\t")
-	for _, row := range Rows(w) {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t\n", row.title(), row.Etcd, row.Rusd, row.Ratio, row.Floor, strings.TrimSpace(row.Target+" "+row.Verdict))
+	line := func(title, etcd, before, rusd, change string, rest ...string) {
+		cells := []string{title, etcd, rusd}
+		if len(w.Samples["before"]) > 0 {
+			cells = []string{title, etcd, before, rusd, change}
+		}
+		fmt.Fprintln(t, strings.Join(append(cells, rest...), "\t")+"\t")
+	}
+	line("", "etcd", "before", "rusd", "rusd / before (range)", "rusd / etcd (range)", "etcd's spread", "target")
+	rows := Rows(w)
+	for _, row := range rows {
+		line(row.title(), row.Etcd, row.Before, row.Rusd, row.Change, row.Ratio, row.Floor, strings.Join(row.Targets, ", "))
 	}
 	t.Flush()
+	for _, row := range rows {
+		if reason := reasons[w.ID+" "+row.Metric.ID]; row.Missed && reason != "" {
+			fmt.Fprintf(out, "  missed %s: %s\n", row.Metric.Title, reason)
+		}
+	}
 }
 
 func (r Row) title() string {

@@ -1,11 +1,6 @@
 package report
 
-import (
-	"cmp"
-	"fmt"
-	"math"
-	"slices"
-)
+import "fmt"
 
 // Target is the value that a metric must reach. The limit is a ratio to etcd in the same run, or an absolute value for rusd.
 type Target struct {
@@ -55,6 +50,29 @@ func targets() []Target {
 			all = append(all, Target{w, metric, false, bound, Own})
 		}
 	}
+	for _, variant := range []string{"k8s-1m", "k8s-3m", "k8s-no-prev", "k8s-encrypted"} {
+		load, compact, list, pages := variant+"-load", variant+"-compact", variant+"-list", variant+"-pages"
+		atMost("cpu_ms", 0.5, load)
+		atLeast("rate", 1.5, load)
+		atMost("event_p50_ms", 0.6, load)
+		atMost("progress_p50_ms", 1.0, load)
+		atMost("list_s", 0.8, load)
+		atMost("cpu_s", 1.0, compact)
+		atMost("cpu_s", 0.8, list, pages)
+		atMost("anon_mib", 1.0, list, pages)
+		written, peakDisk := 0.5, 0.35
+		if variant == "k8s-encrypted" { // the targets for the disk depend on compression
+			written, peakDisk = 1.0, 1.0
+		}
+		atMost("written_b", written, load)
+		atMost("peak_disk_mib", peakDisk, load)
+		if variant == "k8s-1m" {
+			own("disk_per_live", 0.5, compact)
+		} else { // files of fixed size dominate the smaller stores
+			atMost("disk_mib", 1.0, compact)
+		}
+	}
+
 	atMost("p50_ms", 0.8, "put-polite")
 	atMost("p99_ms", 0.9, "put-polite")
 	atMost("written_b", 0.8, "put-polite")
@@ -126,17 +144,6 @@ func targets() []Target {
 		all = append(all, Target{w, "put_p99_ms", false, 2, OverIdle})
 	}
 	return all
-}
-
-// targetsOf returns the targets in the order of the measured workloads. Those without a measurement come last.
-func targetsOf(r *Results) []Target {
-	place := func(b Target) int {
-		if w := r.Workloads[b.Workload]; w != nil {
-			return w.Order
-		}
-		return math.MaxInt
-	}
-	return slices.SortedStableFunc(slices.Values(Targets), func(a, b Target) int { return cmp.Compare(place(a), place(b)) })
 }
 
 // Limit returns the limit as text.
