@@ -10,7 +10,12 @@
 //! Ping acknowledgements (pongs) are delayed longer. Clients that estimate their bandwidth, such as
 //! grpc-go, send a ping with nearly every request. The pongs would be separate packets, half of all
 //! that are sent. So a pong waits for the response, and both go out together.
+//!
+//! HTTP/2 also writes a large message in frames of 16 KiB, each as a header and a payload followed
+//! by a flush, and flushes once more when nothing is left. So the flush after a payload is skipped,
+//! and four frames share a system call instead of taking two each.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -22,6 +27,8 @@ use tokio::time::{Instant, Sleep};
 const MAX_BUFFER_BYTES: usize = 16 << 10;
 /// Larger writes go directly to the socket, without a copy.
 const MAX_BUFFERED_WRITE_BYTES: usize = 4 << 10;
+/// The limit for both on an HTTP/2 connection that sends large frames: four frames with headers.
+const MAX_DATA_BUFFER_BYTES: usize = 65 << 10;
 /// After this many useless yields in a row, the next one comes 64 flushes later.
 const MAX_BACKOFF_EXPONENT: u32 = 6;
 /// The start of an HTTP/2 PING ACK frame: its length, type and flag.
@@ -34,6 +41,13 @@ const PONG_DELAY: Duration = Duration::from_millis(100);
 /// A larger read contains a request. Otherwise a ping comes with at most two window updates, 43
 /// bytes in all.
 const MAX_PING_READ_BYTES: usize = 48;
+/// How an HTTP/2 client begins.
+const HTTP2_START: &[u8] = b"PRI ";
+
+thread_local! {
+    /// A buffer for large frames. Connections only borrow it, so that idle ones stay small.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A connection that coalesces small writes.
 #[derive(Debug)]
@@ -49,6 +63,10 @@ pub struct Cork<I> {
     immediate_flushes: u32,
     /// Whether a request has arrived since the last response.
     has_request: bool,
+    /// Whether the connection uses HTTP/2; `None` before its first bytes.
+    is_http2: Option<bool>,
+    /// Whether a large payload was buffered since the last flush.
+    has_payload: bool,
     /// The deadline of the delayed pong.
     pong_until: Option<Instant>,
     /// Wakes the connection when a pong is due. It is reset only after it has fired, so that busy
@@ -67,6 +85,8 @@ impl<I> Cork<I> {
             useless_yields: 0,
             immediate_flushes: 0,
             has_request: false,
+            is_http2: None,
+            has_payload: false,
             pong_until: None,
             timer: None,
         }
@@ -82,6 +102,9 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
             }
         }
         self.buffer.clear();
+        if self.buffer.capacity() >= MAX_DATA_BUFFER_BYTES {
+            SPARE.set(std::mem::take(&mut self.buffer));
+        }
         (self.written, self.len_at_yield, self.has_request, self.pong_until) =
             (0, None, false, None);
         Poll::Ready(Ok(()))
@@ -139,6 +162,9 @@ impl<I: AsyncRead + Unpin> AsyncRead for Cork<I> {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, into))?;
+        if into.filled().len() > before {
+            self.is_http2.get_or_insert(into.filled()[before..].starts_with(HTTP2_START));
+        }
         self.has_request |= into.filled().len() - before > MAX_PING_READ_BYTES;
         Poll::Ready(Ok(()))
     }
@@ -150,18 +176,37 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
         cx: &mut Context<'_>,
         piece: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.buffer.len() + piece.len() > MAX_BUFFER_BYTES {
-            ready!(self.poll_drain(cx))?;
-        }
-        if piece.len() > MAX_BUFFERED_WRITE_BYTES {
+        let is_http2 = *self.is_http2.get_or_insert(piece.starts_with(HTTP2_START));
+        let is_large = piece.len() > MAX_BUFFERED_WRITE_BYTES;
+        // A payload follows its buffered header. Any other large write is a batch of small frames.
+        let is_payload = is_http2 && !self.buffer.is_empty();
+        if is_large && !(is_payload && piece.len() <= MAX_DATA_BUFFER_BYTES / 2) {
             ready!(self.poll_drain(cx))?;
             return Pin::new(&mut self.io).poll_write(cx, piece);
         }
+        let has_borrowed = |cork: &Self| cork.buffer.capacity() >= MAX_DATA_BUFFER_BYTES;
+        let limit =
+            if is_large || has_borrowed(&self) { MAX_DATA_BUFFER_BYTES } else { MAX_BUFFER_BYTES };
+        if self.buffer.len() + piece.len() > limit {
+            ready!(self.poll_drain(cx))?;
+        }
+        if is_large && !has_borrowed(&self) {
+            let mut spare = SPARE.take();
+            spare.reserve_exact(MAX_DATA_BUFFER_BYTES);
+            spare.extend_from_slice(&self.buffer);
+            self.buffer = spare;
+        }
+        self.has_payload = is_large;
         self.buffer.extend_from_slice(piece);
         Poll::Ready(Ok(piece.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.has_payload) && self.written == 0 {
+            // HTTP/2 flushes on every poll, so this ensures another flush.
+            cx.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
         if self.holds_pong(cx) {
             return Poll::Ready(Ok(()));
         }
@@ -280,6 +325,37 @@ mod tests {
             "without a flush"
         );
         cork.shutdown().await.expect("the far end lives");
+    }
+
+    /// Writes a DATA frame as h2 does.
+    async fn write_frame(cork: &mut Cork<DuplexStream>, byte: u8) -> Vec<u8> {
+        let (header, payload) = ([byte; 9], [byte; 16 << 10]);
+        cork.write_all(&header).await.expect("the far end lives");
+        cork.write_all(&payload).await.expect("the far end lives");
+        cork.flush().await.expect("the far end lives");
+        [&header[..], &payload].concat()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn http2_data_frames_share_a_write() {
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let (mut cork, begin) = (Cork::new(near), Instant::now());
+        far.write_all(b"PRI * HTTP/2.0").await.expect("the near end lives");
+        cork.read_exact(&mut [0; 14]).await.expect("the far end lives");
+        let mut sent = Vec::new();
+        for byte in 0..4 {
+            sent.extend(write_frame(&mut cork, byte).await);
+            assert!(futures::poll!(pin!(far.read_u8())).is_pending(), "frame {byte}");
+        }
+        sent.extend(write_frame(&mut cork, 4).await);
+        cork.flush().await.expect("the far end lives");
+        assert!(received(&mut far, sent.len()).await == sent);
+        assert_eq!((cork.buffer.capacity(), begin.elapsed()), (0, Duration::ZERO));
+
+        // Small frames come as one write and one flush, which must not be skipped.
+        cork.write_all(&[5; 8 << 10]).await.expect("the far end lives");
+        cork.flush().await.expect("the far end lives");
+        assert!(futures::poll!(pin!(received(&mut far, 8 << 10))).is_ready());
     }
 
     #[tokio::test]
