@@ -271,15 +271,19 @@ async fn send(
 ) {
     let mut chunk = first;
     while send_chunk(chunk, &mut time_left, reserved, &chunks).await {
-        let read = blocking_read(move || {
+        // On a busy machine, switching threads takes far longer than encoding a chunk.
+        let is_in_memory = matches!(source, KeySource::Memory(_));
+        let read = move || -> Result<_, crate::server::Error> {
             let kvs = source.next()?;
             let chunk = pb::RangeResponse {
                 kvs: kvs.into_iter().map(Into::into).collect(),
                 ..Default::default()
             };
             Ok((source, chunk.encode_to_vec()))
-        });
-        chunk = match read.await {
+        };
+        let read =
+            if is_in_memory { read().map_err(Status::from) } else { blocking_read(read).await };
+        chunk = match read {
             Ok((_, chunk)) if chunk.is_empty() => {
                 send_chunk(last, &mut time_left, reserved, &chunks).await;
                 return;
