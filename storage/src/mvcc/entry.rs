@@ -190,6 +190,23 @@ impl IndexEntry {
             .is_some_and(|change| change.revision() == revision && !change.tombstone())
     }
 
+    /// The lowest main revision in (`after`, `compact`] with a change that is not a live put at
+    /// `compact`.
+    pub fn first_dead_after(&self, after: i64, compact: i64) -> Option<i64> {
+        if !self.has_history() {
+            return None;
+        }
+        let older = self.older.as_ref().and_then(|older| {
+            older.get(older.partition_point(|older| older.main <= after)).copied()
+        });
+        let first = older.unwrap_or_else(|| ChangeRef::of(&self.item));
+        // If the first change is the live one, no other follows up to `compact`.
+        let is_dead = after < first.main
+            && first.main <= compact
+            && !self.is_live_at(first.revision(), compact);
+        is_dead.then_some(first.main)
+    }
+
     fn is_newest_at(&self, at: Revision) -> bool {
         let main = self.item.main();
         main < at.main || (main == at.main && self.item.revision() <= at)

@@ -2,10 +2,11 @@
 //! cache with its clock eviction.
 
 use super::count_deltas::CountDeltas;
+use super::crc_segments::Segments;
 use super::entry::IndexEntry;
 use super::item::PackedKv;
 use super::tree::KeyTree;
-use super::value_cache::{CacheBudget, CacheUsage};
+use super::value_cache::{CacheBudget, CacheUsage, is_large};
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
@@ -19,6 +20,8 @@ pub struct KeyIndex {
     pub changes: usize,
     pub resident: CacheUsage,
     pub budget: CacheBudget,
+    /// CRCs of the records that were applied and not yet compacted.
+    pub(super) applied_crcs: Segments,
     /// The clock hand: the last key that eviction has scanned.
     clock: Option<PackedKv>,
     count_deltas: CountDeltas,
@@ -32,6 +35,7 @@ impl KeyIndex {
             changes: 0,
             resident,
             budget,
+            applied_crcs: Segments::default(),
             clock: None,
             count_deltas: CountDeltas::new(revision),
         }
@@ -39,24 +43,30 @@ impl KeyIndex {
 
     /// Applies a change of a key. Only the writer calls this.
     pub fn apply(&mut self, record: &Record) {
-        let item = PackedKv::new(record, true);
+        let is_small = !is_large(record.kv.value.len());
         let key = &record.kv.key[..];
         let resident = &mut self.resident;
         let was = self.tree.upsert(key, |entry| match entry {
             Some(entry) => {
                 // A value that was read will probably be read again after an update.
-                let item = if entry.item.was_read() { item.mark_read() } else { item };
+                let item = if entry.item.was_read() {
+                    PackedKv::new(record, true).mark_read()
+                } else {
+                    PackedKv::new(record, is_small)
+                };
                 resident.add(&item);
                 let was = entry.live();
                 resident.remove(&entry.supersede(item));
                 (was, None)
             }
             None => {
+                let item = PackedKv::new(record, is_small);
                 resident.add(&item);
                 (false, Some(IndexEntry::new(item)))
             }
         });
         self.changes += 1;
+        self.applied_crcs.push(record);
         if was == record.tombstone {
             self.count_deltas.record(record.revision.main, key, !record.tombstone);
         }

@@ -4,6 +4,7 @@
 use super::entry::KeyVersion;
 use super::read::PinnedRange;
 use super::scan::{BatchLimits, RangeKey, ScanCursor, kvs, missing};
+use super::value_cache::is_large;
 use super::{ReadError, Store};
 use crate::command::Range;
 use crate::types::{KeyValue, Revision};
@@ -58,7 +59,7 @@ pub struct RangeListing {
     buffered: std::vec::IntoIter<KeyValue>,
     /// Bytes reserved for them.
     reserved: usize,
-    /// Whether to load all values into the cache first. Done if they fit; each frame is then read
+    /// Whether to load all small values into the cache first. Done if they fit; each frame is then read
     /// only once.
     prefetch: bool,
 }
@@ -95,7 +96,8 @@ impl Store {
     }
 
     /// Measures the range. Only keys changed since the revision are read from disk, because the
-    /// index lacks their old metadata. Returns the bytes of the newest values that aren't cached.
+    /// index lacks their old metadata. Returns the bytes of the newest small values that aren't
+    /// cached.
     fn measure(
         &self,
         mut walk: ScanCursor,
@@ -114,7 +116,9 @@ impl Store {
                     match seen {
                         KeyVersion::ChangeRef(change) => older.push(change.revision()),
                         KeyVersion::Current(item) => {
-                            evicted += if item.resident().is_none() { item.value_len() } else { 0 };
+                            if item.resident().is_none() && !is_large(item.value_len()) {
+                                evicted += item.value_len();
+                            }
                             let meta = item.meta();
                             let (key, value, mod_revision) =
                                 (item.key().len(), item.value_len(), meta.revision.main);
@@ -181,7 +185,7 @@ impl RangeListing {
         Ok(taken)
     }
 
-    /// Reads the next batch: a large one if anything must be read from disk, else `bytes_max`.
+    /// Reads the next batch: a large one if small values must be read from disk, else `bytes_max`.
     fn read(&mut self, bytes_max: usize) -> Result<(), ReadError> {
         self.release();
         if std::mem::take(&mut self.prefetch) {

@@ -21,6 +21,7 @@ mod compact;
 mod compaction_hash;
 mod count_deltas;
 mod crc;
+mod crc_segments;
 mod entry;
 pub mod etcd_encoding;
 mod hash;

@@ -226,7 +226,7 @@ impl Store {
             start,
             last,
             next,
-            found.iter().any(RangeKey::is_evicted),
+            found.iter().any(RangeKey::is_prefetchable),
         );
         ahead.min(self.index.read().budget.max_readahead())
     }
@@ -240,7 +240,7 @@ impl Store {
     ) -> Result<RangeResult, StorageError> {
         let (range, limit) = (&pinned_range.range, pinned_range.limit());
         if range.sort_target() == SortTarget::Value {
-            self.fetch(&mut found)?;
+            self.fetch(&mut found, range.range_end.is_empty())?;
         } else if range.is_filtered()
             || !wants_values(range)
             || range.sort_target() != SortTarget::Key
@@ -257,7 +257,7 @@ impl Store {
             found.truncate(limit);
         }
         if wants_values(range) {
-            self.fetch(&mut found)?;
+            self.fetch(&mut found, range.range_end.is_empty())?;
         }
         let mut kvs = kvs(found);
         strip(range, &mut kvs);
@@ -364,7 +364,7 @@ impl RangeCursor<'_> {
             }
         }
         if values {
-            self.store.fetch(&mut found)?
+            self.store.fetch(&mut found, range.range_end.is_empty())?
         } else {
             self.store.load_metadata(&mut found)?
         }

@@ -9,6 +9,7 @@ use super::entry::KeyVersion;
 use super::in_range;
 use super::item::{KvMeta, PackedKv};
 use super::read_budget::MIN_READ_BATCH_BYTES;
+use super::value_cache::is_large;
 use crate::error::StorageError;
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
@@ -27,6 +28,9 @@ const SMALL_READ_KEYS: usize = 1 << 10;
 const PREFETCH_BATCH_KEYS: usize = 1 << 20;
 /// Approximate overhead of a key buffered for a response, besides key and value.
 const KEY_OVERHEAD_BYTES: usize = 128;
+/// Values of this average size rarely share a frame with another key of the same batch. A small
+/// batch is then faster, because its memory is reused.
+const UNSHARED_VALUE_BYTES: usize = 8 << 10;
 
 /// The position of a scan within its range, at one revision.
 #[derive(Clone, Debug)]
@@ -49,9 +53,9 @@ impl ScanCursor {
 pub(super) struct BatchLimits {
     /// Number of keys.
     pub(super) keys: usize,
-    /// Bytes, if anything must be read from disk.
+    /// Bytes, if small values must be read from disk.
     pub(super) disk_bytes: usize,
-    /// Bytes, if everything is cached.
+    /// Bytes otherwise.
     pub(super) cached_bytes: usize,
 }
 
@@ -105,9 +109,9 @@ impl RangeKey {
         self.missing != Unloaded::Nothing
     }
 
-    /// Whether the value is its key's newest but not cached.
-    pub(super) fn is_evicted(&self) -> bool {
-        matches!(self.missing, Unloaded::Value(..))
+    /// Whether the value is its key's newest, and would be cached by a prefetch.
+    pub(super) fn is_prefetchable(&self) -> bool {
+        matches!(self.missing, Unloaded::Value(_, length) if !is_large(length))
     }
 }
 
@@ -152,6 +156,7 @@ impl Store {
         values: bool,
     ) -> Vec<RangeKey> {
         let (mut found, mut bytes, mut bytes_max) = (Vec::new(), 0usize, limits.cached_bytes);
+        let mut needs_disk = false;
         while walk.next.is_some() && found.len() < limits.keys && bytes < bytes_max {
             self.visit(walk, &mut |key, seen| {
                 if found.len() == limits.keys || bytes >= bytes_max {
@@ -162,11 +167,15 @@ impl Store {
                     KeyVersion::ChangeRef(older) => older.value_len(),
                 };
                 let range_key = RangeKey::of(key, &seen, values);
-                if range_key.is_partial() {
-                    bytes_max = limits.disk_bytes;
-                }
+                needs_disk |= range_key.is_partial();
                 bytes += key.len() + if values { value } else { 0 } + KEY_OVERHEAD_BYTES;
                 found.push(range_key);
+                let shares_frames = bytes / found.len() < UNSHARED_VALUE_BYTES;
+                bytes_max = if needs_disk && shares_frames {
+                    limits.disk_bytes
+                } else {
+                    limits.cached_bytes
+                };
                 true
             });
         }
@@ -219,10 +228,16 @@ impl Store {
     }
 
     /// Reads everything that isn't cached, and caches the keys' newest values if they fit.
-    pub(super) fn fetch(&self, found: &mut [RangeKey]) -> Result<(), StorageError> {
+    pub(super) fn fetch(
+        &self,
+        found: &mut [RangeKey],
+        is_point_read: bool,
+    ) -> Result<(), StorageError> {
         let (mut places, mut wanted, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (place, range_key) in found.iter().enumerate() {
-            if let Unloaded::Value(revision, length) = range_key.missing {
+            if let Unloaded::Value(revision, length) = range_key.missing
+                && (is_point_read || !is_large(length))
+            {
                 places.push(place);
                 wanted.push(revision);
                 bytes += length;
@@ -242,7 +257,7 @@ impl Store {
         index.budget.admissible_bytes(index.resident)
     }
 
-    /// Prefetches values into the cache from the position of `walk` on, until `keys_max` keys were
+    /// Prefetches small values into the cache from the position of `walk` on, until `keys_max` keys were
     /// scanned or about `bytes_max` bytes were read.
     pub(super) fn prefetch(
         &self,
@@ -265,6 +280,7 @@ impl Store {
                     keys += 1;
                     if let KeyVersion::Current(item) = seen
                         && item.resident().is_none()
+                        && !is_large(item.value_len())
                     {
                         bytes += item.value_len();
                         wanted.push(item.revision());

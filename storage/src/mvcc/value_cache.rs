@@ -4,14 +4,26 @@
 //! |---|---|
 //! | that was only written | while it is among the most recent, since most are never read |
 //! | that was read | until other read values need the whole budget |
+//! | that is large | only if its key was read alone |
 //!
 //! So a write-only store needs little memory, and reads are fast. The cache is scan-resistant: a
 //! read that doesn't fit is not cached, because it would evict the working set.
+//!
+//! A frame holds few large values, so reading one from disk wastes little. And their main reader,
+//! kube-apiserver, lists them once to fill a cache of its own.
 
 use super::item::PackedKv;
 
 /// Limit in bytes for values that were never read.
 const MAX_UNREAD_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 8 << 20 };
+
+/// A value of at least this size is large.
+const LARGE_VALUE_BYTES: usize = 2 << 10;
+
+/// Whether a value of this length is cached only after a point read.
+pub fn is_large(value_len: usize) -> bool {
+    value_len >= LARGE_VALUE_BYTES
+}
 
 /// Bytes of cached values.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,7 +55,8 @@ impl CacheUsage {
 
     /// Whether another unread value of this length fits.
     pub fn fits(&self, bytes: usize, budget: CacheBudget) -> bool {
-        bytes == 0 || self.unread + bytes as u64 <= budget.0.min(MAX_UNREAD_BYTES)
+        bytes == 0
+            || (!is_large(bytes) && self.unread + bytes as u64 <= budget.0.min(MAX_UNREAD_BYTES))
     }
 
     /// Whether this item's value must be evicted, because its class is over its limit.

@@ -259,13 +259,55 @@ fn tombstones_of_a_recreated_key_do_not_accumulate() {
 }
 
 #[test]
+fn only_a_point_read_caches_a_large_value() {
+    let mut fixture = Fixture::new(64 << 20);
+    let value = "v".repeat(12_000);
+    (0..300).for_each(|key| put_unmodelled(&mut fixture, key, &value));
+    for is_restarted in [false, true] {
+        if is_restarted {
+            fixture.log.flush();
+            fixture.restart();
+        }
+        let store = &fixture.store;
+        assert_eq!(store.range(&range("k", "l")).expect("readable").kvs.len(), 300);
+        let mut cursor = store.cursor(&range("k", "l")).expect("readable");
+        while !cursor.next(20).expect("readable").is_empty() {}
+        assert_eq!(store.resident_bytes(), 0);
+        assert_eq!(store.range(&range("k7", "")).expect("readable").kvs[0].value, value);
+        assert_eq!(store.resident_bytes(), 12_000);
+    }
+}
+
+#[test]
+fn a_compaction_in_the_middle_of_an_entry_does_not_change_the_next_hash() {
+    let mut fixture = Fixture::new(1 << 20);
+    put_unmodelled(&mut fixture, 1, "v");
+    let first = fixture.revision;
+    fixture.compact(first);
+    fixture.log.begin(LogPosition { term: 1, index: 1000 });
+    let (store, mut txn) = (&fixture.store, fixture.store.write());
+    txn.put(&put("k2", "v")).expect("storage").expect("accepted");
+    while store.compaction_hash(first).is_none() {
+        store.compact_step().expect("storage");
+    }
+    txn.put(&put("k3", "v")).expect("storage").expect("accepted");
+    let second = txn.publish();
+    let mut full = store.begin_hash(second, first, true);
+    while !store.hash_some(&mut full).expect("storage") {}
+    store.compact(second).expect("valid");
+    while store.compact_step().expect("storage") {}
+    assert_eq!(store.compaction_hash(second), Some((full.hash, first)));
+}
+
+#[test]
 fn a_compaction_reads_only_what_changed() {
     let mut fixture = Fixture::new(1 << 20);
     let value = "v".repeat(12_000);
     (0..2000).for_each(|key| put_unmodelled(&mut fixture, key, &value));
     fixture.compact(fixture.revision);
     fixture.work();
-    assert!(fixture.frames.reads() >= 399);
+    let reads = fixture.frames.reads();
+    assert!(reads <= 1, "{reads} frames read although all records were hashed when applied");
     [3, 700, 1500].into_iter().for_each(|key| put_unmodelled(&mut fixture, key, &value));
     fixture.compact(fixture.revision);
     fixture.work();
