@@ -474,7 +474,7 @@ impl RaftInternal for Service {
         let held = self.0.partial.progress().as_ref().map(codec::progress_to);
         let applied =
             self.0.raft.metrics().borrow_watched().last_applied.as_ref().map(codec::log_id_to);
-        Ok(Response::new(pb::SnapshotProgressResponse { held, applied }))
+        Ok(Response::new(pb::SnapshotProgressResponse { held, applied, accepts_compressed: true }))
     }
 
     async fn transfer_leader(

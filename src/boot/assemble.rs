@@ -148,6 +148,7 @@ pub fn store_options(config: &Config) -> raft::Options {
         defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20))
             .filter(|bytes| *bytes > 0),
         engine: engine::Options {
+            compression: config.compression,
             without_sync: config.unsafe_no_fsync,
             journal_dir: config.wal_dir.clone(),
             newest_commit: config.is_orchestrated,

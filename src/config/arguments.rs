@@ -49,6 +49,9 @@ fn parse_only_argument(name: &'static str, kind: FlagKind) -> Arg {
         FlagKind::Bool => {
             argument.num_args(0..=1).require_equals(true).default_missing_value("true")
         }
+        FlagKind::Switch(words) => {
+            argument.num_args(0..=1).require_equals(true).default_missing_value(words[0])
+        }
         _ => argument,
     }
 }
@@ -78,7 +81,9 @@ fn value_name(kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Bool => "BOOL",
         FlagKind::Text => "TEXT",
-        FlagKind::Word(_) | FlagKind::OneOf(_) | FlagKind::SomeOf(_) => "WORD",
+        FlagKind::Word(_) | FlagKind::OneOf(_) | FlagKind::Switch(_) | FlagKind::SomeOf(_) => {
+            "WORD"
+        }
         FlagKind::File => "FILE",
         FlagKind::Dir => "DIR",
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => "NUMBER",
@@ -92,7 +97,7 @@ fn value_name(kind: FlagKind) -> &'static str {
 /// value.
 fn hint(kind: FlagKind) -> ValueHint {
     match kind {
-        FlagKind::Bool => ValueHint::Unknown,
+        FlagKind::Bool | FlagKind::Switch(_) => ValueHint::Unknown,
         FlagKind::File => ValueHint::FilePath,
         FlagKind::Dir => ValueHint::DirPath,
         _ => ValueHint::Other,
@@ -153,9 +158,10 @@ impl TypedValueParser for ValueChecker {
     /// Help and completion list these values.
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
         match self.kind {
-            FlagKind::Word(words) | FlagKind::OneOf(words) | FlagKind::SomeOf(words) => {
-                Some(Box::new(words.iter().map(PossibleValue::new)))
-            }
+            FlagKind::Word(words)
+            | FlagKind::OneOf(words)
+            | FlagKind::Switch(words)
+            | FlagKind::SomeOf(words) => Some(Box::new(words.iter().map(PossibleValue::new))),
             _ => None,
         }
     }
@@ -196,10 +202,12 @@ fn for_clap(arguments: &[String]) -> (Vec<String>, Result<Option<String>, ParseE
         };
         let name = body.split('=').next().unwrap_or(body);
         match flags::kind(name) {
-            Some(kind) if kind != FlagKind::Bool && name == body => words.push(match rest.next() {
-                Some(value) => format!("--{name}={value}"),
-                None => format!("--{name}"),
-            }),
+            Some(kind) if !matches!(kind, FlagKind::Bool | FlagKind::Switch(_)) && name == body => {
+                words.push(match rest.next() {
+                    Some(value) => format!("--{name}={value}"),
+                    None => format!("--{name}"),
+                })
+            }
             Some(_) => words.push(format!("--{body}")),
             None => {
                 words.push(if name == "h" { "--help".into() } else { format!("--{name}") });

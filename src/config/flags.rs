@@ -42,6 +42,8 @@ pub enum FlagKind {
     Origins,
     /// One of these values.
     OneOf(&'static [&'static str]),
+    /// One of these values, after `=`. The flag alone means the first.
+    Switch(&'static [&'static str]),
     /// A comma-separated subset of these values.
     SomeOf(&'static [&'static str]),
     /// Feature gates: `Gate=true,Other=false`.

@@ -46,6 +46,7 @@ pub use ui::{UiAccess, UiConfig};
 
 use addresses::Addresses;
 use rusd_network::MAX_REQUEST_BYTES;
+use rusd_storage::engine::Compression;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -205,6 +206,11 @@ pub struct Config {
     pub take_over_user: Option<Login>,
     /// `--rusd-memory-budget`: how many bytes of values may stay in memory.
     pub memory_budget_bytes: u64,
+    /// `--rusd-compression`, if it was given.
+    pub compression: Option<Compression>,
+    /// Whether to retain extra log for a member that is briefly unreachable. An explicit
+    /// `--snapshot-catchup-entries` turns that off.
+    pub retains_log_for_absent: bool,
     /// Web UI settings.
     pub ui: UiConfig,
 }
@@ -348,6 +354,12 @@ impl Config {
                 0 => crate::memory_limit::memory_bytes() / 4,
                 bytes => bytes,
             },
+            compression: match flags.text("rusd-compression") {
+                "lz4" => Some(Compression::Lz4),
+                "none" => Some(Compression::None),
+                _ => None,
+            },
+            retains_log_for_absent: !flags.is_set("snapshot-catchup-entries"),
             ui: UiConfig::new(flags),
             name,
         })

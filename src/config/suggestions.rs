@@ -48,7 +48,10 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
         FlagKind::Duration => duration(text),
         FlagKind::Urls | FlagKind::Origins => addresses(flag, text),
         FlagKind::Gates => gates(text),
-        FlagKind::OneOf(words) | FlagKind::Word(words) | FlagKind::SomeOf(words) => {
+        FlagKind::OneOf(words)
+        | FlagKind::Switch(words)
+        | FlagKind::Word(words)
+        | FlagKind::SomeOf(words) => {
             return word(text, words);
         }
         FlagKind::Text | FlagKind::File | FlagKind::Dir => None,
@@ -102,6 +105,7 @@ fn expected_format(flag: &str, kind: FlagKind) -> &'static str {
         | FlagKind::File
         | FlagKind::Dir
         | FlagKind::OneOf(_)
+        | FlagKind::Switch(_)
         | FlagKind::Word(_)
         | FlagKind::SomeOf(_) => "write another value",
         FlagKind::Urls | FlagKind::Origins => {
@@ -451,7 +455,7 @@ mod tests {
         fn suggestions_are_valid_for_any_input(text in "\\PC{0,12}") {
             for flag in flags::all() {
                 let output = advice(flag.name, &text);
-                if let (Some(suggestion), false) = (output.strip_prefix("write "), matches!(flag.kind, FlagKind::Bool | FlagKind::OneOf(_) | FlagKind::Word(_) | FlagKind::SomeOf(_))) {
+                if let (Some(suggestion), false) = (output.strip_prefix("write "), matches!(flag.kind, FlagKind::Bool | FlagKind::OneOf(_) | FlagKind::Switch(_) | FlagKind::Word(_) | FlagKind::SomeOf(_))) {
                     proptest::prop_assert_eq!(flag_values::check(flag.name, suggestion), Ok(()), "--{}={}", flag.name, text);
                 }
             }

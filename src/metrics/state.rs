@@ -83,6 +83,11 @@ fn files(page: &mut Page, engine: &Engine) {
         "Bytes of the Raft log in that file.",
         engine.log_bytes() as f64,
     );
+    page.gauge(
+        "rusd_storage_format",
+        "Storage format that a binary must know to open the data directory.",
+        engine.format().into(),
+    );
     if let Some(space) = engine.space() {
         page.gauge(
             "rusd_disk_size_bytes",

@@ -55,14 +55,14 @@ pub enum StorageError {
     )]
     Contradiction(String),
     /// The store was written by a version that this one does not know.
-    #[error("{} has storage format {found}, this rusd knows {known}. Start it with the version of \
+    #[error("{} has storage format {found}, this rusd knows up to {known}. Start it with the version of \
          rusd that wrote it", path.display())]
     UnknownFormat {
         /// The format file.
         path: PathBuf,
         /// The file's content.
         found: String,
-        /// The supported format.
+        /// The newest supported format.
         known: u32,
     },
     /// Another process holds the data dir.

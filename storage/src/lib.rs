@@ -13,6 +13,7 @@ pub mod apply;
 pub mod auth;
 pub mod cluster;
 pub mod command;
+pub mod compression;
 pub mod engine;
 pub mod error;
 pub mod lessor;

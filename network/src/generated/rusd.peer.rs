@@ -140,7 +140,7 @@ pub struct SnapshotHead {
     pub membership: ::core::option::Option<
         ::rusd_storage::command::state::StoredMembership,
     >,
-    /// approximate size on the sender's disk; 0 = unknown
+    /// approximate uncompressed size; 0 = unknown
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
     /// holds no compacted revisions, so another snapshot may resume it
@@ -149,6 +149,9 @@ pub struct SnapshotHead {
     /// resumes after this part; rejected if the receiver has another one
     #[prost(message, optional, tag = "6")]
     pub resumes: ::core::option::Option<SnapshotPosition>,
+    /// approximate size on the sender's disk; 0 = unknown
+    #[prost(uint64, tag = "7")]
+    pub stored_bytes: u64,
 }
 /// How much of a snapshot a receiver has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -182,13 +185,19 @@ pub struct SnapshotProgressResponse {
     /// a snapshot up to here need not be sent
     #[prost(message, optional, tag = "2")]
     pub applied: ::core::option::Option<::rusd_storage::command::state::LogPosition>,
+    #[prost(bool, tag = "3")]
+    pub accepts_compressed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {
     #[prost(bytes = "bytes", tag = "1")]
     pub data: ::prost::bytes::Bytes,
+    /// of `data` as it is sent
     #[prost(fixed32, tag = "2")]
     pub crc32c: u32,
+    /// `data` is the uncompressed length (fixed32) and an LZ4 block
+    #[prost(bool, tag = "3")]
+    pub compressed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {

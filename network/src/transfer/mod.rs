@@ -26,6 +26,8 @@ pub use send::{InterruptedSends, send};
 /// Maximum number of chunks buffered between the disk and the connection, on either side: usually
 /// 512 KiB, at most 4 MiB.
 const MAX_BUFFERED_CHUNKS: usize = 8;
+/// Maximum uncompressed size of a compressed chunk, which bounds what the receiver allocates.
+const MAX_COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 
 /// Yields the CPU between chunks, so that a snapshot transfer doesn't delay writes. On two busy
 /// cores this cuts the p99 write latency by a quarter.

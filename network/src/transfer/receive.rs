@@ -2,14 +2,15 @@
 
 use super::expiring::discard;
 use super::progress_log::ReceiveProgress;
-use super::{MAX_BUFFERED_CHUNKS, PartialSnapshot, Snapshot};
+use super::{MAX_BUFFERED_CHUNKS, MAX_COMPRESSED_CHUNK_BYTES, PartialSnapshot, Snapshot};
 use crate::{PeerMetrics, codec, pb};
+use bytes::Bytes;
 use pb::snapshot_part::Part;
-use rusd_storage::StorageError;
 use rusd_storage::engine::{Engine, MARGIN_BYTES};
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::types::{LogId, Vote, position};
 use rusd_storage::transfer::Receiver;
+use rusd_storage::{StorageError, compression};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -45,12 +46,15 @@ pub async fn receive(
         return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
     let (size_bytes, pruned, resumes) = (head.bytes, head.pruned, head.resumes);
+    // The size that a compressing sender reports applies only if this member compresses too.
+    let is_like_sender = context.engine.compresses() && head.stored_bytes > 0;
+    let disk_bytes = if is_like_sender { head.stored_bytes } else { size_bytes };
     let (vote, meta) = codec::head_from(head)?;
     if !accept(&vote, meta.last_log_id) {
         return Ok(None);
     }
     active.set_sender(vote);
-    let receiver = context.begin(size_bytes, resumes).await?;
+    let receiver = context.begin(disk_bytes, resumes).await?;
     let index = meta.last_log_id.as_ref().map_or(0, |last| last.index + 1);
     let mut progress_log =
         ReceiveProgress::begin(context.progress, context.from, index, receiver.bytes(), size_bytes);
@@ -78,7 +82,8 @@ pub async fn receive(
         match part {
             Some(Part::Chunk(chunk)) => {
                 (chunks, bytes) = (chunks + 1, bytes + chunk.data.len() as u64);
-                progress_log.advance(chunk.data.len() as u64);
+                let declared = compression::plain_len(&chunk.data).filter(|_| chunk.compressed);
+                progress_log.advance(declared.unwrap_or(chunk.data.len()) as u64);
                 if !writer.take(chunk).await {
                     break;
                 }
@@ -125,10 +130,7 @@ impl ChunkWriter {
         let (chunks, mut queue) = mpsc::channel::<pb::SnapshotChunk>(MAX_BUFFERED_CHUNKS);
         let thread = tokio::task::spawn_blocking(move || {
             while let Some(chunk) = queue.blocking_recv() {
-                if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-                    return Err(Status::data_loss("snapshot chunk checksum mismatch"));
-                }
-                receiver.chunk(chunk.data).map_err(failed)?;
+                receiver.chunk(decode_chunk(chunk)?).map_err(failed)?;
                 super::yield_cpu();
             }
             Ok(receiver)
@@ -148,6 +150,18 @@ impl ChunkWriter {
             .await
             .unwrap_or_else(|_| Err(Status::internal("failed to receive the snapshot")))
     }
+}
+
+fn decode_chunk(chunk: pb::SnapshotChunk) -> Result<Bytes, Status> {
+    if crc32c::crc32c(&chunk.data) != chunk.crc32c {
+        return Err(Status::data_loss("snapshot chunk checksum mismatch"));
+    }
+    if !chunk.compressed {
+        return Ok(chunk.data);
+    }
+    compression::decompress(&chunk.data, MAX_COMPRESSED_CHUNK_BYTES)
+        .map(Bytes::from)
+        .ok_or_else(|| Status::data_loss("snapshot chunk cannot be decompressed"))
 }
 
 fn failed(error: StorageError) -> Status {
@@ -181,7 +195,7 @@ impl ReceiveContext<'_> {
             }
         };
         if let Some(free) = self.engine.free_bytes()
-            && let Err(status) = check_free_space(free, size_bytes, receiver.bytes())
+            && let Err(status) = check_free_space(free, size_bytes, receiver.stored_bytes())
         {
             discard(receiver);
             return Err(status);
@@ -246,7 +260,11 @@ mod tests {
         let chunks = [content, [&[3][..], &[0; 16]].concat()];
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let chunks = chunks.map(|data| {
-            Part::Chunk(SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.into() })
+            Part::Chunk(SnapshotChunk {
+                crc32c: crc32c::crc32c(&data),
+                data: data.into(),
+                compressed: false,
+            })
         });
         let vote = Some(pb::Vote { term: 3, voted_for: 7, committed: true });
         let membership = Some(StoredMembership::default());
@@ -292,6 +310,24 @@ mod tests {
                     .map_err(|status| status.message().to_owned()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_compressed_chunk_is_verified_and_bounded() {
+        let decode = |data: Vec<u8>| {
+            let chunk = SnapshotChunk {
+                crc32c: crc32c::crc32c(&data),
+                data: data.into(),
+                compressed: true,
+            };
+            decode_chunk(chunk).map(|plain| plain.len()).map_err(|status| status.code())
+        };
+        let block = |bytes| compression::compress(&vec![7; bytes]).expect("it shrinks");
+        assert_eq!(decode(block(MAX_COMPRESSED_CHUNK_BYTES)), Ok(MAX_COMPRESSED_CHUNK_BYTES));
+        for malformed in [block(MAX_COMPRESSED_CHUNK_BYTES + 1), block(9000)[..20].to_vec(), vec![]]
+        {
+            assert_eq!(decode(malformed), Err(tonic::Code::DataLoss));
         }
     }
 

@@ -1,12 +1,16 @@
 //! The sending side of a snapshot transfer: queries the receiver's progress, then streams the rest.
 
-use super::{ExpiringSlot, MAX_BUFFERED_CHUNKS, RESUME_WINDOW, Snapshot};
+use super::{
+    ExpiringSlot, MAX_BUFFERED_CHUNKS, MAX_COMPRESSED_CHUNK_BYTES, RESUME_WINDOW, Snapshot,
+};
 use crate::channel::{Client, PeerLinks};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::{codec, pb};
+use bytes::Bytes;
 use futures::{Stream, StreamExt, future, stream};
 use parking_lot::Mutex;
 use pb::snapshot_part::Part;
+use rusd_storage::compression;
 use rusd_storage::raft::types::Vote;
 use rusd_storage::transfer::{Outgoing, Progress, SnapshotGuard, SnapshotPayload};
 use rusd_storage::types::LogPosition;
@@ -53,14 +57,15 @@ pub async fn send(
         return Err(Status::internal("a received snapshot cannot be forwarded"));
     };
     let head = pb::SnapshotHead {
-        bytes: outgoing.size_estimate(),
+        bytes: outgoing.size().plain,
+        stored_bytes: outgoing.size().stored,
         pruned: true,
         ..codec::head_to(&vote, &snapshot.meta)
     };
     tracing::info!(
         remote_peer_id = format!("{target:x}"),
         snapshot_index = outgoing.position().index + 1,
-        bytes = outgoing.size_estimate(),
+        bytes = outgoing.size().plain,
         "sending database snapshot"
     );
     let mut attempt = SendAttempt::new(links, target, &outgoing);
@@ -89,7 +94,7 @@ async fn resume_or_send(
     let resumed = held.progress.filter(|held| outgoing.resume(held));
     *from = Some(resumed.map_or(0, |held| held.revision));
     head.resumes = resumed.as_ref().map(codec::progress_to);
-    send_parts(links, target, client, outgoing, head).await
+    send_parts(links, target, client, outgoing, head, held.accepts_compressed).await
 }
 
 /// What the receiver reports before it is sent a snapshot.
@@ -97,6 +102,7 @@ async fn resume_or_send(
 struct ReceiverState {
     progress: Option<Progress>,
     applied: Option<LogPosition>,
+    accepts_compressed: bool,
 }
 
 /// Queries what the receiver has. An older release lacks this RPC, and counts as having nothing.
@@ -117,7 +123,11 @@ async fn query_progress(
         Ok(response) => {
             let response = response.into_inner();
             let applied = response.applied.map(|at| LogPosition { term: at.term, index: at.index });
-            Ok(ReceiverState { progress: response.held.map(codec::progress_from), applied })
+            Ok(ReceiverState {
+                progress: response.held.map(codec::progress_from),
+                applied,
+                accepts_compressed: response.accepts_compressed,
+            })
         }
         Err(status) if status.code() == Code::Unimplemented => Ok(ReceiverState::default()),
         Err(status) => Err(status),
@@ -130,10 +140,12 @@ async fn send_parts(
     mut client: Client,
     outgoing: Outgoing,
     head: pb::SnapshotHead,
+    may_compress: bool,
 ) -> Result<Vote, Status> {
     let progress = Arc::new(AtomicU64::new(0));
     let sent = SentCounter { chunks: 0, bytes: 0, progress: progress.clone() };
-    let call = client.install_snapshot(links.request(target, parts(outgoing, head, sent)));
+    let call =
+        client.install_snapshot(links.request(target, parts(outgoing, head, sent, may_compress)));
     let response = tokio::select! {
         response = call => response?,
         () = stalled(progress, links.timeouts.stall.max(BACKLOG_TIMEOUT)) => return Err(Status::deadline_exceeded("the transfer makes no progress")),
@@ -234,9 +246,10 @@ fn parts(
     outgoing: Outgoing,
     head: pb::SnapshotHead,
     sent: SentCounter,
+    may_compress: bool,
 ) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
     let (read, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-    tokio::task::spawn_blocking(move || read_ahead(outgoing, &read));
+    tokio::task::spawn_blocking(move || read_ahead(outgoing, may_compress, &read));
     let head = stream::once(future::ready(part(Part::Head(head))));
     head.chain(stream::unfold((sent, chunks), |(mut sent, mut chunks)| async move {
         // If a chunk can't be read, the stream closes without its end marker, so the receiver
@@ -248,12 +261,14 @@ fn parts(
 
 /// Reads all chunks ahead, and sends `None` after the last one. Stops early if the channel is
 /// closed.
-fn read_ahead(mut outgoing: Outgoing, read: &mpsc::Sender<Option<pb::SnapshotChunk>>) {
+fn read_ahead(
+    mut outgoing: Outgoing,
+    may_compress: bool,
+    read: &mpsc::Sender<Option<pb::SnapshotChunk>>,
+) {
     loop {
         let chunk = match outgoing.next_chunk() {
-            Ok(chunk) => {
-                chunk.map(|data| pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data })
-            }
+            Ok(chunk) => chunk.map(|data| encode_chunk(data, may_compress)),
             Err(error) => return tracing::error!("failed to read the snapshot: {error}"),
         };
         let is_end = chunk.is_none();
@@ -262,6 +277,14 @@ fn read_ahead(mut outgoing: Outgoing, read: &mpsc::Sender<Option<pb::SnapshotChu
             return;
         }
     }
+}
+
+fn encode_chunk(plain: Bytes, may_compress: bool) -> pb::SnapshotChunk {
+    // Only the image of millions of leases makes a larger chunk.
+    let may_compress = may_compress && plain.len() <= MAX_COMPRESSED_CHUNK_BYTES;
+    let block = may_compress.then(|| compression::compress(&plain)).flatten();
+    let (compressed, data) = (block.is_some(), block.map_or(plain, Bytes::from));
+    pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data, compressed }
 }
 
 fn part(part: Part) -> pb::SnapshotPart {

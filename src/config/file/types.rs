@@ -103,6 +103,7 @@ pub fn go_type(flag: &Flag) -> &'static str {
         FlagKind::Text
         | FlagKind::Word(_)
         | FlagKind::OneOf(_)
+        | FlagKind::Switch(_)
         | FlagKind::File
         | FlagKind::Dir
         | FlagKind::Urls

@@ -1,6 +1,6 @@
 //! Operational flags: metrics, logging, tracing, corruption checks, backups and the web UI.
 
-use super::FlagKind::{Bool, Dir, Duration, File, Int, OneOf, Text, Uint, Urls, Word};
+use super::FlagKind::{Bool, Dir, Duration, File, Int, OneOf, Switch, Text, Uint, Urls, Word};
 use super::Support::Implemented;
 use super::{Flag, flag};
 
@@ -218,7 +218,8 @@ pub const FEATURES: &[Flag] = &[
         "5000",
         Implemented,
         "Number of Raft log entries kept after a purge. Raise it if lagging followers often \
-         need a full snapshot.",
+         need a full snapshot. If unset, purges also pause for up to five minutes while a member is \
+         unreachable.",
     ),
 ];
 
@@ -251,6 +252,15 @@ pub const RUSD_ONLY: &[Flag] = &[
         Implemented,
         "Memory in bytes for caching values, with the rest read from disk; 0 means a quarter of \
          the process's memory limit. Lower it if other processes need the memory.",
+    ),
+    flag(
+        "rusd-compression",
+        Switch(&["lz4", "none"]),
+        "",
+        Implemented,
+        "Convert the data directory online: lz4 (or the flag alone) to the compressed storage \
+         format 2, none to format 1, which earlier releases can open. If unset, a new directory is \
+         compressed and an existing one keeps its format.",
     ),
     flag(
         "rusd-backup-dir",

@@ -1,6 +1,6 @@
 //! Disk space management: low-space warnings, the NOSPACE alarm and online defragmentation.
 
-use crate::server::consensus::log_purging::retention_bytes;
+use crate::server::consensus::log_purging::{is_any_member_absent, retention_bytes};
 use crate::server::requests::quota;
 use crate::server::{Error, Server};
 use rusd_storage::StorageError;
@@ -151,25 +151,30 @@ fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
     tenths
 }
 
-/// Defragments in the background when much of the file is unused, throttled to limit the impact on
-/// requests.
+/// Defragments in the background when much of the file is unused, or to convert the storage format.
+/// It is throttled to limit the impact on requests.
 pub async fn reclaim(server: &Server) {
     let log_bytes = || server.engine.metrics().log_bytes.get();
     let (mut written, mut last) = (log_bytes(), None::<ReclaimOutcome>);
+    let mut peak_bytes = 0;
     loop {
         tokio::time::sleep(RECLAIM_POLL_INTERVAL).await;
         let before = server.engine.usage();
+        peak_bytes = before.frame_bytes.max(peak_bytes);
         let was_written = log_bytes() - std::mem::replace(&mut written, log_bytes());
         let is_busy = was_written > BUSY_BYTES && !server.engine.is_low();
         let is_due = if is_busy {
-            is_severely_fragmented(before)
+            is_severely_fragmented(expected_usage(before, peak_bytes))
         } else {
             is_fragmented(before, server.engine.is_low())
         };
-        if !is_due
+        if !(is_due || server.engine.needs_conversion())
             || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before))
         {
             continue;
+        }
+        if !is_busy && !is_any_member_absent(&server.state, server.members.presence()) {
+            trim_log(server).await;
         }
         let begun = Instant::now();
         let requests = Arc::clone(&server.requests);
@@ -184,6 +189,7 @@ pub async fn reclaim(server: &Server) {
         let outcome = shrink(&server.engine, delay).await;
         let fails = outcome.is_err();
         let after = server.engine.usage();
+        peak_bytes = after.frame_bytes;
         let gained = before.file_bytes.saturating_sub(after.file_bytes);
         match outcome {
             Ok(()) => {
@@ -238,6 +244,16 @@ impl ReclaimOutcome {
     }
 }
 
+/// Under writes, what a regular compaction frees is soon filled again, and a copy would only raise
+/// the peak disk use. So the peak size counts, unless two thirds of it are gone.
+fn expected_usage(usage: Usage, peak_bytes: u64) -> Usage {
+    if usage.frame_bytes >= peak_bytes / 3 {
+        Usage { frame_bytes: peak_bytes, ..usage }
+    } else {
+        usage
+    }
+}
+
 fn is_severely_fragmented(usage: Usage) -> bool {
     usage.file_bytes > 3 * usage.frame_bytes + BUSY_SPARE_BYTES
 }
@@ -289,7 +305,7 @@ async fn trim_log(server: &Server) {
         return;
     }
     for _ in 0..TRIM_ATTEMPTS {
-        if server.engine.log_bytes() <= retention_bytes(&server.state) {
+        if server.engine.log_bytes() <= retention_bytes(&server.state, &server.engine) {
             return;
         }
         tokio::time::sleep(PURGE_RETRY_DELAY).await;
@@ -352,6 +368,14 @@ mod tests {
                 TOOK * COOLDOWN_FACTOR
             );
         }
+    }
+
+    #[test]
+    fn a_busy_member_shrinks_its_file_after_a_purge_of_data_but_not_after_each_compaction() {
+        let is_due = |peak_mib: u64| {
+            is_severely_fragmented(expected_usage(SEVERELY_FRAGMENTED, peak_mib << 20))
+        };
+        assert_eq!([100, 200, 400].map(is_due), [true, false, true]);
     }
 
     #[test]

@@ -5,6 +5,9 @@
 //! or receiving a snapshot: it would need a new full snapshot, repeatedly under steady writes. So
 //! log that a reachable member needs is retained while disk space allows. An interrupted snapshot
 //! transfer counts as running for another minute, so that it can resume.
+//!
+//! Log is also retained for a few minutes for a member that has become unreachable, since it is
+//! probably restarting.
 
 use crate::server::Server;
 use crate::server::consensus::Consensus;
@@ -23,11 +26,27 @@ const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 /// Log beyond both this size and an eighth of the state is not retained for absent members:
 /// replaying it would take as long as a snapshot transfer.
 const MIN_RETENTION_BYTES: u64 = 16 << 20;
+/// The same in a cluster of one member, where only a new member could use the log.
+const SOLE_RETENTION_BYTES: u64 = 1 << 20;
 
 /// Log size worth retaining for this state, if no reachable member needs more.
-pub fn retention_bytes(state: &State) -> u64 {
-    MIN_RETENTION_BYTES.max(state.sizes().live / 8)
+pub fn retention_bytes(state: &State, engine: &Engine) -> u64 {
+    if state.members().len() == 1 {
+        return SOLE_RETENTION_BYTES;
+    }
+    MIN_RETENTION_BYTES.max(engine.state_bytes() / 8)
 }
+
+/// Whether a member has become unreachable so recently that it is probably restarting.
+pub fn is_any_member_absent(state: &State, presence: &Liveness) -> bool {
+    let mut gone = state.members().into_iter().filter_map(|member| presence.gone(member.id));
+    gone.any(|gone| gone.since.elapsed() < ABSENCE_TIMEOUT)
+}
+
+/// How long log is retained for an unreachable member.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(300);
+/// That log may grow to this size, or to the size of the state, beyond which a snapshot is cheaper.
+const MIN_ABSENCE_BYTES: u64 = 256 << 20;
 
 /// Maximum size of the log retained for other members.
 const MAX_RETAINED_BYTES: u64 = 4 << 30;
@@ -54,6 +73,8 @@ pub struct LogPurger {
     count: u64,
     /// The value of `--snapshot-catchup-entries`.
     catchup: u64,
+    /// Whether log is retained for unreachable members.
+    retains_for_absent: bool,
 }
 
 impl LogPurger {
@@ -66,6 +87,7 @@ impl LogPurger {
             engine: server.engine.clone(),
             count: server.config.snapshot_count,
             catchup: server.config.snapshot_catchup_entries,
+            retains_for_absent: server.config.retains_log_for_absent,
         }
     }
 
@@ -97,6 +119,9 @@ impl LogPurger {
                 last = self.consensus.snapshot_index();
                 continue;
             }
+            if self.awaits_absent_member() {
+                continue;
+            }
             if self.exceeds_retention() && self.consensus.purge_log().await.is_err() {
                 return;
             }
@@ -121,10 +146,18 @@ impl LogPurger {
         sending && self.engine.space().is_some_and(|space| space.free > space.low() / 2)
     }
 
+    /// Whether a member has recently become unreachable, and could still catch up from the log.
+    fn awaits_absent_member(&self) -> bool {
+        self.retains_for_absent
+            && is_any_member_absent(&self.state, &self.presence)
+            && self.engine.log_bytes() < self.engine.state_bytes().max(MIN_ABSENCE_BYTES)
+            && self.may_keep_log()
+    }
+
     /// Whether the log exceeds its retention size and part of it can be purged.
     fn exceeds_retention(&self) -> bool {
         let covered = self.consensus.snapshot_index();
-        self.engine.log_bytes() > retention_bytes(&self.state)
+        self.engine.log_bytes() > retention_bytes(&self.state, &self.engine)
             && self.engine.log_bounds().1.map_or(0, |floor| floor.index + 1) < covered
             && !self.consensus.is_any_member_behind(&self.state, &self.presence, covered)
     }

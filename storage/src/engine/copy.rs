@@ -2,7 +2,8 @@
 //! the frames written since the previous one and frees those that the store has freed.
 
 use super::Shared;
-use super::disk::{Disk, RingName};
+use super::body::{Codec, StoredPart};
+use super::disk::{Disk, Extent, RingName};
 use super::log::LogFrame;
 use super::space::free_bytes;
 use super::state::{FrameLocation, IncomingDb};
@@ -10,6 +11,7 @@ use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Once a pass copies at most this much, the writer thread can make the final one.
@@ -22,6 +24,8 @@ const THROTTLED_PASSES: usize = 4;
 const BATCH_BYTES: u64 = 2 << 20;
 /// The copy is aborted below this much free space; other processes fill the disk too.
 const FREE_BYTES_MIN: u64 = 2 << 20;
+/// A long pass logs its progress at this interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Called after each batch with its duration. It may sleep to yield disk bandwidth.
 pub type Throttle<'a> = &'a dyn Fn(Duration);
@@ -33,6 +37,8 @@ pub struct DbCopy {
     pub(super) log: HashMap<u64, LogFrame>,
     /// The number of the source Db.
     pub(super) source_db: u64,
+    /// The codec of the new storage format, if the copy converts to one.
+    pub(super) convert_to: Option<Codec>,
 }
 
 /// Progress and throttling state of one pass.
@@ -42,6 +48,9 @@ struct Pass<'a> {
     watch: Stopwatch,
     batch: u64,
     bytes: u64,
+    /// Stored bytes of the source Db's frames.
+    total: u64,
+    since_report: Stopwatch,
 }
 
 impl Pass<'_> {
@@ -54,6 +63,10 @@ impl Pass<'_> {
                     self.directory,
                     "the disk filled up during the copy".into(),
                 ));
+            }
+            if self.since_report.elapsed() >= REPORT_INTERVAL {
+                self.since_report = Stopwatch::start();
+                tracing::info!(copied = self.bytes, total = self.total, "still defragmenting");
             }
             (self.throttle)(self.watch.elapsed());
             (self.batch, self.watch) = (0, Stopwatch::start());
@@ -100,6 +113,8 @@ impl DbCopy {
             watch: Stopwatch::start(),
             batch: 0,
             bytes: 0,
+            total: shared.frame_bytes.load(Ordering::Relaxed),
+            since_report: Stopwatch::start(),
         };
         self.catch_up_log(shared, disk, &mut pass)?;
         self.catch_up_state(shared, disk, &mut pass)?;
@@ -131,11 +146,11 @@ impl DbCopy {
         }
         for frame in &frames {
             if !self.log.contains_key(&frame.id)
-                && let Some(slots) =
-                    self.copy(disk, RingName::Log, frame.id, &frame.slots, Some(frame))?
+                && let Some((slots, bytes)) =
+                    self.copy(disk, RingName::Log, frame.id, &frame.slots, None, Some(frame))?
             {
-                self.log.insert(frame.id, LogFrame { slots, ..frame.clone() });
-                pass.copied(frame.bytes)?;
+                self.log.insert(frame.id, LogFrame { slots, bytes, ..frame.clone() });
+                pass.copied(bytes)?;
             }
         }
         Ok(())
@@ -163,31 +178,41 @@ impl DbCopy {
                 continue;
             }
             // A queued frame is written by a later job, or found by the next pass.
-            let Some(FrameLocation::Slots { slots, bytes }) = shared.state.lock().get(&id).cloned()
+            let Some(FrameLocation::Slots { slots, extent, .. }) =
+                shared.state.lock().get(&id).cloned()
             else {
                 continue;
             };
-            if let Some(slots) = self.copy(disk, RingName::State, id, &slots, None)? {
-                self.incoming.states.insert(id, FrameLocation::Slots { slots, bytes });
+            if let Some((slots, bytes)) =
+                self.copy(disk, RingName::State, id, &slots, extent, None)?
+            {
+                self.incoming
+                    .states
+                    .insert(id, FrameLocation::Slots { slots, bytes, extent: None });
                 pass.copied(bytes)?;
             }
         }
         Ok(())
     }
 
-    /// Copies a frame or run. `None` if it was freed or changed meanwhile, which the
-    /// next pass finds.
+    /// Copies a frame or run, and returns its new slots and stored bytes. `None` if it was freed or
+    /// changed meanwhile, which the next pass finds.
     fn copy(
         &mut self,
         disk: &Disk,
         ring: RingName,
         id: u64,
         slots: &[u32],
+        extent: Option<Extent>,
         log: Option<&LogFrame>,
-    ) -> Result<Option<Vec<u32>>, StorageError> {
-        let mut copied = Vec::with_capacity(slots.len());
+    ) -> Result<Option<(Vec<u32>, u64)>, StorageError> {
+        let (mut copied, mut bytes) = (Vec::with_capacity(slots.len()), 0);
         for (part, slot) in slots.iter().enumerate() {
-            let found = disk.read(ring, *slot)?.filter(|(header, ..)| {
+            let found = match extent.and_then(|extent| disk.read_extent(id, extent)) {
+                None => disk.read(ring, *slot)?,
+                found => found,
+            };
+            let found = found.filter(|(header, ..)| {
                 let same = log.is_none_or(|frame| {
                     header.span.first == frame.first && header.span.last == frame.last
                 });
@@ -196,14 +221,19 @@ impl DbCopy {
                     && header.parts as usize == slots.len()
                     && same
             });
-            let Some((mut header, value, at)) = found else {
+            let Some((mut header, mut body)) = found else {
                 self.incoming.free(ring, &copied)?;
                 return Ok(None);
             };
             // The frames that it replaced are not in the copy.
             header.replaced = Vec::new();
-            copied.push(self.incoming.insert(ring, &header, &value[at..])?);
+            if self.convert_to.is_some_and(|codec| codec != body.codec) {
+                let plain = body.decode().ok_or_else(|| disk.undecodable(ring, *slot))?;
+                body = StoredPart::encode(plain, self.convert_to == Some(Codec::Lz4));
+            }
+            bytes += body.bytes.len() as u64;
+            copied.push(self.incoming.insert(ring, &header, &body)?);
         }
-        Ok(Some(copied))
+        Ok(Some((copied, bytes)))
     }
 }

@@ -13,7 +13,7 @@ const SECTOR_SIZES: [usize; 2] = [512, 4096];
 /// A buffer alignment that suits every disk.
 const ALIGNMENT: usize = 4096;
 /// A larger buffer isn't kept for the next record.
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// A preallocated file that is repeatedly overwritten sequentially from its start.
 pub struct DirectWriter {
@@ -56,12 +56,12 @@ impl DirectWriter {
         }
         let (kept, length) = (self.tail.len(), self.tail.len() + record.len());
         let padded = length.next_multiple_of(self.sector);
-        self.buffer.clear();
-        self.buffer.resize(padded + ALIGNMENT, 0);
+        self.buffer.resize(self.buffer.len().max(padded + ALIGNMENT), 0);
         let aligned = self.buffer.as_ptr().align_offset(ALIGNMENT);
         let sectors = &mut self.buffer[aligned..aligned + padded];
         sectors[..kept].copy_from_slice(&self.tail);
         sectors[kept..length].copy_from_slice(record);
+        sectors[length..].fill(0);
         self.file.write_all_at(sectors, at - kept as u64)?;
         self.end = at + record.len() as u64;
         let tail = length / self.sector * self.sector;

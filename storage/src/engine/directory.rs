@@ -4,15 +4,15 @@
 //! | file | purpose |
 //! |---|---|
 //! | `LOCK` | held (flock) while a process uses the directory |
-//! | `FORMAT` | storage format; `creating` until the first Db is complete |
+//! | `FORMAT` | storage format, see `format.rs` |
 //! | `CURRENT` | name of the Db directory in use; replaced by one durable rename |
 //! | `db-N/` | a sled Db; all but the current one are partial snapshots, removed at startup |
-//!
-//! `FORMAT` also contains `journal` while a journal may hold the newest writes.
 
 use super::files::{
     LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably,
 };
+use super::format::Format;
+use super::options::Options;
 use super::space::free_bytes;
 use super::store_path::StorePath;
 use crate::error::StorageError;
@@ -25,15 +25,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The format this version reads and writes.
-pub const FORMAT: u32 = 1;
-const CREATING: &str = "creating";
-const JOURNAL: &str = "journal";
-
 /// The locked member directory.
 pub struct Directory {
     path: StorePath,
     _lock: Option<LockedFile>,
+    format: Format,
     /// Numbers of the partial Dbs that are being filled, or that wait for the switch to them.
     live: Arc<Mutex<HashSet<u64>>>,
     removals: Arc<RecentRemovals>,
@@ -90,7 +86,8 @@ pub enum Current {
 impl Directory {
     /// Locks the directory, checks the format and returns which Db to open. Unless it is
     /// `read_only`, a directory without a store is created (0700) and marked. Nothing is removed.
-    pub fn open(path: &Path, read_only: bool) -> Result<(Self, Current), StorageError> {
+    pub fn open(path: &Path, options: &Options) -> Result<(Self, Current), StorageError> {
+        let read_only = options.read_only;
         let lock = if read_only {
             lock_shared(path)?
         } else {
@@ -101,6 +98,7 @@ impl Directory {
         let directory = Self {
             path: StorePath::new(path),
             _lock: lock,
+            format: Format::read(path, options.compression)?,
             live: Arc::default(),
             removals: Arc::default(),
         };
@@ -136,29 +134,16 @@ impl Directory {
     }
 
     fn find_current(&self, read_only: bool) -> Result<Current, StorageError> {
-        let path = self.path.join("FORMAT");
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                self.refuse_leftovers()?;
-                if !read_only {
-                    write_durably(&path, &format!("{FORMAT} {CREATING}\n"))?;
-                }
-                return Ok(Current::Create(1));
-            }
-            Err(error) => return Err(failed("read", &path)(error)),
-        };
-        if text == format!("{FORMAT} {CREATING}\n") {
-            return Ok(Current::Create(1));
+        if self.format.has_store() {
+            return self.read_pointer().map(Current::Open);
         }
-        if text != format!("{FORMAT}\n") && text != format!("{FORMAT} {JOURNAL}\n") {
-            return Err(StorageError::UnknownFormat {
-                path,
-                found: format!("{:?}", text.trim_end()),
-                known: FORMAT,
-            });
+        if !self.format.exists() {
+            self.refuse_leftovers()?;
         }
-        self.read_pointer().map(Current::Open)
+        if !read_only {
+            self.format.set_creating(&self.path, true)?;
+        }
+        Ok(Current::Create(1))
     }
 
     /// FORMAT is the first file that is written. If it is missing, a Db that is here may hold data,
@@ -227,20 +212,22 @@ impl Directory {
     /// Records that the first Db exists and that CURRENT points to it. From then on a missing
     /// pointer is reported as damage.
     pub fn complete(&self) -> Result<(), StorageError> {
-        write_durably(&self.path.join("FORMAT"), &format!("{FORMAT}\n"))
+        self.format.set_creating(&self.path, false)
     }
 
-    /// Records in FORMAT that a journal may hold the newest writes. Releases without journal
-    /// support then reject the directory.
+    /// The storage format.
+    pub fn format(&self) -> &Format {
+        &self.format
+    }
+
+    /// Records in FORMAT that a journal may hold the newest writes.
     pub fn set_journal_flag(&self) -> Result<(), StorageError> {
-        write_durably(&self.path.join("FORMAT"), &format!("{FORMAT} {JOURNAL}\n"))
+        self.format.set_journal(&self.path, true)
     }
 
     /// Clears the journal flag in FORMAT. On failure the next start clears it.
     pub fn clear_journal_flag(&self) {
-        let path = self.path.join("FORMAT");
-        let noted = fs::read_to_string(&path).is_ok_and(|text| text.contains(JOURNAL));
-        if noted && let Err(error) = write_durably(&path, &format!("{FORMAT}\n")) {
+        if let Err(error) = self.format.set_journal(&self.path, false) {
             tracing::warn!(%error, "cannot clear the journal flag in FORMAT; earlier releases will refuse this \
                  directory");
         }

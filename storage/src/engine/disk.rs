@@ -10,13 +10,17 @@
 //! carries a *sequence* number, and the file `SYNCED` holds the newest one known to be durable
 //! (`disk/synced.rs`). A Db whose newest insertion is older than that is corrupt.
 
+mod extents;
 mod stored;
 pub(super) mod synced;
 mod writable;
 
+pub use extents::{Extent, Sighting};
+pub use stored::ScannedFrame;
 #[cfg(test)]
 pub use writable::open_unlocked;
 
+use super::body::{StoredPart, decode_body};
 use super::files::{allocate, failed};
 use super::frame::Header;
 use super::journal;
@@ -54,13 +58,11 @@ const BLOB_CHECK_SYNCS: u64 = 4096;
 /// every slot in use a leaf held 9 frames, and the cache took 130 MB (measured over 9,000 frames of
 /// 64 KiB: 283 MB at 1, 60 MB at 8, 42 MB at 16).
 const SLOT_SPACING: u32 = 8;
-/// Number of dummy lookups after a large frame is used. A sled cache shard evicts only after 64
+/// Number of dummy lookups per 64 KiB of a frame that was used. A sled cache shard evicts only after 64
 /// accesses, which is seven frames written or 32 read. The lookups, about 0.4 us each, trigger
 /// eviction sooner: the 60 MB above drop to 28, and neither a LIST nor startup leaves hundreds of
 /// megabytes in the cache.
 const EVICTION_TOUCHES: usize = 40;
-/// Frames of at least this many bytes are touched.
-const LARGE_BYTES: usize = 16 << 10;
 const _: () = assert!(FRAME_BYTES_MAX <= SEGMENT_BYTES / 72);
 
 /// One of the two trees, each of which is used as a ring of slots.
@@ -98,6 +100,7 @@ pub struct Disk {
     /// Whether a sync has failed.
     sync_failed: AtomicBool,
     ahead: Preallocation,
+    follower: extents::Follower,
 }
 
 /// The blocks preallocated past the end of the file, as of the last check.
@@ -126,6 +129,11 @@ impl Slots {
         }
     }
 
+    /// The slot that the next frame will reuse, if any is free.
+    pub fn next_free(&self) -> Option<u32> {
+        self.free.front().copied()
+    }
+
     /// Returns a slot to the free list. The spacer slots are never handed out.
     pub fn release(&mut self, slot: u32) {
         if slot.is_multiple_of(SLOT_SPACING) {
@@ -148,6 +156,7 @@ impl Disk {
             syncs: AtomicU64::new(0),
             sync_failed: AtomicBool::new(false),
             ahead: Preallocation::default(),
+            follower: extents::Follower::default(),
         }
     }
 
@@ -206,25 +215,10 @@ impl Disk {
         ring: RingName,
         slots: &mut Slots,
         header: &Header,
-        body: &[u8],
+        body: &StoredPart,
     ) -> Result<u32, StorageError> {
         let slot = self.free_slot(ring, slots)?;
         self.overwrite(ring, slot, header, body)?;
-        Ok(slot)
-    }
-
-    /// Like `insert`, for a body already preceded by [`frame::HEADER`] spare bytes, which saves a
-    /// copy. The frame cannot replace others.
-    pub fn insert_in_place(
-        &self,
-        ring: RingName,
-        slots: &mut Slots,
-        header: &Header,
-        value: &mut [u8],
-    ) -> Result<u32, StorageError> {
-        let slot = self.free_slot(ring, slots)?;
-        frame::seal(value, header, self.next_sequence());
-        self.put(ring, slot, value, "insert of a frame")?;
         Ok(slot)
     }
 
@@ -246,7 +240,7 @@ impl Disk {
         ring: RingName,
         slot: u32,
         header: &Header,
-        body: &[u8],
+        body: &StoredPart,
     ) -> Result<(), StorageError> {
         self.put(
             ring,
@@ -264,6 +258,7 @@ impl Disk {
 
     fn put(&self, ring: RingName, slot: u32, value: &[u8], what: &str) -> Result<(), StorageError> {
         let tree = self.ring(ring);
+        self.follower.behind.fetch_add(value.len(), Ordering::Relaxed);
         guarded(&self.path, what, || {
             tree.insert(slot.to_be_bytes(), value)?;
             force_eviction(tree, slot, value.len())
@@ -275,28 +270,20 @@ impl Disk {
         &self,
         ring: RingName,
         slot: u32,
-    ) -> Result<Option<(Header, sled::IVec, usize)>, StorageError> {
+    ) -> Result<Option<(Header, StoredPart)>, StorageError> {
         let value = match self.writable.get() {
-            None => self.stored_value(ring, slot)?.map(sled::IVec::from),
+            None => self.stored_value(ring, slot)?.map(Bytes::from),
             Some(_) => guarded(&self.path, "read of a frame", || {
-                let value = self.ring(ring).get(slot.to_be_bytes())?;
-                force_eviction(
-                    self.ring(ring),
-                    slot,
-                    value.as_ref().map_or(0, |value| value.len()),
-                )?;
+                let value = self.ring(ring).get(slot.to_be_bytes())?.map(Bytes::from_owner);
+                force_eviction(self.ring(ring), slot, value.as_ref().map_or(0, Bytes::len))?;
                 Ok(value)
             })?,
         };
-        match value {
-            None => Ok(None),
-            Some(value) if frame::decode_marker(&value).is_some() => Ok(None),
-            Some(value) => {
-                let (header, body) = frame::decode(&value)
-                    .map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
-                Ok(Some((header, value, body)))
-            }
-        }
+        value
+            .filter(|value| frame::decode_marker(value).is_none())
+            .map(|value| frame::decode(&value))
+            .transpose()
+            .map_err(|bad| self.damaged(ring, slot, bad.to_string()))
     }
 
     /// The whole body of a frame or run; `None` if the slots hold something else by now.
@@ -306,22 +293,23 @@ impl Disk {
         id: u64,
         slots: &[u32],
     ) -> Result<Option<Bytes>, StorageError> {
-        if let [slot] = slots {
-            let Some((header, value, at)) = self.read(ring, *slot)? else { return Ok(None) };
-            return Ok((header.id == id).then(|| Bytes::from_owner(value).slice(at..)));
-        }
-        let mut body = Vec::new();
+        let mut parts = Vec::with_capacity(slots.len());
         for (part, slot) in slots.iter().enumerate() {
-            let Some((header, value, at)) = self.read(ring, *slot)? else { return Ok(None) };
+            let Some((header, body)) = self.read(ring, *slot)? else { return Ok(None) };
             if header.id != id
                 || header.part as usize != part
                 || header.parts as usize != slots.len()
             {
                 return Ok(None);
             }
-            body.extend_from_slice(&value[at..]);
+            parts.push(body);
         }
-        Ok(Some(body.into()))
+        decode_body(parts).map(Some).ok_or_else(|| self.undecodable(ring, slots[0]))
+    }
+
+    /// The error for a frame that has a valid checksum, but cannot be decompressed.
+    pub fn undecodable(&self, ring: RingName, slot: u32) -> StorageError {
+        self.damaged(ring, slot, "it cannot be decompressed".into())
     }
 
     /// An error that names the damaged file, ring and slot.
@@ -421,7 +409,7 @@ impl Disk {
 /// Makes sled's cache evict a frame that was just used. It is rarely needed again soon, but sled
 /// keeps it until its next eviction pass.
 fn force_eviction(tree: &sled::Tree, slot: u32, bytes: usize) -> sled::Result<()> {
-    let touches = if bytes < LARGE_BYTES { 0 } else { EVICTION_TOUCHES };
+    let touches = EVICTION_TOUCHES * bytes / FRAME_BYTES_MAX;
     (0..touches).try_for_each(|_| tree.contains_key(slot.to_be_bytes()).map(drop))
 }
 

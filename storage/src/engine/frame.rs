@@ -4,7 +4,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 0..4 | crc32c of all that follows |
-//! | 4, 5, 6..8 | version 1, kind (1 log, 2 state), number of replaced ids (u16) |
+//! | 4, 5, 6..8 | codec (1 plain, 2 LZ4), kind (1 log, 2 state), number of replaced ids (u16) |
 //! | 8..16 | frame id; the parts of a run share it |
 //! | 16..20, 20..24 | part, parts |
 //! | 24..56 | first and last log position (term, index each) |
@@ -16,7 +16,9 @@
 //! that freed it.
 
 use super::Span;
+use super::body::{Codec, StoredPart};
 use crate::types::LogPosition;
+use bytes::Bytes;
 
 /// The first bytes of a free slot.
 const MARKER: &[u8] = b"free";
@@ -26,7 +28,8 @@ pub const HEADER: usize = 80;
 /// How many ids one frame may replace: even with all of them it must stay far below the size at
 /// which sled makes a blob file.
 pub const REPLACED_MAX: usize = 4096;
-const VERSION: u8 = 1;
+const LOG: u8 = 1;
+const STATE: u8 = 2;
 
 /// Which ring a frame belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +59,19 @@ pub struct Header {
     pub replaced: Vec<u64>,
 }
 
+impl Header {
+    /// The header of a frame that stands alone and replaces nothing.
+    pub fn new(kind: FrameKind, id: u64, span: Span) -> Self {
+        Self { kind, id, part: 0, parts: 1, span, committed: None, replaced: Vec::new() }
+    }
+
+    /// Makes this the header of part `part` of `parts`.
+    pub fn set_part(&mut self, part: usize, parts: usize) {
+        let count = |number| u32::try_from(number).expect("a run has few parts");
+        (self.part, self.parts) = (count(part), count(parts));
+    }
+}
+
 /// Why some bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
@@ -65,32 +81,32 @@ pub enum BadFrame {
     /// The checksum does not match.
     #[error("its checksum does not match")]
     Checksum,
-    /// The checksum matches but the fields contradict each other or the version is unknown.
-    #[error("its header is inconsistent or has an unknown version")]
+    /// The checksum matches but the fields contradict each other or the codec is unknown.
+    #[error("its header is inconsistent or has an unknown codec")]
     Header,
 }
 
 /// Encodes a frame around `body`.
-pub fn encode(header: &Header, sequence: u64, body: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER + header.replaced.len() * 8 + body.len());
+pub fn encode(header: &Header, sequence: u64, body: &StoredPart) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER + header.replaced.len() * 8 + body.bytes.len());
     out.resize(HEADER, 0);
     header.replaced.iter().for_each(|id| out.extend_from_slice(&id.to_le_bytes()));
-    out.extend_from_slice(body);
-    seal(&mut out, header, sequence);
+    out.extend_from_slice(&body.bytes);
+    seal(&mut out, header, body.codec, sequence);
     out
 }
 
 /// Fills in the first [`HEADER`] bytes of a frame whose replaced ids and body follow them already.
-pub fn seal(out: &mut [u8], header: &Header, sequence: u64) {
+fn seal(out: &mut [u8], header: &Header, codec: Codec, sequence: u64) {
     assert!(
         header.replaced.len() <= REPLACED_MAX,
         "a frame replaces {} others, at most {REPLACED_MAX} are allowed",
         header.replaced.len()
     );
-    out[4] = VERSION;
+    out[4] = codec.number();
     out[5] = match header.kind {
-        FrameKind::Log => 1,
-        FrameKind::State => 2,
+        FrameKind::Log => LOG,
+        FrameKind::State => STATE,
     };
     let replaced = u16::try_from(header.replaced.len()).expect("checked above");
     out[6..8].copy_from_slice(&replaced.to_le_bytes());
@@ -136,22 +152,28 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// The sequence number of a frame that `decode` has accepted.
+/// The sequence number of a frame of at least [`HEADER`] bytes.
 pub fn sequence(bytes: &[u8]) -> u64 {
     u64_at(bytes, 72)
 }
 
-/// Verifies and decodes a frame; the body starts at the returned offset.
-pub fn decode(bytes: &[u8]) -> Result<(Header, usize), BadFrame> {
+/// The id of a state frame that is not part of a run. The bytes are not verified.
+pub fn single_state_id(bytes: &[u8]) -> Option<u64> {
+    (bytes.len() >= HEADER && bytes[5] == STATE && u32_at(bytes, 20) == 1).then(|| u64_at(bytes, 8))
+}
+
+/// Verifies and decodes a frame.
+pub fn decode(bytes: &Bytes) -> Result<(Header, StoredPart), BadFrame> {
     if bytes.len() < HEADER {
         return Err(BadFrame::Short);
     }
     if u32_at(bytes, 0) != crc32c::crc32c(&bytes[4..]) {
         return Err(BadFrame::Checksum);
     }
-    let kind = match (bytes[4], bytes[5]) {
-        (VERSION, 1) => FrameKind::Log,
-        (VERSION, 2) => FrameKind::State,
+    let codec = Codec::from_number(bytes[4]).ok_or(BadFrame::Header)?;
+    let kind = match bytes[5] {
+        LOG => FrameKind::Log,
+        STATE => FrameKind::State,
         _ => return Err(BadFrame::Header),
     };
     let replaced = usize::from(u16::from_le_bytes([bytes[6], bytes[7]]));
@@ -175,12 +197,17 @@ pub fn decode(bytes: &[u8]) -> Result<(Header, usize), BadFrame> {
         return Err(BadFrame::Header);
     }
     let replaced = (0..replaced).map(|at| u64_at(bytes, HEADER + at * 8)).collect();
+    let body = StoredPart { codec, bytes: bytes.slice(body..) };
     Ok((Header { kind, id: u64_at(bytes, 8), part, parts, span, committed, replaced }, body))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn plain(body: &'static str) -> StoredPart {
+        StoredPart::encode(body.into(), false)
+    }
 
     fn header(kind: FrameKind) -> Header {
         let mut span = Span {
@@ -198,17 +225,19 @@ mod tests {
     #[test]
     fn what_is_encoded_is_decoded() {
         for kind in [FrameKind::Log, FrameKind::State] {
-            let bytes = encode(&header(kind), 77, b"body");
-            let (decoded, at) = decode(&bytes).expect("intact");
-            assert_eq!((decoded, sequence(&bytes), &bytes[at..]), (header(kind), 77, &b"body"[..]));
+            for codec in [Codec::Plain, Codec::Lz4] {
+                let body = StoredPart { codec, ..plain("body") };
+                let bytes = Bytes::from(encode(&header(kind), 77, &body));
+                assert_eq!((decode(&bytes), sequence(&bytes)), (Ok((header(kind), body)), 77));
+            }
         }
     }
 
     #[test]
     fn a_marker_is_no_frame_and_no_frame_a_marker() {
         assert_eq!(decode_marker(&marker(u64::MAX)), Some(u64::MAX));
-        assert_eq!(decode_marker(&encode(&header(FrameKind::Log), 1, b"")), None);
-        assert_eq!(decode(&marker(5)), Err(BadFrame::Short));
+        assert_eq!(decode_marker(&encode(&header(FrameKind::Log), 1, &plain(""))), None);
+        assert_eq!(decode(&marker(5).to_vec().into()), Err(BadFrame::Short));
         for bit in 0..MARKER_BYTES * 8 {
             let mut flipped = marker(5);
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -218,14 +247,14 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed() {
-        let bytes = encode(&header(FrameKind::State), 77, b"some body");
+        let bytes = encode(&header(FrameKind::State), 77, &plain("some body"));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&flipped).is_err(), "bit {bit}");
+            assert!(decode(&flipped.into()).is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
-            assert!(decode(&bytes[..len]).is_err(), "cut at {len}");
+            assert!(decode(&bytes[..len].to_vec().into()).is_err(), "cut at {len}");
         }
     }
 }

@@ -18,17 +18,22 @@
 //! | 16..24 | epoch, advanced by each sync of the Db. Only records of the Db's epoch are valid |
 //! | 24..32 | number of the record in its epoch |
 //! | 32..48 | commit position (term, index + 1; 0 = none) |
-//! | 48.. | items: 1, length, vote; or 2, length, term, index, entry |
+//! | 48.. | items: 1, length, vote; 2, length, term, index, entry; or 3, length, term, index, frame |
+//!
+//! Only format 2 has frames. The position is that of the first entry, and each part of the body
+//! follows as codec, length, bytes.
 //!
 //! The Db's key `journal` names the file while it may hold data. So the flag need not be repeated,
 //! and startup fails if the file is missing, truncated, or older than `SYNCED` records.
 
 use super::LogEntry;
+use super::body::{Codec, StoredPart, decode_body};
 use super::direct::DirectWriter;
 use super::files::{LockedFile, create_durably, disable_copy_on_write, failed, sync_directory};
+use super::log::{EncodedLogFrame, decode_entries};
 use crate::error::StorageError;
 use crate::types::LogPosition;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -40,6 +45,7 @@ pub const KEY: &str = "journal";
 const HEADER: usize = 48;
 const VOTE: u8 = 1;
 const ENTRY: u8 = 2;
+const FRAME: u8 = 3;
 /// Not `.log`, which operators and cleanup jobs tend to delete.
 const SUFFIX: &str = ".journal";
 /// Bytes of an item's kind and length, and of an entry's position.
@@ -51,7 +57,7 @@ const JOURNAL_BYTES: usize = 1 << 20;
 /// The system's page size, or a divisor of it.
 const PAGE_BYTES: usize = 4096;
 /// The buffer shrinks back to this size after a large batch.
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// The Db's reference to its journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,27 +185,38 @@ impl Journal {
 
     /// Adds a vote to the next record.
     pub fn add_vote(&mut self, vote: &[u8]) {
-        self.item(VOTE, &[], vote);
+        self.begin_item(VOTE, vote.len());
+        self.next.extend_from_slice(vote);
     }
 
     /// Adds entries to the next record.
     pub fn add_entries(&mut self, entries: &[LogEntry]) {
         for LogEntry { position, body } in entries {
-            self.item(
-                ENTRY,
-                &[position.term.to_le_bytes(), position.index.to_le_bytes()].concat(),
-                body,
-            );
+            self.begin_item(ENTRY, body.len());
+            self.add_position(*position);
+            self.next.extend_from_slice(body);
         }
     }
 
-    fn item(&mut self, kind: u8, head: &[u8], body: &[u8]) {
+    /// Adds a frame of entries to the next record.
+    pub fn add_frame(&mut self, frame: &EncodedLogFrame) {
+        self.begin_item(FRAME, frame_bytes(frame) - ITEM - POSITION);
+        self.add_position(frame.first);
+        for StoredPart { codec, bytes } in &frame.parts {
+            self.begin_item(codec.number(), bytes.len());
+            self.next.extend_from_slice(bytes);
+        }
+    }
+
+    fn begin_item(&mut self, kind: u8, length: usize) {
         self.next.push(kind);
-        self.next.extend_from_slice(
-            &u32::try_from(body.len()).expect("an entry is far below 4 GiB").to_le_bytes(),
-        );
-        self.next.extend_from_slice(head);
-        self.next.extend_from_slice(body);
+        let length = u32::try_from(length).expect("an entry is far below 4 GiB");
+        self.next.extend_from_slice(&length.to_le_bytes());
+    }
+
+    fn add_position(&mut self, position: LogPosition) {
+        self.next.extend_from_slice(&position.term.to_le_bytes());
+        self.next.extend_from_slice(&position.index.to_le_bytes());
     }
 
     /// Whether anything was added to the next record.
@@ -282,6 +299,11 @@ pub fn entries_bytes(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| ITEM + POSITION + entry.body.len()).sum()
 }
 
+/// Size of a frame in a record.
+pub fn frame_bytes(frame: &EncodedLogFrame) -> usize {
+    ITEM + POSITION + frame.parts.iter().map(|part| ITEM + part.bytes.len()).sum::<usize>()
+}
+
 /// Removes an obsolete journal file. A failure is only logged.
 pub fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
@@ -350,7 +372,7 @@ impl JournalContents {
             let Some(head) = items.get(at..at + ITEM) else { return false };
             let length = u32::from_le_bytes(head[1..].try_into().expect("four bytes")) as usize;
             let (kind, begin) = (head[0], at + ITEM);
-            let begin = if kind == ENTRY { begin + POSITION } else { begin };
+            let begin = if kind == VOTE { begin } else { begin + POSITION };
             if items.len() < begin + length {
                 return false;
             }
@@ -365,12 +387,30 @@ impl JournalContents {
                     position: LogPosition { term: number(at + 5), index: number(at + 13) },
                     body,
                 }),
+                FRAME => match decode_frame(number(at + 13), body) {
+                    Some(entries) => self.entries.extend(entries),
+                    None => return false,
+                },
                 _ => return false,
             }
             at = begin + length;
         }
         true
     }
+}
+
+/// The entries of a frame item, of which the first has index `first`; `None` if it is malformed.
+fn decode_frame(first: u64, mut item: Bytes) -> Option<Vec<LogEntry>> {
+    let mut parts = Vec::new();
+    while !item.is_empty() {
+        let codec = Codec::from_number(item.try_get_u8().ok()?)?;
+        let length = item.try_get_u32_le().ok()? as usize;
+        parts.push(StoredPart {
+            codec,
+            bytes: (length <= item.len()).then(|| item.split_to(length))?,
+        });
+    }
+    decode_entries(first, &decode_body(parts)?)
 }
 
 /// Decodes the Db's key, which references the previous run's journal, if any.

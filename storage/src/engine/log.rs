@@ -4,6 +4,7 @@
 //! The body of a log frame is `[term u64][len u32][bytes]` per entry. An entry too big for one
 //! frame is stored alone, as a run of frames.
 
+use super::body::{StoredPart, encode_body};
 use super::{FRAME_BYTES_MAX, LogEntry};
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -24,8 +25,60 @@ pub struct LogFrame {
     pub last: LogPosition,
     /// One slot, or one per part of a run.
     pub slots: Vec<u32>,
-    /// Bytes of all its bodies.
+    /// Stored bytes of all its parts.
     pub bytes: u64,
+}
+
+/// A log frame that is ready to be written.
+pub struct EncodedLogFrame {
+    /// Position of the first entry.
+    pub first: LogPosition,
+    /// Position of the last entry.
+    pub last: LogPosition,
+    /// Bytes of the body before compression.
+    pub plain_bytes: usize,
+    /// The body.
+    pub parts: Vec<StoredPart>,
+}
+
+/// Collects consecutive entries into one frame.
+#[derive(Default)]
+pub struct LogFrameBuilder {
+    body: Vec<u8>,
+    span: Option<(LogPosition, LogPosition)>,
+}
+
+impl LogFrameBuilder {
+    /// Bytes collected so far.
+    pub fn bytes(&self) -> usize {
+        self.body.len()
+    }
+
+    /// Whether the frame has space for `entry`. An empty frame takes any entry.
+    pub fn fits(&self, entry: &LogEntry) -> bool {
+        self.span.is_none()
+            || self.body.len() + ENTRY_OVERHEAD + entry.body.len() <= FRAME_BYTES_MAX
+    }
+
+    /// Adds the next entry.
+    pub fn push(&mut self, entry: &LogEntry) {
+        if self.span.is_none() {
+            self.body.reserve_exact(FRAME_BYTES_MAX.max(ENTRY_OVERHEAD + entry.body.len()));
+        }
+        self.span = Some((self.span.map_or(entry.position, |span| span.0), entry.position));
+        let length = u32::try_from(entry.body.len()).expect("an entry is far below 4 GiB");
+        self.body.extend_from_slice(&entry.position.term.to_le_bytes());
+        self.body.extend_from_slice(&length.to_le_bytes());
+        self.body.extend_from_slice(&entry.body);
+    }
+
+    /// Ends the frame and starts the next; `None` if it is empty.
+    pub fn finish(&mut self, may_compress: bool) -> Option<EncodedLogFrame> {
+        let (first, last) = self.span.take()?;
+        let body = Bytes::from(std::mem::take(&mut self.body));
+        let parts = encode_body(&body, may_compress);
+        Some(EncodedLogFrame { first, last, plain_bytes: body.len(), parts })
+    }
 }
 
 /// Log frames in index order, with the sum of their bytes.
@@ -50,7 +103,7 @@ impl Deref for LogFrames {
 }
 
 impl LogFrames {
-    /// Bytes of all bodies.
+    /// Stored bytes of all bodies.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -228,20 +281,6 @@ pub fn take(entry: &LogEntry, bytes_left: &mut usize, out: &mut Vec<LogEntry>) -
     true
 }
 
-/// Whether an entry fits into a frame of which `used` bytes are taken.
-pub fn fits(entry: &LogEntry, used: usize) -> bool {
-    used + ENTRY_OVERHEAD + entry.body.len() <= FRAME_BYTES_MAX
-}
-
-/// Appends the encoding of an entry to `out`.
-pub fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) {
-    out.extend_from_slice(&entry.position.term.to_le_bytes());
-    out.extend_from_slice(
-        &u32::try_from(entry.body.len()).expect("an entry is far below 4 GiB").to_le_bytes(),
-    );
-    out.extend_from_slice(&entry.body);
-}
-
 /// Decodes a body whose first entry has index `first`; `None` if it is malformed.
 pub fn decode_entries(first: u64, body: &Bytes) -> Option<Vec<LogEntry>> {
     let mut entries = Vec::new();
@@ -260,7 +299,7 @@ pub fn decode_entries(first: u64, body: &Bytes) -> Option<Vec<LogEntry>> {
             body: body.slice(at..at + len),
         });
         at += len;
-        index += 1;
+        index = index.checked_add(1)?;
     }
     Some(entries)
 }

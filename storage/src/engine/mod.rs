@@ -6,10 +6,10 @@
 //! |---|---|
 //! | `content`, `options` | stored data types; configuration |
 //! | `checkpoint` | background syncs of the watermark file `SYNCED` |
-//! | `directory`, `store_path` | lock, format version, pointer to the current Db; renames |
+//! | `directory`, `format`, `store_path` | lock, pointer to the current Db; storage format; renames |
 //! | `files` | file system primitives and their fallbacks |
 //! | `page_cache`, `readable` | handling of I/O errors from before the start |
-//! | `disk`, `frame` | the Db and its durability rules; the encoding of a slot |
+//! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |
 //! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
 //! | `log`, `state` | indexes of log entries and state frames |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
@@ -18,6 +18,7 @@
 //! | `relocate`, `copy` | online defragmentation |
 //! | `space`, `headroom`, `reserved_blocks` | free space and disk-full protection |
 
+mod body;
 mod checkpoint;
 mod content;
 mod copy;
@@ -25,6 +26,7 @@ mod direct;
 mod directory;
 mod disk;
 mod files;
+mod format;
 mod frame;
 mod headroom;
 mod journal;
@@ -48,7 +50,7 @@ mod writer;
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub use files::{lock, sync_directory, write_synced};
 pub use metrics::EngineMetrics;
-pub use options::{Faults, Options};
+pub use options::{Compression, Faults, Options};
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
 pub use state::IncomingDb;
@@ -66,7 +68,7 @@ use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
 use queue::{Job, Queue, SwitchPositions};
 use state::{FrameLocation, FrameLocations};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -83,10 +85,10 @@ pub const MARGIN_BYTES: u64 = 32 << 20;
 /// writer thread, so it must be short.
 pub type Completion = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-/// Sizes for the metrics and the quota.
+/// Sizes on disk. The quota counts uncompressed bytes instead, see `statelog::Sizes`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
-    /// Bytes of the frames in use. This is what etcd calls the db size, and what the quota counts.
+    /// Bytes of the frames in use, after compression.
     pub frame_bytes: u64,
     /// Size of sled's file on disk.
     pub file_bytes: u64,
@@ -113,6 +115,8 @@ struct Shared {
     /// not the engine.
     measures: Arc<Measures>,
     frame_bytes: AtomicU64,
+    /// By how many bytes each compressed frame grows, if this process converts to format 1.
+    expansions: HashMap<u64, u64>,
     disk_watch: DiskWatch,
     /// Whether startup has finished.
     is_open: AtomicBool,
@@ -357,6 +361,19 @@ impl Engine {
     /// Body of a frame, with its checksum verified. `None` means that the frame was freed
     /// meanwhile; the caller then looks the revision up again.
     pub fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
+        self.read_state_from(id, true)
+    }
+
+    /// Like [`Self::read_state`], but always through sled, so that damage to its pages is noticed.
+    pub fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
+        self.read_state_from(id, false)
+    }
+
+    fn read_state_from(
+        &self,
+        id: FrameId,
+        may_use_extent: bool,
+    ) -> Result<Option<Bytes>, StorageError> {
         let (disk, stored) = {
             let disk = self.shared().disk.read();
             let stored = self.shared().state.lock().get(&id.0).cloned();
@@ -365,8 +382,12 @@ impl Engine {
         match stored {
             None => Ok(None),
             Some(FrameLocation::Queued(body)) => Ok(Some(body)),
-            Some(FrameLocation::Slots { slots, .. }) => {
-                disk.read_run(disk::RingName::State, id.0, &slots)
+            Some(FrameLocation::Slots { slots, extent, .. }) => {
+                let extent = extent.filter(|_| may_use_extent);
+                match extent.and_then(|extent| disk.read_extent(id.0, extent)?.1.decode()) {
+                    Some(body) => Ok(Some(body)),
+                    None => disk.read_run(disk::RingName::State, id.0, &slots),
+                }
             }
         }
     }
@@ -466,9 +487,14 @@ impl Engine {
         moved.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
     }
 
-    /// Bytes of log frames: what a purge can free.
+    /// Stored bytes of log frames: what a purge can free.
     pub fn log_bytes(&self) -> u64 {
         self.shared().log.lock().frames.bytes()
+    }
+
+    /// Stored bytes of state frames.
+    pub fn state_bytes(&self) -> u64 {
+        self.shared().frame_bytes.load(Ordering::Relaxed).saturating_sub(self.log_bytes())
     }
 
     /// How many log frames there are. Each takes some memory, however little it holds.
@@ -507,6 +533,21 @@ impl Engine {
         }
         let disk = Arc::clone(&shared.disk.read());
         shared.disk_watch.fill_headroom(&shared.directory, &disk);
+    }
+
+    /// The storage format that a binary must know to open the directory now.
+    pub fn format(&self) -> u32 {
+        self.shared().directory.format().number()
+    }
+
+    /// Whether new frames are compressed.
+    pub fn compresses(&self) -> bool {
+        self.shared().directory.format().compresses()
+    }
+
+    /// Whether the conversion to another storage format waits for [`Self::relocate`].
+    pub fn needs_conversion(&self) -> bool {
+        self.shared().directory.format().needs_conversion()
     }
 
     /// The budget `Options::memory_bytes` that the engine was opened with.

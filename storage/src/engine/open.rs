@@ -10,9 +10,10 @@
 //! | run missing an earlier part, bad checksum, gap, overlap | corruption | rejected |
 //! | state frame replaced by a complete frame | GC interrupted before the markers | wiped |
 
+use super::body::StoredPart;
 use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
-use super::disk::{Disk, RingName, Slots};
+use super::disk::{Disk, Extent, RingName, ScannedFrame, Slots};
 use super::frame::Header;
 use super::headroom::DiskWatch;
 use super::journal;
@@ -40,6 +41,10 @@ struct Run {
     header: Header,
     /// (part, slot, bytes) of each part; in the order of parts once `plan_repair` has sorted them.
     parts: Vec<(u32, u32, u64)>,
+    /// Bytes that compression has saved.
+    saved_bytes: u64,
+    /// Where its first part was found.
+    extent: Option<Extent>,
 }
 
 impl Run {
@@ -106,7 +111,7 @@ fn open_disk(
 }
 
 fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
-    let (directory, current) = Directory::open(path, options.read_only)?;
+    let (directory, current) = Directory::open(path, &options)?;
     let progress = Arc::clone(&options.progress);
     progress.begin("opening the data file", 0, 0);
     let (number, disk) = open_disk(&directory, &current, &options)?;
@@ -115,7 +120,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || {
         damaged(&disk, "journal key", "it can't be decoded")
     })?;
-    let mut log = load(&disk, RingName::Log, floor, &progress, &mut |_, _| Ok(()))?;
+    let mut log = load(&disk, RingName::Log, floor, &progress, &mut |_, _, _| Ok(()))?;
     let mut runs = RunAssembler {
         visit: &mut *visit,
         parts: HashMap::new(),
@@ -123,8 +128,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         bytes_max: options.run_bytes_max,
         deferred: HashSet::new(),
     };
-    let mut state =
-        load(&disk, RingName::State, None, &progress, &mut |header, body| runs.part(header, body))?;
+    let mut state = load(&disk, RingName::State, None, &progress, &mut |slot, header, body| {
+        runs.part(header, body.decode().ok_or_else(|| disk.undecodable(RingName::State, slot))?)
+    })?;
     let deferred = runs.deferred;
     disk.check_watermark()?;
     let synced = disk.synced();
@@ -143,7 +149,16 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     let states = state
         .runs
         .iter()
-        .map(|(id, run)| (*id, FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() }))
+        .map(|(id, run)| {
+            (
+                *id,
+                FrameLocation::Slots {
+                    slots: run.slots(),
+                    bytes: run.bytes(),
+                    extent: run.extent.filter(|_| run.parts.len() == 1),
+                },
+            )
+        })
         .collect();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
     let mut recovered = Recovered {
@@ -152,6 +167,10 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         last: view.last,
         committed: recovered_log.committed,
     };
+    let expansions = (log.runs.iter().chain(&state.runs))
+        .filter(|(_, run)| run.saved_bytes > 0 && !directory.format().compresses())
+        .map(|(id, run)| (*id, run.saved_bytes))
+        .collect();
     let disk = Arc::new(disk);
     // A new Db must not be filled where an old one couldn't be removed.
     let last_db = AtomicU64::new(directory.highest().max(number));
@@ -172,6 +191,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         metrics: Arc::default(),
         measures: Arc::default(),
         frame_bytes: AtomicU64::new(frame_bytes),
+        expansions,
         disk_watch: DiskWatch::default(),
         is_open: AtomicBool::new(false),
         relocating: Mutex::default(),
@@ -260,7 +280,7 @@ impl RunAssembler<'_> {
     }
 }
 
-type FrameVisitor<'a> = &'a mut dyn FnMut(&Header, Bytes) -> Result<(), StorageError>;
+type FrameVisitor<'a> = &'a mut dyn FnMut(u32, &Header, StoredPart) -> Result<(), StorageError>;
 
 /// Verifies the frames of a ring and passes the unpurged ones to `on_frame`.
 fn load(
@@ -278,20 +298,23 @@ fn load(
     progress.begin(stage, 0, disk.last_slot(name)?.into());
     let mut ring = Ring { runs: BTreeMap::new(), slots: Slots::default(), max_id: 0 };
     disk.scan(name, |slot, frame| {
-        progress.reached(slot.into(), frame.as_ref().map_or(0, |(_, body)| body.len() as u64));
+        progress
+            .reached(slot.into(), frame.as_ref().map_or(0, |frame| frame.body.bytes.len() as u64));
         let purged = |header: &Header| {
             name == RingName::Log
                 && floor.is_some_and(|floor| header.span.last.index <= floor.index)
         };
-        ring.max_id = ring.max_id.max(frame.as_ref().map_or(0, |(header, _)| header.id));
+        ring.max_id = ring.max_id.max(frame.as_ref().map_or(0, |frame| frame.header.id));
         match frame {
-            Some((header, body)) if !purged(&header) => {
+            Some(ScannedFrame { header, body, extent }) if !purged(&header) => {
                 ring.slots.found(slot, false);
-                let part = (header.part, slot, body.len() as u64);
-                let run = ring
-                    .runs
-                    .entry(header.id)
-                    .or_insert_with(|| Run { header: header.clone(), parts: Vec::new() });
+                let part = (header.part, slot, body.bytes.len() as u64);
+                let run = ring.runs.entry(header.id).or_insert_with(|| Run {
+                    header: header.clone(),
+                    parts: Vec::new(),
+                    saved_bytes: 0,
+                    extent,
+                });
                 if run.header.parts != header.parts || run.header.span != header.span {
                     return Err(disk.damaged(
                         name,
@@ -300,7 +323,8 @@ fn load(
                     ));
                 }
                 run.parts.push(part);
-                on_frame(&header, body)?;
+                run.saved_bytes += body.saved_bytes() as u64;
+                on_frame(slot, &header, body)?;
             }
             _ => ring.slots.found(slot, true),
         }

@@ -8,6 +8,15 @@ use std::time::Duration;
 /// Default time that the writer waits for more entries to share an fdatasync.
 const GROUP_COMMIT_DELAY: Duration = Duration::from_micros(1000);
 
+/// How frames and journal records are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    /// Uncompressed: storage format 1.
+    None,
+    /// With LZ4: storage format 2.
+    Lz4,
+}
+
 /// Options for opening the engine.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -28,6 +37,9 @@ pub struct Options {
     /// How many bytes the parts of incomplete runs may take in memory during the opening. Runs
     /// beyond that are read a second time.
     pub run_bytes_max: usize,
+    /// A store in the other format is converted by its next defragmentation. If unset, an existing
+    /// store keeps its format and a new one is compressed.
+    pub compression: Option<Compression>,
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
     /// Where to look for the previous run's journal if it was moved. See
@@ -69,6 +81,7 @@ impl Default for Options {
             any_order: false,
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,
+            compression: None,
             without_sync: false,
             journal_dir: None,
             without_journal: false,

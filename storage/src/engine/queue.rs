@@ -8,6 +8,7 @@
 
 use super::copy::DbCopy;
 use super::journal::{self, Journal};
+use super::log::EncodedLogFrame;
 use super::{Completion, FrameId, IncomingDb, LogEntry, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -34,6 +35,8 @@ pub struct SwitchPositions {
 pub enum Job {
     /// Log entries, and the job number by which the tail tracks their insertion.
     Append(Vec<LogEntry>, u64, Completion),
+    /// The entries of the appends that follow in its batch. Only the writer makes this job.
+    LogFrames(Vec<EncodedLogFrame>),
     /// Removes the entries from this index on.
     Truncate(u64, Completion),
     /// Raises the floor to this position.
@@ -226,14 +229,14 @@ pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
 
 impl Job {
     /// Whether the job may wait for more entries to share its sync with.
-    fn can_wait(&self) -> bool {
+    pub fn can_wait(&self) -> bool {
         matches!(self, Self::Append(..) | Self::State(..) | Self::Replace(..))
     }
 
     /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
     /// jobs.
     pub fn is_append_only(&self) -> bool {
-        matches!(self, Self::Append(..) | Self::Vote(..) | Self::State(..) | Self::Replace(..))
+        self.can_wait() || matches!(self, Self::Vote(..) | Self::LogFrames(..))
     }
 
     /// Size of the job's items in a journal record.
@@ -241,6 +244,7 @@ impl Job {
         match self {
             Self::Vote(vote, _) => journal::vote_bytes(vote),
             Self::Append(entries, ..) => journal::entries_bytes(entries),
+            Self::LogFrames(frames) => frames.iter().map(journal::frame_bytes).sum(),
             _ => 0,
         }
     }
@@ -250,8 +254,14 @@ impl Job {
         match self {
             Self::Vote(vote, _) => journal.add_vote(vote),
             Self::Append(entries, ..) => journal.add_entries(entries),
+            Self::LogFrames(frames) => frames.iter().for_each(|frame| journal.add_frame(frame)),
             _ => {}
         }
+    }
+
+    /// Takes the entries of an append, which keeps its number and its completion.
+    pub fn take_entries(&mut self) -> Vec<LogEntry> {
+        if let Self::Append(entries, ..) = self { std::mem::take(entries) } else { Vec::new() }
     }
 
     /// Takes the completion of a job that the journal has made durable.
@@ -277,7 +287,7 @@ impl Job {
             | Self::Journal(_, done) => {
                 done(Err(error.clone()));
             }
-            Self::State(..) | Self::Replace(..) => {}
+            Self::LogFrames(..) | Self::State(..) | Self::Replace(..) => {}
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Online defragmentation: copies the live frames into a new file while the store is in use, since
 //! sled's file hardly ever shrinks.
 //!
-//! The calling thread copies frames verbatim, ids included, while the writer thread continues
-//! (`copy.rs`). A pass misses what is written or freed during it, so passes repeat until little is
+//! The calling thread copies frames, ids included, while the writer thread continues (`copy.rs`).
+//! A pass misses what is written or freed during it, so passes repeat until little is
 //! missing. The writer thread makes the last pass between two jobs and then points `CURRENT` at the
 //! copy (`writer/cutover.rs`). Until then the old file is authoritative, and a failed copy is
-//! harmless.
+//! harmless. The copy also converts between storage formats (`format.rs`).
 
 use super::Engine;
+use super::body::Codec;
 use super::copy::{DbCopy, Throttle, no_space_error};
 use super::files::truncate_gradually;
 use super::headroom::free_reserve;
@@ -42,7 +43,10 @@ impl Engine {
             let disk = shared.disk.read();
             (shared.current_db.load(Ordering::Acquire), Arc::clone(&disk))
         };
-        let mut copy = DbCopy { incoming: self.begin_install()?, log: HashMap::new(), source_db };
+        let codec = if self.compresses() { Codec::Lz4 } else { Codec::Plain };
+        let convert_to = self.needs_conversion().then_some(codec);
+        let incoming = self.begin_install()?;
+        let mut copy = DbCopy { incoming, log: HashMap::new(), source_db, convert_to };
         let missing = copy.catch_up_by_passes(shared, &old, throttle)?;
         if missing > MAX_CUTOVER_BYTES {
             return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));
@@ -59,9 +63,20 @@ impl Engine {
 }
 
 impl Engine {
+    /// Bytes that the frames take in a copy of the store. They grow if it converts to format 1.
+    pub fn copy_bytes(&self) -> u64 {
+        let (shared, used) = (self.shared(), self.usage().frame_bytes);
+        if shared.expansions.is_empty() || !self.needs_conversion() {
+            return used;
+        }
+        let mut ids: Vec<u64> = shared.state.lock().keys().copied().collect();
+        ids.extend(shared.log.lock().frames.iter().map(|frame| frame.id));
+        used + ids.iter().filter_map(|id| shared.expansions.get(id)).sum::<u64>()
+    }
+
     /// Additional bytes of free space needed for a copy of the store.
     pub fn missing_space_for_copy(&self) -> u64 {
-        let used = self.usage().frame_bytes;
+        let used = self.copy_bytes();
         self.space()
             .map_or(0, |space| (used + used / 4 + space.copy_overhead()).saturating_sub(space.free))
     }

@@ -54,6 +54,7 @@ impl VerifiedStore {
         if directory.free_bytes().is_some_and(|free| free < FULL_BYTES) {
             writer.disk.release_preallocated();
         }
+        directory.format().begin_conversion(directory.path())?;
         writer.disk.make_writable(&shared.options)?;
         for slots in wiped.chunks(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
             slots.iter().try_for_each(|(ring, slot)| writer.disk.mark(*ring, *slot))?;

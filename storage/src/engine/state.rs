@@ -1,10 +1,13 @@
 //! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
 
+use super::body::{StoredPart, encode_body, stored_bytes};
 use super::directory::{Directory, InUseGuard, RecentRemovals};
-use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
+use super::disk::{
+    Disk, Extent, INSERTED_BYTES_MIN, RingName, Sighting, Slots, UNSYNCED_BYTES_MAX,
+};
 use super::frame::{FrameKind, HEADER, Header};
 use super::headroom::{DiskWatch, Headroom};
-use super::{FRAME_BYTES_MAX, FrameId, Options, Shared, StateFrame};
+use super::{FrameId, Options, Shared, StateFrame};
 use crate::error::StorageError;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -21,8 +24,10 @@ pub enum FrameLocation {
     Slots {
         /// The slots, in the order of the parts.
         slots: Vec<u32>,
-        /// Bytes of the body.
+        /// Stored bytes of the body.
         bytes: u64,
+        /// Where it is in the file, if that is known.
+        extent: Option<Extent>,
     },
 }
 
@@ -39,6 +44,15 @@ impl FrameLocation {
 /// All state frames by id.
 pub type FrameLocations = HashMap<u64, FrameLocation>;
 
+/// Records the result of [`Disk::new_extents`].
+pub fn update_extents(states: &mut FrameLocations, sightings: Vec<Sighting>) {
+    for sighting in sightings {
+        if let Some(FrameLocation::Slots { extent, .. }) = states.get_mut(&sighting.id) {
+            sighting.update(extent);
+        }
+    }
+}
+
 /// A staging Db. If it is dropped without a switch, its directory is removed. It waits for each of
 /// its syncs, which bounds the dirty data and so the stalls of the disk's other users.
 pub struct IncomingDb {
@@ -48,6 +62,7 @@ pub struct IncomingDb {
     log_slots: Slots,
     pub(super) states: FrameLocations,
     next_id: Arc<AtomicU64>,
+    compresses: bool,
     unsynced: usize,
     /// Whether a sync has failed. The kernel reports a write error only once, so nothing may
     /// succeed here afterwards.
@@ -121,6 +136,7 @@ impl IncomingDb {
             log_slots,
             states,
             next_id,
+            compresses: directory.format().compresses(),
             unsynced: 0,
             failed: false,
             partial,
@@ -132,27 +148,21 @@ impl IncomingDb {
     pub fn put_state(&mut self, frame: StateFrame) -> Result<FrameId, StorageError> {
         self.check()?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let parts = frame.body.len().div_ceil(FRAME_BYTES_MAX).max(1);
-        let count = |number| u32::try_from(number).expect("a run has few parts");
-        let (kind, span, parts_header) = (FrameKind::State, frame.span, count(parts));
-        let mut header = Header {
-            kind,
-            id,
-            part: 0,
-            parts: parts_header,
-            span,
-            committed: None,
-            replaced: Vec::new(),
-        };
-        let mut slots = Vec::with_capacity(parts);
-        for part in 0..parts {
-            let body = &frame.body
-                [part * FRAME_BYTES_MAX..frame.body.len().min((part + 1) * FRAME_BYTES_MAX)];
-            header.part = count(part);
+        let parts = encode_body(&frame.body, self.compresses);
+        let mut header = Header::new(FrameKind::State, id, frame.span);
+        let mut slots = Vec::with_capacity(parts.len());
+        for (part, body) in parts.iter().enumerate() {
+            header.set_part(part, parts.len());
             slots.push(self.insert(RingName::State, &header, body)?);
         }
-        self.states.insert(id, FrameLocation::Slots { slots, bytes: frame.body.len() as u64 });
+        self.states
+            .insert(id, FrameLocation::Slots { slots, bytes: stored_bytes(&parts), extent: None });
         Ok(FrameId(id))
+    }
+
+    /// Stored bytes of the state frames.
+    pub fn state_bytes(&self) -> u64 {
+        self.states.values().map(FrameLocation::bytes).sum()
     }
 
     fn slots(&mut self, ring: RingName) -> &mut Slots {
@@ -167,9 +177,9 @@ impl IncomingDb {
         &mut self,
         ring: RingName,
         header: &Header,
-        body: &[u8],
+        body: &StoredPart,
     ) -> Result<u32, StorageError> {
-        self.count(body.len() + HEADER)?;
+        self.count(body.bytes.len() + HEADER)?;
         let disk = Arc::clone(&self.disk);
         disk.insert(ring, self.slots(ring), header, body)
     }
@@ -217,6 +227,7 @@ impl IncomingDb {
         self.disk.sync().inspect_err(|_| self.failed = true)?;
         self.disk.raise_watermark();
         self.unsynced = 0;
+        update_extents(&mut self.states, self.disk.new_extents());
         Ok(())
     }
 
@@ -236,7 +247,7 @@ mod tests {
     #[test]
     fn a_leftover_directory_is_not_reused() {
         let path = tempfile::tempdir().expect("a directory");
-        let (directory, _) = Directory::open(path.path(), false).expect("it opens");
+        let (directory, _) = Directory::open(path.path(), &Options::default()).expect("it opens");
         std::fs::create_dir_all(directory.db(7)).expect("made");
         let create = |number| {
             IncomingDb::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)))

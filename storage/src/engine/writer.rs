@@ -7,7 +7,8 @@
 //! | only appends, and fits in the journal | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
-//! Journaled entries are buffered until they fill a frame.
+//! Journaled entries are buffered until they fill a frame. A large batch is instead compressed into
+//! frames first, which both the journal and the Db then store.
 //!
 //! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
 //! finishes a defragmentation, and `disk_full.rs` handles a full disk.
@@ -22,10 +23,10 @@ mod switch;
 
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::files::failed;
-use super::frame::HEADER;
 use super::journal::{self, Journal};
-use super::log::{LogFrame, decode_entries};
+use super::log::{LogFrame, LogFrameBuilder, decode_entries};
 use super::queue::Job;
+use super::state::update_extents;
 use super::{Completion, LogEntry, Shared};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -41,6 +42,9 @@ const GROUP_COMMIT_ENTRIES: usize = 24;
 /// It does not wait at all if the previous batch had fewer entries than this, which indicates few
 /// concurrent clients.
 const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
+/// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
+/// ones would make small frames, and the disk syncs them about as fast uncompressed.
+const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -55,9 +59,8 @@ pub struct Writer {
     /// Newest log position that an inserted state frame covers. A purge must not go beyond it.
     pub(super) state_upto: Option<LogPosition>,
     pub(super) unsynced: usize,
-    /// The entries buffered for the next frame, preceded by spare bytes for its header.
-    pub(super) packed: Vec<u8>,
-    pub(super) packed_span: Option<(LogPosition, LogPosition)>,
+    /// The entries buffered for the next frame.
+    pub(super) packed: LogFrameBuilder,
     /// The job number of the first append in `packed`.
     pub(super) packed_from: u64,
     /// The job number of the current append.
@@ -94,8 +97,7 @@ impl Writer {
             floor,
             state_upto,
             unsynced: 0,
-            packed: vec![0; HEADER],
-            packed_span: None,
+            packed: LogFrameBuilder::default(),
             packed_from: 0,
             appending: 0,
             framed: VecDeque::new(),
@@ -158,6 +160,7 @@ impl Writer {
     fn write_batch(&mut self) -> Result<(), StorageError> {
         self.wait_for_disk_space()?;
         let begun = Instant::now();
+        self.compress_large_batch();
         self.acknowledged = self.commit_to_journal()?;
         let mut last = None;
         while let Some(job) = self.pending.pop_front() {
@@ -175,17 +178,14 @@ impl Writer {
         self.publish();
         if let Some(number) = last {
             let mut log = self.shared.log.lock();
-            log.inserted = if self.packed_span.is_some() {
-                self.packed_from.saturating_sub(1)
-            } else {
-                number
-            };
+            log.inserted =
+                if self.packed.bytes() > 0 { self.packed_from.saturating_sub(1) } else { number };
             log.evict(self.shared.options.tail_bytes_max);
         }
         self.shared.metrics.inserts.took(begun.elapsed());
         if self.acknowledged {
             // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
-            if self.unsynced + self.packed.len() < UNSYNCED_BYTES_MAX / 2 {
+            if self.unsynced + self.packed.bytes() < UNSYNCED_BYTES_MAX / 2 {
                 Ok(())
             } else {
                 self.sync_all()
@@ -199,6 +199,31 @@ impl Writer {
             self.raise_watermark();
             Ok(())
         }
+    }
+
+    /// Moves the entries of a large batch into frames at its front. State frames may always follow
+    /// entries; any other job must keep its place, so its batch is left alone.
+    fn compress_large_batch(&mut self) {
+        let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
+        if !self.compresses()
+            || bytes < COMPRESSED_BATCH_BYTES
+            || !self.pending.iter().all(Job::can_wait)
+        {
+            return;
+        }
+        let (mut builder, mut frames) = (LogFrameBuilder::default(), Vec::new());
+        for entry in self.pending.iter_mut().flat_map(Job::take_entries) {
+            if !builder.fits(&entry) {
+                frames.extend(builder.finish(true));
+            }
+            builder.push(&entry);
+        }
+        frames.extend(builder.finish(true));
+        self.pending.push_front(Job::LogFrames(frames));
+    }
+
+    pub(super) fn compresses(&self) -> bool {
+        self.shared.directory.format().compresses()
     }
 
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
@@ -280,6 +305,9 @@ impl Writer {
                 self.wait(done);
                 self.appending = number;
                 entries.iter().try_for_each(|entry| self.append(entry))
+            }
+            Job::LogFrames(frames) => {
+                frames.iter().try_for_each(|frame| self.insert_log_frame(frame))
             }
             Job::Truncate(from, done) => {
                 self.wait(done);
@@ -379,6 +407,11 @@ impl Writer {
         self.disk.sync()?;
         self.unsynced = 0;
         self.shared.metrics.fdatasynced(begun.elapsed());
+        // During a switch the frame locations still belong to the old Db.
+        if Arc::ptr_eq(&self.disk, &self.shared.disk.read()) {
+            let extents = self.disk.new_extents();
+            update_extents(&mut self.shared.state.lock(), extents);
+        }
         Ok(())
     }
 

@@ -61,7 +61,7 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
 pub fn is_worthwhile(engine: &Engine, threshold_bytes: u64) -> bool {
     let usage = engine.usage();
     let freeable = usage.file_bytes.saturating_sub(usage.frame_bytes);
-    let needed = usage.frame_bytes + usage.frame_bytes / 4 + MARGIN_BYTES;
+    let needed = engine.copy_bytes() / 4 * 5 + MARGIN_BYTES;
     let fits = engine.free_bytes().is_none_or(|free| free >= needed);
     if freeable < threshold_bytes {
         tracing::info!(

@@ -16,7 +16,7 @@ use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::Pin;
 use crate::statelog::StateLog;
-use crate::transfer::{Outgoing, PinnedState, Received, Receiver, SnapshotPayload};
+use crate::transfer::{Outgoing, PinnedState, Received, Receiver, SnapshotPayload, SnapshotSize};
 use crate::types::LogPosition;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
@@ -167,15 +167,15 @@ impl StateMachine {
     /// unless the log that its receiver would need next is purged.
     fn take(&self) -> Snapshot {
         let store = self.state.store();
-        let size_estimate = self.engine.usage().frame_bytes.saturating_sub(self.engine.log_bytes());
+        let size =
+            SnapshotSize { plain: self.state.held_bytes(), stored: self.engine.state_bytes() };
         let mut taken = self.taken.lock();
         let (_, floor) = self.engine.log_bounds();
         if let Some(taken) =
             taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
             && let Some(pin) = taken.pin.upgrade()
         {
-            let outgoing =
-                Outgoing::new(store, pin, taken.image.clone(), taken.position, size_estimate);
+            let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, size);
             return Snapshot {
                 meta: taken.meta.clone(),
                 snapshot: SnapshotPayload::Outgoing(outgoing),
@@ -192,7 +192,7 @@ impl StateMachine {
             image: image.clone(),
             pin: Arc::downgrade(&pin),
         });
-        let outgoing = Outgoing::new(store, pin, image, position, size_estimate);
+        let outgoing = Outgoing::new(store, pin, image, position, size);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
 }

@@ -6,6 +6,7 @@
 //! flushed to the engine as a frame. The buffer is not durable: after a crash the entries since the
 //! last frame are reapplied from the Raft log.
 
+mod frame_cache;
 mod frame_table;
 mod gc;
 pub(crate) mod open;
@@ -27,6 +28,7 @@ use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::{LogPosition, Record};
 use bytes::Bytes;
+use frame_cache::FrameCache;
 use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
@@ -46,6 +48,10 @@ pub trait Frames: Send + Sync {
     fn replace_state(&self, new: Option<StateFrame>, old: Vec<FrameId>) -> Option<FrameId>;
     /// The body of a frame; `None` if it was replaced meanwhile.
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError>;
+    /// Like [`Self::read_state`], but also verifies what a restart needs to find the frame.
+    fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
+        self.read_state(id)
+    }
     /// Blocks until the queue can take more frames. Hold no lock that Raft needs.
     fn wait_for_queue(&self) {}
 }
@@ -59,6 +65,9 @@ impl Frames for Engine {
     }
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         Engine::read_state(self, id)
+    }
+    fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
+        Engine::verify_state(self, id)
     }
     fn wait_for_queue(&self) {
         Engine::wait_for_queue(self);
@@ -75,6 +84,8 @@ pub struct StateLog {
     /// it.
     applied: Mutex<Option<LogPosition>>,
     table: RwLock<FrameTable>,
+    /// No other lock is taken while it is held.
+    cache: Mutex<FrameCache>,
     gc: Mutex<gc::GcState>,
     measures: Arc<Measures>,
 }
@@ -92,7 +103,8 @@ impl StateLog {
     /// A state log on an opened engine.
     pub fn new(engine: Engine, table: FrameTable, applied: Option<LogPosition>) -> Self {
         let measures = engine.measures();
-        Self { measures, ..Self::with_frames(Arc::new(engine), table, applied) }
+        let cache = Mutex::new(FrameCache::new(engine.memory_bytes()));
+        Self { measures, cache, ..Self::with_frames(Arc::new(engine), table, applied) }
     }
 
     /// A state log on any store of frames.
@@ -106,6 +118,7 @@ impl StateLog {
             open: Mutex::new(OpenFrame::new(applied)),
             applied: Mutex::new(applied),
             table: RwLock::new(table),
+            cache: Mutex::default(),
             gc: Mutex::default(),
             measures: Arc::default(),
         }
@@ -163,19 +176,19 @@ impl StateLog {
         self.flush_open(&mut self.open.lock());
     }
 
-    /// The frame enters the table before it leaves the buffer, so that no reader misses it.
+    /// The buffer stays locked until the frame is in the table, so that no reader misses it.
     fn flush_open(&self, open: &mut OpenFrame) {
         if open.retired {
             return;
         }
         let Some((frame, summary)) = open.take_frame() else { return };
-        let (span, bytes) = (frame.span, frame.body.len());
+        let (span, bytes, body) = (frame.span, frame.body.len(), frame.body.clone());
         let id = self.frames.put_state(frame);
         let mut table = self.table.write();
         table.count_deltas(summary.delta_bytes, summary.image);
         let (records, dead, last_delta, delta_bytes) =
             (summary.records, summary.dead, summary.last_delta, summary.delta_bytes);
-        table.insert(FrameInfo {
+        let info = FrameInfo {
             id,
             span,
             bytes,
@@ -185,8 +198,9 @@ impl StateLog {
             payload: summary.payload,
             last_delta,
             delta_bytes,
-        });
-        open.clear();
+        };
+        self.cache.lock().offer(&info, &body);
+        table.insert(info);
     }
 
     /// Flushes the buffer and returns true, or returns false while a unit is being written. After

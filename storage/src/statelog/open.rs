@@ -4,7 +4,7 @@ use super::frame_table::{DeadRecord, Payload};
 use super::recovery::is_image;
 use super::unit::{RecordRef, RecordRefs, encode_delta, encode_head, encode_record};
 use crate::command::state::Delta;
-use crate::engine::{Span, StateFrame};
+use crate::engine::{FRAME_BYTES_MAX, Span, StateFrame};
 use crate::types::{LogPosition, Record, Revision};
 use bytes::Bytes;
 
@@ -95,6 +95,7 @@ impl OpenFrame {
     /// Ends the unit and appends it to the ended ones.
     pub fn end(&mut self) {
         let unit = &mut self.unit;
+        self.body.reserve(MAX_UNIT_HEADER_BYTES + unit.body.len());
         encode_head(&mut self.body, unit.position, unit.changes);
         let shift = self.body.len();
         self.body.extend_from_slice(&unit.body);
@@ -163,18 +164,18 @@ impl OpenFrame {
         self.summary.records - self.summary.dead
     }
 
-    /// The ended units as a frame. They stay readable until `clear`.
+    /// Removes the ended units, and returns them as a frame.
     pub fn take_frame(&mut self) -> Option<(StateFrame, FrameSummary)> {
-        let span = self.span?;
-        Some((StateFrame { span, body: Bytes::from(self.body.as_slice().to_vec()) }, self.summary))
-    }
-
-    /// Removes the units that `take_frame` has returned.
-    pub fn clear(&mut self) {
-        empty(&mut self.body, RETAINED_BODY_BYTES);
+        let span = self.span.take()?;
+        // The frame may stay in a queue or a cache, which count only its length.
+        let body = if self.body.len() >= self.body.capacity() / 2 {
+            std::mem::replace(&mut self.body, Vec::with_capacity(FRAME_BYTES_MAX))
+        } else {
+            self.body.clone()
+        };
+        empty(&mut self.body, FRAME_BYTES_MAX);
         empty(&mut self.locations, RETAINED_LOCATIONS);
-        self.span = None;
-        self.summary = FrameSummary::default();
+        Some((StateFrame { span, body: Bytes::from(body) }, std::mem::take(&mut self.summary)))
     }
 
     /// The first revision in the buffer, in an ended unit or in the open one.

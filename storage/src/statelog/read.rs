@@ -9,6 +9,7 @@ use super::StateLog;
 use super::frame_table::{FrameInfo, FrameTable};
 use super::recovery::damaged;
 use super::unit::{RecordRef, RecordRefs};
+use crate::engine::FrameId;
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
@@ -138,6 +139,12 @@ impl StateLog {
         }
     }
 
+    /// The body of a frame, from the cache or the disk; `None` if it was replaced meanwhile.
+    pub(super) fn read_frame(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
+        let cached = self.cache.lock().get(id);
+        if cached.is_some() { Ok(cached) } else { self.frames.read_state(id) }
+    }
+
     /// The frame that `choose` selects, with its body. Retries if the frame is replaced in between.
     fn body_of(
         &self,
@@ -146,7 +153,7 @@ impl StateLog {
         let mut missed = None;
         loop {
             let Some(info) = choose(&self.table.read()) else { return Ok(None) };
-            if let Some(body) = self.frames.read_state(info.id)? {
+            if let Some(body) = self.read_frame(info.id)? {
                 return Ok(Some((info, body)));
             }
             if missed == Some(info.id) {

@@ -1,7 +1,7 @@
 //! Bulk loading of an external state into a new store, record by record, through the snapshot
 //! receiver.
 
-use super::{FRAME_BYTES, Received, Receiver, SnapshotPayload, malformed};
+use super::{FRAME_BYTES, Received, Receiver, SnapshotPayload, end_unit, malformed};
 use crate::command::state::Image;
 use crate::engine::Engine;
 use crate::error::StorageError;
@@ -82,15 +82,6 @@ impl Import {
 
     /// Ends the current unit, and writes the frame if it has at least `at_least` bytes.
     fn end_revision(&mut self, at_least: usize) -> Result<(), StorageError> {
-        if self.last.is_some() {
-            self.open.end();
-        }
-        if self.open.bytes() >= at_least.max(1)
-            && let Some((frame, _)) = self.open.take_frame()
-        {
-            self.receiver.put(frame)?;
-            self.open.clear();
-        }
-        Ok(())
+        end_unit(&mut self.open, at_least).try_for_each(|frame| self.receiver.put(frame))
     }
 }

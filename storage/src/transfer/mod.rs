@@ -28,7 +28,7 @@ pub use progress::{Progress, SnapshotGuard};
 
 use crate::apply::{StateParts, StateRecovery};
 use crate::command::state::Image;
-use crate::engine::{Engine, IncomingDb, Span, StateFrame};
+use crate::engine::{Engine, FRAME_BYTES_MAX, IncomingDb, Span, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::{Pin, Store};
@@ -86,11 +86,19 @@ pub struct Outgoing {
     records: u64,
     /// Number of units sent, one per revision.
     units: u64,
-    /// Approximate size on disk in bytes.
-    size_estimate: u64,
+    size: SnapshotSize,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
     sent: usize,
+}
+
+/// Approximate size of a snapshot in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotSize {
+    /// Uncompressed.
+    pub plain: u64,
+    /// On the sender's disk.
+    pub stored: u64,
 }
 
 enum NextChunk {
@@ -106,7 +114,7 @@ impl Outgoing {
         pin: Arc<Pin>,
         image: Bytes,
         position: LogPosition,
-        size_estimate: u64,
+        size: SnapshotSize,
     ) -> Self {
         let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
@@ -120,15 +128,15 @@ impl Outgoing {
             frames: 0,
             records: 0,
             units: 0,
-            size_estimate,
+            size,
             ready,
             sent: 0,
         }
     }
 
-    /// Approximate size on disk in bytes.
-    pub fn size_estimate(&self) -> u64 {
-        self.size_estimate
+    /// The approximate size.
+    pub fn size(&self) -> SnapshotSize {
+        self.size
     }
 
     /// The applied position of the snapshot.
@@ -223,29 +231,31 @@ impl Outgoing {
         let mut main = None;
         for record in &records {
             if main != Some(record.revision.main) {
-                self.close(&mut open, main.is_some(), FRAME_BYTES);
+                self.ready.extend(end_unit(&mut open, FRAME_BYTES));
                 main = Some(record.revision.main);
                 open.begin(LogPosition { term: self.position.term, index: self.units });
                 self.units += 1;
             }
             open.record(record);
         }
-        self.close(&mut open, main.is_some(), 0);
+        self.ready.extend(end_unit(&mut open, 0));
         self.next = NextChunk::Records(next);
         Ok(())
     }
+}
 
-    fn close(&mut self, open: &mut OpenFrame, in_unit: bool, at_least: usize) {
-        if in_unit {
-            open.end();
+/// Ends the open unit, if there is one, and returns the frames that are complete: the earlier units
+/// if this one would overflow their slot, and then whatever has at least `at_least` bytes.
+fn end_unit(open: &mut OpenFrame, at_least: usize) -> impl Iterator<Item = StateFrame> + use<> {
+    let take = |open: &mut OpenFrame| open.take_frame().map(|(frame, _)| frame);
+    let mut earlier = None;
+    if open.in_unit() {
+        if open.bytes_with_unit() > FRAME_BYTES_MAX {
+            earlier = take(open);
         }
-        if open.bytes() >= at_least.max(1)
-            && let Some((frame, _)) = open.take_frame()
-        {
-            self.ready.push_back(frame);
-            open.clear();
-        }
+        open.end();
     }
+    earlier.into_iter().chain((open.bytes() >= at_least).then(|| take(open)).flatten())
 }
 
 /// The last or only part of a frame's body (`rest`), preceded by the checksum of the whole body.
@@ -333,6 +343,11 @@ impl Receiver {
     /// Bytes of the frames received.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Bytes that these frames take on disk.
+    pub fn stored_bytes(&self) -> u64 {
+        self.incoming.state_bytes()
     }
 
     /// Processes the next chunk.

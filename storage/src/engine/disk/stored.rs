@@ -2,13 +2,13 @@
 //! skips this phase.
 
 use super::synced::Synced;
-use super::{Disk, RingName};
+use super::{Disk, Extent, RingName};
+use crate::engine::body::StoredPart;
 use crate::engine::files::failed;
 use crate::engine::frame::{self, Header};
 use crate::engine::sled_reader::{DEFAULT_TREE, SledReader};
 use crate::engine::{Options, journal, page_cache, readable};
 use crate::error::StorageError;
-use bytes::Bytes;
 use std::collections::HashMap;
 use std::fs::OpenOptions;
 use std::path::Path;
@@ -24,6 +24,13 @@ pub struct ReadOnlyDb {
     /// Slot, offset in the file and length of each frame, by ring and in the order of slots. A scan
     /// finds them.
     frames: [OnceLock<Vec<(u32, u64, usize)>>; 2],
+}
+
+/// A frame that a scan has verified.
+pub struct ScannedFrame {
+    pub header: Header,
+    pub body: StoredPart,
+    pub extent: Option<Extent>,
 }
 
 impl Disk {
@@ -100,7 +107,7 @@ impl Disk {
     pub fn scan(
         &self,
         ring: RingName,
-        mut visit: impl FnMut(u32, Option<(Header, Bytes)>) -> Result<(), StorageError>,
+        mut visit: impl FnMut(u32, Option<ScannedFrame>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let stored = self.stored.read();
         let Some(stored) = stored.as_ref() else { return Ok(()) };
@@ -121,7 +128,7 @@ impl Disk {
                 .map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
             self.observe_sequence(frame::sequence(&value.bytes), true);
             frames.push((slot, value.offset, value.bytes.len()));
-            visit(slot, Some((header, value.bytes.slice(body..))))
+            visit(slot, Some(ScannedFrame { header, body, extent: Extent::of(&value) }))
         })?;
         stored.frames[ring as usize].get_or_init(|| frames);
         Ok(())

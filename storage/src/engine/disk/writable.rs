@@ -8,6 +8,7 @@ use crate::error::StorageError;
 use std::fs::{self, File, OpenOptions};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Retries, and the delay between them, while our own previous Db still holds sled's lock: 2 s in
 /// total.
@@ -53,6 +54,7 @@ impl Disk {
         self.open_sled(options)?;
         reader.check_recovery()?;
         *stored = None;
+        self.follower.inherited.store(self.sequence.load(Ordering::Relaxed), Ordering::Relaxed);
         Ok(())
     }
 

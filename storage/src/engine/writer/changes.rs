@@ -1,66 +1,51 @@
 //! Applies each kind of job to the Db: append, truncate, purge, and state frame writes.
 
 use super::{Writer, encode_position};
+use crate::engine::body::{StoredPart, encode_body, stored_bytes};
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
-use crate::engine::log::{LogFrame, encode_entry, fits};
+use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder};
 use crate::engine::state::FrameLocation;
-use crate::engine::{FRAME_BYTES_MAX, FrameId, LogEntry, Span, StateFrame};
+use crate::engine::{FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+/// sled keeps a slot's old values on disk, and reads them on the next write, until the tenth write
+/// consolidates its leaf. So a large log frame is preceded by this many markers, which leaves up to
+/// three dead frames in a slot instead of nine. More would make sled move state frames too often.
+const LOG_PADDING_WRITES: usize = 2;
+
 impl Writer {
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        if !fits(entry, self.packed.len() - HEADER) {
+        if !self.packed.fits(entry) {
             self.flush_packed()?;
         }
-        if self.packed_span.is_none() {
+        if self.packed.bytes() == 0 {
             self.packed_from = self.appending;
         }
-        self.packed_span =
-            Some((self.packed_span.map_or(entry.position, |span| span.0), entry.position));
-        encode_entry(&mut self.packed, entry);
-        if self.packed.len() - HEADER > FRAME_BYTES_MAX { self.flush_packed() } else { Ok(()) }
+        self.packed.push(entry);
+        Ok(())
     }
 
     pub(super) fn flush_packed(&mut self) -> Result<(), StorageError> {
-        let Some((first, last)) = self.packed_span.take() else { return Ok(()) };
-        let begun = Instant::now();
-        let mut packed = std::mem::take(&mut self.packed);
+        self.packed.finish(self.compresses()).map_or(Ok(()), |frame| self.insert_log_frame(&frame))
+    }
+
+    pub(super) fn insert_log_frame(&mut self, frame: &EncodedLogFrame) -> Result<(), StorageError> {
+        let (begun, first, last) = (Instant::now(), frame.first, frame.last);
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
         let committed =
             self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at });
         let span = Span { first, last, ..Span::default() };
-        let header = Header {
-            kind: FrameKind::Log,
-            id,
-            part: 0,
-            parts: 1,
-            span,
-            committed,
-            replaced: Vec::new(),
-        };
-        let slots = if packed.len() - HEADER <= FRAME_BYTES_MAX {
-            self.count(packed.len())?;
-            vec![self.disk.insert_in_place(
-                RingName::Log,
-                &mut self.log_slots,
-                &header,
-                &mut packed,
-            )?]
-        } else {
-            self.insert_run(RingName::Log, header, &packed[HEADER..])?
-        };
-        let bytes = (packed.len() - HEADER) as u64;
+        let header = Header { committed, ..Header::new(FrameKind::Log, id, span) };
+        let slots = self.insert_run(RingName::Log, header, &frame.parts)?;
+        let bytes = stored_bytes(&frame.parts);
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.shared.metrics.log_writes.took(begun.elapsed());
-        self.shared.metrics.log_bytes.add(bytes);
+        self.shared.metrics.log_bytes.add(frame.plain_bytes as u64);
         self.framed.push_back(LogFrame { id, first, last, slots, bytes });
-        packed.truncate(HEADER);
-        packed.shrink_to(2 * FRAME_BYTES_MAX);
-        self.packed = packed;
         Ok(())
     }
 
@@ -75,27 +60,28 @@ impl Writer {
         &mut self,
         ring: RingName,
         mut header: Header,
-        body: &[u8],
+        parts: &[StoredPart],
     ) -> Result<Vec<u32>, StorageError> {
-        let parts = body.len().div_ceil(FRAME_BYTES_MAX).max(1);
-        header.parts = u32::try_from(parts).expect("a run has few parts");
-        let mut slots = Vec::with_capacity(parts);
-        for part in 0..parts {
-            let end = body.len().min((part + 1) * FRAME_BYTES_MAX);
-            header.part = u32::try_from(part).expect("a run has few parts");
-            self.count(end - part * FRAME_BYTES_MAX + HEADER + header.replaced.len() * 8)?;
+        let mut slots = Vec::with_capacity(parts.len());
+        for (part, body) in parts.iter().enumerate() {
+            header.set_part(part, parts.len());
+            if ring == RingName::Log && body.bytes.len() >= INSERTED_BYTES_MIN {
+                self.pad_next_log_slot()?;
+            }
+            self.count(body.bytes.len() + HEADER + header.replaced.len() * 8)?;
             let free = match ring {
                 RingName::Log => &mut self.log_slots,
                 RingName::State => &mut self.state_slots,
             };
-            slots.push(self.disk.insert(
-                ring,
-                free,
-                &header,
-                &body[part * FRAME_BYTES_MAX..end],
-            )?);
+            slots.push(self.disk.insert(ring, free, &header, body)?);
         }
         Ok(slots)
+    }
+
+    fn pad_next_log_slot(&mut self) -> Result<(), StorageError> {
+        let Some(slot) = self.log_slots.next_free() else { return Ok(()) };
+        self.count(LOG_PADDING_WRITES * INSERTED_BYTES_MIN)?;
+        (0..LOG_PADDING_WRITES).try_for_each(|_| self.disk.mark(RingName::Log, slot))
     }
 
     /// Removes the entries from index `from` on. It starts with the highest frame, since after a
@@ -117,32 +103,24 @@ impl Writer {
     }
 
     fn shorten(&mut self, frame: LogFrame, from: u64) -> Result<(), StorageError> {
-        let kept: Vec<LogEntry> = self
-            .shared
-            .read_frame(&self.disk, &frame)?
-            .into_iter()
+        let mut kept = LogFrameBuilder::default();
+        let entries = self.shared.read_frame(&self.disk, &frame)?;
+        entries
+            .iter()
             .filter(|entry| entry.position.index < from)
-            .collect();
-        let last = kept.last().expect("the frame begins before the cut").position;
-        let mut body = Vec::new();
-        kept.iter().for_each(|entry| encode_entry(&mut body, entry));
-        let span = Span { first: frame.first, last, ..Span::default() };
-        let header = Header {
-            kind: FrameKind::Log,
-            id: frame.id,
-            part: 0,
-            parts: 1,
-            span,
-            committed: None,
-            replaced: Vec::new(),
-        };
-        self.count(body.len() + HEADER)?;
+            .for_each(|entry| kept.push(entry));
+        // A frame with several entries has a single part.
+        let EncodedLogFrame { first, last, parts, .. } =
+            kept.finish(self.compresses()).expect("the frame begins before the cut");
+        let header = Header::new(FrameKind::Log, frame.id, Span { first, last, ..Span::default() });
+        self.count(parts[0].bytes.len() + HEADER)?;
         // The lock is held over both changes; otherwise a reader could mistake the slot's new
         // content for corruption.
         let mut log = self.shared.log.lock();
-        self.disk.overwrite(RingName::Log, frame.slots[0], &header, &body)?;
-        let bytes = body.len() as u64;
-        self.shared.frame_bytes.fetch_sub(frame.bytes - bytes, Ordering::Relaxed);
+        self.disk.overwrite(RingName::Log, frame.slots[0], &header, &parts[0])?;
+        let bytes = stored_bytes(&parts);
+        self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.frame_bytes.fetch_sub(frame.bytes, Ordering::Relaxed);
         log.frames.replace_back(LogFrame { last, bytes, ..frame });
         Ok(())
     }
@@ -197,20 +175,13 @@ impl Writer {
         frame: &StateFrame,
         replaced: Vec<u64>,
     ) -> Result<(), StorageError> {
-        let header = Header {
-            kind: FrameKind::State,
-            id: id.0,
-            part: 0,
-            parts: 1,
-            span: frame.span,
-            committed: None,
-            replaced,
-        };
-        let slots = self.insert_run(RingName::State, header, &frame.body)?;
+        let header = Header { replaced, ..Header::new(FrameKind::State, id.0, frame.span) };
+        let parts = encode_body(&frame.body, self.compresses());
+        let slots = self.insert_run(RingName::State, header, &parts)?;
         self.state_upto = self.state_upto.max(Some(frame.span.last));
-        let bytes = frame.body.len() as u64;
+        let bytes = stored_bytes(&parts);
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.state.lock().insert(id.0, FrameLocation::Slots { slots, bytes });
+        self.shared.state.lock().insert(id.0, FrameLocation::Slots { slots, bytes, extent: None });
         Ok(())
     }
 
@@ -226,7 +197,7 @@ impl Writer {
         }
         for id in old {
             let stored = self.shared.state.lock().remove(&id.0);
-            if let Some(FrameLocation::Slots { slots, bytes }) = stored {
+            if let Some(FrameLocation::Slots { slots, bytes, .. }) = stored {
                 self.free(RingName::State, &slots, bytes)?;
             }
         }

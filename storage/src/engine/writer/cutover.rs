@@ -44,7 +44,11 @@ impl Writer {
         self.journal.iter_mut().for_each(Journal::start_epoch);
         (self.disk, self.state_slots, self.log_slots, self.unsynced) =
             (disk, slots, log_slots, unsynced);
+        let log_bytes: u64 = frames.iter().map(|frame| frame.bytes).sum();
+        let state_bytes: u64 = states.values().map(FrameLocation::bytes).sum();
+        shared.frame_bytes.store(log_bytes + state_bytes, Ordering::Relaxed);
         shared.swap_db(number, Arc::clone(&self.disk), states, frames, None);
+        shared.directory.format().finish_conversion(shared.directory.path());
         drop(live);
         self.step("move: done")?;
         Ok(Ok(()))

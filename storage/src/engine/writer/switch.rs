@@ -74,6 +74,7 @@ impl Writer {
             std::mem::take(&mut self.framed),
             Some(floor),
         );
+        self.shared.directory.format().finish_conversion(self.shared.directory.path());
         self.step("switch: done")?;
         // Complete first: reads fail until the state is replaced too, and removing a large file is
         // slow.
