@@ -6,6 +6,10 @@
 //! `make bench-micro` writes its result into docs/benchmarks.md.
 #![allow(missing_docs)]
 
+#[allow(dead_code)] // The tests use the rest of it.
+#[path = "../tests/harness/values.rs"]
+mod values;
+
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use openraft::entry::RaftEntry;
@@ -67,7 +71,7 @@ impl Member {
                 self.next += 1;
                 let put = Put {
                     key: key(index.wrapping_mul(7919) % KEYS),
-                    value: vec![b'v'; VALUE_BYTES].into(),
+                    value: values::incompressible(index, VALUE_BYTES).into(),
                     ..Put::default()
                 };
                 let proposal = Proposal {

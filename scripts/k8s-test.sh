@@ -187,6 +187,29 @@ status: {type: object, properties: {phase: {type: string}}}}}}}]}}'
     check "and nothing of it is left in the store" is 0 eval "tools/bin/etcdctl --endpoints=$(urls) get /registry/ --prefix --keys-only | grep -c /person/"
 }
 
+large_sizes="4000 70000"
+write_large() { # write_large create|replace: config maps of the sizes of pods, of which half compress
+    local bytes name
+    for bytes in $large_sizes; do
+        seq -s, -f "$1-%06g=value" $((bytes / 20)) | tr -d '\n' >"$run/text-$bytes"
+        openssl rand -base64 $((bytes * 3 / 4)) | tr -d '\n' >"$run/random-$bytes"
+        for name in "text-$bytes" "random-$bytes"; do
+            k -n default create configmap "$name" --from-file="v=$run/$name" --dry-run=client -o json | k -n default "$1" -f - || return 1
+        done
+    done
+}
+has_large() { # the apiserver and every member have their newest values
+    local bytes name i
+    for bytes in $large_sizes; do
+        for name in "text-$bytes" "random-$bytes"; do
+            is "$(cat "$run/$name")" k -n default get configmap "$name" -o 'jsonpath={.data.v}' || return 1
+            for i in $(seq "$size"); do
+                tools/bin/etcdctl --endpoints="$(url "$i")" get "/registry/configmaps/default/$name" | LC_ALL=C grep -caFf "$run/$name" || return 1
+            done
+        done
+    done
+}
+
 mark() { echo "$(date +%s.%N) $*" >>"$run/marks"; }
 storm() { # writers and watchers go on while members are killed
     local i old=0 status
@@ -224,10 +247,14 @@ for wanted in $sizes; do
     boot "$wanted"
     say "$server, $wanted member(s): a person"
     person
+    check "large objects are created" write_large create
+    check "and replaced" write_large replace
+    check "and read back" eventually 30 has_large
     say "$server, $wanted member(s): programs"
     walker walk
     say "$server, $wanted member(s): members are killed"
     storm
+    check "the large objects are intact" eventually 30 has_large
     say "$server, $wanted member(s): the paths it took"
     walker judge
     check "the apiserver never fell back to pages" silent "falling back"

@@ -3,6 +3,9 @@
 
 #[path = "../../tests/harness/skipped.rs"]
 mod skipped;
+#[allow(dead_code)] // Other tests use the rest of it.
+#[path = "../../tests/harness/values.rs"]
+mod values;
 
 use bytes::Bytes;
 use rusd_storage::engine::{
@@ -13,14 +16,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
+use values::incompressible;
 
 fn position(term: u64, index: u64) -> LogPosition {
     LogPosition { term, index }
 }
 
 fn entry(term: u64, index: u64, len: usize) -> LogEntry {
-    let body: Vec<u8> = (0..len).map(|at| (at as u64 ^ index ^ (term << 3)) as u8).collect();
-    LogEntry { position: position(term, index), body: body.into() }
+    LogEntry { position: position(term, index), body: incompressible((term, index), len).into() }
 }
 
 fn frame(first: u64, last: u64, len: usize) -> StateFrame {
@@ -30,7 +33,7 @@ fn frame(first: u64, last: u64, len: usize) -> StateFrame {
         first_revision: 0,
         last_revision: 0,
     };
-    StateFrame { span, body: vec![last as u8; len].into() }
+    StateFrame { span, body: incompressible(last, len).into() }
 }
 
 fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {

@@ -10,6 +10,7 @@ use crate::cluster::operator::{id_of, leadership, retry, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
+use crate::harness::values::incompressible;
 use rusd::pb::etcdserverpb as pb;
 use std::time::Duration;
 
@@ -114,8 +115,8 @@ async fn a_new_leader_does_not_send_its_log_again() {
     let bridges = bridge::before_all(&mut cluster).await;
     cluster.start_all();
     cluster.wait_all().await;
-    for _ in 0..40 {
-        client(&cluster, 0).put("k", vec![7; 50_000]).await.expect("a put");
+    for number in 0..40 {
+        client(&cluster, 0).put("k", incompressible(number, 50_000)).await.expect("a put");
     }
     wait_equal(&cluster, &[0, 1, 2]).await;
     let (old, _) = leadership(&cluster).await;
@@ -143,7 +144,7 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
     bridges.iter().for_each(|bridge| bridge.shape(Duration::ZERO, 200_000));
     let snapshots = cluster.log(leader).matches("saved snapshot to disk").count();
     // The request may time out, but its entry must arrive.
-    let _ = near.put("large", vec![7; 1_400_000]).await;
+    let _ = near.put("large", incompressible("large", 1_400_000)).await;
     eventually("a purged log", || async {
         near.put("small", "v").await.ok()?;
         (cluster.log(leader).matches("saved snapshot to disk").count() > snapshots + 1)

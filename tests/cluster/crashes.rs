@@ -8,6 +8,7 @@ use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
+use crate::harness::values::incompressible;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
@@ -163,7 +164,7 @@ async fn a_joining_member_may_die_at_any_moment() {
     let mut cluster = Cluster::running(1, &flags).await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
     for number in 0..400 {
-        client.put(format!("big/{number}"), vec![b'x'; 20_000]).await.expect("a put");
+        client.put(format!("big/{number}"), incompressible(number, 20_000)).await.expect("a put");
     }
     let writer = Writer::start(&cluster);
     let member = newcomer(&mut cluster, &flags);

@@ -2,6 +2,7 @@
 
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
@@ -28,7 +29,7 @@ async fn the_largest_request_is_taken_everywhere() {
     let part = |number: u8, bytes: usize| {
         let put = PutRequest {
             key: format!("part/{number}").into(),
-            value: vec![b'0' + number; bytes].into(),
+            value: incompressible(number, bytes).into(),
             ..Default::default()
         };
         RequestOp { request: Some(request_op::Request::RequestPut(put)) }
@@ -57,7 +58,7 @@ async fn the_largest_request_is_taken_everywhere() {
             .await
             .expect("it is there");
         assert!(
-            value.len() == bytes && value.iter().all(|byte| *byte == b'7'),
+            value == incompressible(7_u8, bytes).into_bytes(),
             "member {member} has {} bytes",
             value.len()
         );

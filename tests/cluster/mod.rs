@@ -11,6 +11,7 @@ mod corruption;
 mod crashes;
 mod ctl_failover;
 mod dead_leaders;
+mod formats;
 mod histories;
 mod history_diff;
 mod incarnations;

@@ -43,7 +43,8 @@ async fn whole_frames_are_kept_unless_something_was_damaged() {
     let (me, vote) = (fake_peer.caller, false_vote(&fake_peer.caller));
     let begin = |resumes| Some(Part::Head(SnapshotHead { pruned: true, resumes, ..head(&me) }));
     let first = || chunk(image(b"", crc32c(b"")));
-    let damaged = || Some(Part::Chunk(SnapshotChunk { data: vec![2].into(), crc32c: 1 }));
+    let damaged =
+        || Some(Part::Chunk(SnapshotChunk { data: vec![2].into(), crc32c: 1, compressed: false }));
     let (half, unpruned) = (|| chunk(vec![4, 1, 2, 3]), || Some(Part::Head(head(&me))));
     let held = |revision: i64, count| SnapshotPosition {
         snapshot: Some(LogPosition { term: FALSE_TERM, index: 1000 }),

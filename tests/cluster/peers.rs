@@ -400,7 +400,7 @@ pub fn head(from: &Caller) -> SnapshotHead {
 
 /// A snapshot chunk whose own checksum is right.
 pub fn chunk(data: Vec<u8>) -> Option<Part> {
-    Some(Part::Chunk(SnapshotChunk { crc32c: crc32c(&data), data: data.into() }))
+    Some(Part::Chunk(SnapshotChunk { crc32c: crc32c(&data), data: data.into(), compressed: false }))
 }
 
 /// CRC-32C (RFC 3720, reflected polynomial 0x82f63b78).
@@ -425,7 +425,9 @@ async fn malformed_snapshots_are_refused() {
     let fake_peer = peer(&cluster);
     let me = fake_peer.caller;
     let begin = || Some(Part::Head(head(&me)));
-    let damaged = Some(Part::Chunk(SnapshotChunk { data: Bytes::from_static(b"abc"), crc32c: 1 }));
+    let abc = |crc32c, compressed| {
+        Some(Part::Chunk(SnapshotChunk { data: Bytes::from_static(b"abc"), crc32c, compressed }))
+    };
     let empty = image(b"", crc32c(b""));
     let (nonsense, size) = (image(b"\xff\xff\xff", crc32c(b"\xff\xff\xff")), empty.len());
     let cases = [
@@ -445,7 +447,8 @@ async fn malformed_snapshots_are_refused() {
         (Code::InvalidArgument, "an unknown snapshot part", vec![begin(), None]),
         (Code::InvalidArgument, "out of order", vec![begin(), begin()]),
         (Code::InvalidArgument, "out of order", vec![begin(), end(5, 5)]),
-        (Code::DataLoss, "chunk checksum mismatch", vec![begin(), damaged]),
+        (Code::DataLoss, "chunk checksum mismatch", vec![begin(), abc(1, false)]),
+        (Code::DataLoss, "cannot be decompressed", vec![begin(), abc(crc32c(b"abc"), true)]),
         (Code::Internal, "order of chunks", vec![begin(), chunk(vec![])]),
         (Code::Internal, "order of chunks", vec![begin(), chunk(vec![2; 100])]),
         (Code::Internal, "image", vec![begin(), chunk(image(b"xyz", 1))]),

@@ -9,6 +9,7 @@ use crate::cluster::operator::{
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use crate::harness::{eventually, ports};
 use rusd::pb::etcdserverpb as pb;
 
@@ -20,14 +21,8 @@ const VALUE_BYTES: usize = 25_000;
 const STATE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 const CUT_BYTES: u64 = 7 << 20;
 
-/// The value consists of random bytes, so that compression can't shorten it.
 fn value(number: usize) -> Vec<u8> {
-    let mut seed = number as u64 + 1;
-    let mut next = || {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (seed >> 56) as u8
-    };
-    (0..VALUE_BYTES).map(|_| next()).collect()
+    incompressible(number, VALUE_BYTES).into_bytes()
 }
 
 /// Writes a state so large that its transfer takes several connections, with a lease

@@ -6,6 +6,7 @@ use crate::cluster::operator::{
 };
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
+use crate::harness::values::incompressible;
 use std::fs;
 
 const ADVICE: &str = "replace it (rusd replace ";
@@ -136,7 +137,11 @@ async fn a_replaced_member_that_reached_no_peer_joins_later() {
 async fn a_damaged_member_gets_the_same_remedy() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     for number in 0..200 {
-        cluster.client(0).put(format!("k{number}"), "v".repeat(1000)).await.expect("a put");
+        cluster
+            .client(0)
+            .put(format!("k{number}"), incompressible(number, 1000))
+            .await
+            .expect("a put");
     }
     let id = id_of(&cluster, 0, 2).await;
     // Stop cleanly, so that all data is in the database and none in the journal.

@@ -2,6 +2,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::{compressible, incompressible};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -39,6 +40,18 @@ async fn put_all(client: &Client, puts: Vec<PutRequest>) {
     }
 }
 
+/// Values of the sizes of Kubernetes pods. Half of them compress.
+fn large_puts(round: u8) -> Vec<PutRequest> {
+    let pair = |bytes: usize| {
+        let seed = (round, bytes);
+        [
+            put(format!("text-{bytes}"), compressible(seed, bytes).into_bytes(), 0),
+            put(format!("random-{bytes}"), incompressible(seed, bytes).into_bytes(), 0),
+        ]
+    };
+    [4_000, 13_000, 70_000].into_iter().flat_map(pair).collect()
+}
+
 /// Writes `keys` keys in random order, overwrites and deletes some, and compacts half of the
 /// history. Adds leases with and without keys, values from empty to 1.4 MB, and users, with auth
 /// left disabled.
@@ -66,6 +79,7 @@ pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
     for (name, bytes) in [("empty", 0), ("page", 4096), ("beyond", 4097), ("large", 1_400_000)] {
         client.put(name, vec![b'x'; bytes]).await.expect("a put");
     }
+    put_all(client, large_puts(0)).await;
     let half = client.put("half", "way").await.expect("a put");
     client
         .kv
@@ -83,6 +97,7 @@ pub async fn fill(client: &Client, keys: usize, rng: &mut StdRng) {
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
     put_all(client, puts(&numbers[keys / 8..keys / 4], rng, &mut value)).await;
+    put_all(client, large_puts(1)).await;
     if supports_auth(client).await {
         add_users(client).await;
     }

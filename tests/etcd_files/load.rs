@@ -3,6 +3,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::mixed;
 use crate::harness::{TEST_TIMEOUT, eventually};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
@@ -14,6 +15,8 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 const WRITERS: usize = 4;
+/// One write in this many has a large value.
+const LARGE_EVERY: usize = 50;
 
 /// Clients of all members, with failover to the next one.
 #[derive(Clone)]
@@ -122,7 +125,13 @@ impl Load {
             let own = history.iter().filter(|(_, key, _)| *key == format!("w/{name}").into_bytes());
             // A writer that got no response has retried the same write.
             let numbers: BTreeSet<usize> = own
-                .map(|(_, _, value)| String::from_utf8_lossy(value).parse().expect("a number"))
+                .map(|(_, _, value)| {
+                    let text = String::from_utf8_lossy(value);
+                    let number = text.split(' ').next().unwrap_or_default();
+                    let number: usize = number.parse().expect("a number");
+                    assert!(text == value_of(name, number), "write {number} of writer {name}");
+                    number
+                })
                 .collect();
             let lost =
                 (1..=acknowledged.load(Ordering::Relaxed)).find(|number| !numbers.contains(number));
@@ -140,11 +149,19 @@ impl Load {
     }
 }
 
+/// The number of the write. Some are followed by 4 to 70 KB, which may or may not compress.
+fn value_of(name: usize, number: usize) -> String {
+    if !number.is_multiple_of(LARGE_EVERY) {
+        return number.to_string();
+    }
+    format!("{number} {}", mixed((name, number), 4_000 + (number + name) * 7919 % 66_000))
+}
+
 async fn write(clients: Clients, name: usize, acks: Arc<Acknowledgements>, stop: Arc<AtomicBool>) {
     let mut at = name;
     for number in 1.. {
         while clients.0[at % clients.0.len()]
-            .put(format!("w/{name}"), number.to_string())
+            .put(format!("w/{name}"), value_of(name, number))
             .await
             .is_err()
         {

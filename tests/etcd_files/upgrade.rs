@@ -106,6 +106,10 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
     let Some(old) = release(None) else { return };
     let mut cluster = Cluster::prepare(1, &["--snapshot-count=50"]);
     let url = cluster.members[0].client_url();
+    cluster.members[0].binary.clone_from(&old);
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    assert!(cluster.terminate(0).await.success());
     for last in ["writes", "nothing", "a defragmentation", "a start after a kill"] {
         cluster.members[0].binary = rusd();
         cluster.start(0);
@@ -136,6 +140,41 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
         Client::long_timeout(&url).put(last, "by the old release").await.expect("a put");
         assert!(cluster.terminate(0).await.success(), "after {last}");
     }
+}
+
+/// The old release must not touch a compressed store, and must read all of a converted one.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn a_compressed_store_goes_back_after_its_conversion() {
+    let Some(old) = release(None) else { return };
+    let mut cluster = Cluster::running(1, &[]).await;
+    let url = cluster.members[0].client_url();
+    fill(&Client::long_timeout(&url), 2000, &mut rng()).await;
+    let expected = read_contents(&Client::long_timeout(&url)).await;
+    assert!(cluster.terminate(0).await.success());
+    let files = |cluster: &Cluster| {
+        let mut find = std::process::Command::new("find");
+        find.arg(&cluster.members[0].data_dir).args(["-type", "f", "-exec", "cksum", "{}", "+"]);
+        String::from_utf8(find.output().expect("find runs").stdout).expect("UTF-8")
+    };
+    let before = files(&cluster);
+    assert!(before.contains("FORMAT"), "{before}");
+    cluster.members[0].binary.clone_from(&old);
+    cluster.start(0);
+    assert_eq!(cluster.members[0].process().wait().await.code(), Some(1));
+    assert!(cluster.log(0).contains("has storage format"), "{}", cluster.log(0));
+    assert_eq!(files(&cluster), before);
+
+    cluster.members[0].binary = rusd();
+    cluster.members[0].flags.push("--rusd-compression=none".into());
+    cluster.start(0);
+    cluster.members[0].process().wait_line("storage format converted").await;
+    assert!(cluster.terminate(0).await.success());
+    cluster.members[0].flags.pop();
+    cluster.members[0].binary = old;
+    cluster.start(0);
+    assert!(cluster.wait_ready_or_exit(0).await, "{}", cluster.log(0));
+    assert_eq!(read_contents(&Client::long_timeout(&url)).await, expected);
 }
 
 /// Nothing that old members can't read is written until all are upgraded. After that there is no

@@ -4,6 +4,7 @@
 use crate::fault::shim::Shim;
 use crate::fault::world::{Spec, World, with_world};
 use crate::harness::eventually;
+use crate::harness::values::incompressible;
 use crate::linearizability::trial::{Load, Trial};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ impl Writer {
         let task = tokio::spawn(async move {
             for number in 0u64.. {
                 if ended.load(Ordering::SeqCst)
-                    || client.put(name(number), vec![b'v'; value_bytes]).await.is_err()
+                    || client.put(name(number), incompressible(number, value_bytes)).await.is_err()
                 {
                     return;
                 }
@@ -166,8 +167,9 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
         let leader = world.wait_leader().await;
         world.shims[leader].stall();
         let client = world.client(leader, Duration::from_secs(7));
-        let puts = (0..30)
-            .map(|number| client.put(format!("other/hanging/{number}"), vec![b'v'; 1 << 20]));
+        let puts = (0..30).map(|number| {
+            client.put(format!("other/hanging/{number}"), incompressible(number, 1 << 20))
+        });
         let taken = futures::future::join_all(puts).await.iter().filter(|put| put.is_ok()).count();
         println!("{taken} of 30 puts of a mebibyte were taken by a leader whose disk hangs");
         let logged = || {

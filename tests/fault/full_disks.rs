@@ -4,6 +4,7 @@
 use crate::fault::world::{Spec, World, with_world};
 use crate::harness::client::Client;
 use crate::harness::eventually;
+use crate::harness::values::incompressible;
 use rusd::pb::etcdserverpb::HashKvRequest;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -18,21 +19,21 @@ const VALUE_BYTES: usize = 300_000;
 const PART_BYTES: u64 = 4 << 20;
 const SHORT: Duration = Duration::from_secs(4);
 
-/// Overwrites many large values through one member.
-async fn write(world: &World, member: usize, fill: u8) {
+/// Overwrites many large values through one member. Each begins with the byte `mark`.
+async fn write(world: &World, member: usize, mark: u8) {
     let writer = world.client(member, SHORT);
     for number in 0..KEYS {
-        let put = || async {
-            writer.put(format!("other/{number:04}"), vec![fill; VALUE_BYTES]).await.ok()
-        };
+        let mut value = incompressible((mark, number), VALUE_BYTES).into_bytes();
+        value[0] = mark;
+        let put = || async { writer.put(format!("other/{number:04}"), value.clone()).await.ok() };
         eventually("a write", put).await;
     }
 }
 
-/// Whether this member's state has the values filled with this byte.
-async fn holds(client: &Client, fill: u8) -> Option<()> {
+/// Whether this member's state has the values that begin with this byte.
+async fn holds(client: &Client, mark: u8) -> Option<()> {
     let value = client.read(format!("other/{:04}", KEYS - 1), true).await.ok()??;
-    (value.first() == Some(&fill)).then_some(())
+    (value.first() == Some(&mark)).then_some(())
 }
 
 async fn hash(client: &Client, revision: i64) -> Option<u32> {
@@ -41,12 +42,12 @@ async fn hash(client: &Client, revision: i64) -> Option<u32> {
 }
 
 /// Checks that all members have the same state.
-async fn agree(world: &World, leader: usize, fill: u8) {
+async fn agree(world: &World, leader: usize, mark: u8) {
     let revision = world.wait_revision(leader).await;
     let mut hashes = Vec::new();
     for member in world.members() {
         let client = world.client(member, Duration::from_secs(20));
-        eventually("the newest values", || holds(&client, fill)).await;
+        eventually("the newest values", || holds(&client, mark)).await;
         hashes.push(eventually("a hash", || hash(&client, revision)).await);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");

@@ -4,6 +4,7 @@
 use crate::fault::shim::DieAt;
 use crate::fault::world::{Spec, World, with_world};
 use crate::harness::cluster::READY;
+use crate::harness::values::incompressible;
 use crate::linearizability::history::Call;
 use crate::linearizability::trial::{Load, Trial};
 use rand::rngs::StdRng;
@@ -64,7 +65,7 @@ async fn move_on(world: &World, member: usize) {
             break;
         }
         crate::harness::eventually("a write", || async {
-            writer.put(format!("other/{number}"), vec![b'x'; 3000]).await.ok()
+            writer.put(format!("other/{number}"), incompressible(number, 3000)).await.ok()
         })
         .await;
     }

@@ -77,7 +77,7 @@ fn a_cluster_under_everything_is_linearizable() {
 
 #[test]
 fn a_cluster_that_lives_on_snapshots_is_linearizable() {
-    let load = Load { value_bytes_max: 20_000, ..LOAD };
+    let load = Load { value_bytes_max: 70_000, ..LOAD };
     run(
         Spec::new(3, seed()).flags(&SNAPSHOTS).network().shim(),
         load,
@@ -154,7 +154,7 @@ fn run_drawn(seed: u64, time: Duration) -> Report {
             spec = spec.flags(&UNCHECKED);
         }
     }
-    let value_bytes_max = if random.random_bool(0.3) { 30_000 } else { 0 };
+    let value_bytes_max = if random.random_bool(0.3) { 70_000 } else { 0 };
     let load = Load {
         clients: random.random_range(4..16),
         value_bytes_max,

@@ -1,5 +1,6 @@
 //! Workload generator for the KV clients. A client's seed determines all its choices.
 
+use crate::harness::values::mixed;
 use crate::linearizability::checker::PREFIX;
 use crate::linearizability::history::{Call, Compare, Op, OpResult, Response, Version};
 use crate::linearizability::search::{SLOTS, key};
@@ -9,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// Number of groups of keys. There are few, so that clients conflict often.
 pub const GROUPS: usize = 3;
+/// Larger values are made rarer, to bound the size of the history and of the data on small disks.
+const MEAN_PADDING_BYTES_MAX: usize = 1500;
 
 /// Chooses the operations of one client.
 pub struct Chooser {
@@ -36,9 +39,11 @@ impl Chooser {
     fn value(&mut self) -> String {
         self.sequence += 1;
         let mut value = format!("{}-{}", self.client, self.sequence);
-        if self.value_bytes_max > 0 && self.below(10) == 0 {
+        let one_in = (self.value_bytes_max / (2 * MEAN_PADDING_BYTES_MAX)).max(10);
+        if self.value_bytes_max > 0 && self.below(one_in) == 0 {
             let padding = self.below(self.value_bytes_max);
-            value.push_str(&".".repeat(padding));
+            value.push('.');
+            value.push_str(&mixed((self.client, self.sequence), padding));
         }
         value
     }

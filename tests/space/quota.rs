@@ -12,7 +12,8 @@ const VALUE_BYTES: usize = 4096;
 /// Far more writes than fit.
 const PUTS_MAX: usize = 1000;
 
-/// Puts until that is refused, and returns how many succeeded.
+/// Puts until that is refused, and returns how many succeeded. The values compress well, but the
+/// quota counts uncompressed bytes.
 async fn fill(client: &Client) -> usize {
     for number in 0..PUTS_MAX {
         match client.put("key", vec![b'v'; VALUE_BYTES]).await {

@@ -4,6 +4,7 @@ use super::{compact, defragment};
 use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -17,6 +18,10 @@ const ROUNDS: u8 = 12;
 const PUTS_PER_TXN: usize = 100;
 const MIB: u64 = 1 << 20;
 
+fn value_of(round: u8, key: usize) -> Vec<u8> {
+    incompressible((round, key), VALUE_BYTES).into_bytes()
+}
+
 /// Overwrites all keys in random order.
 async fn overwrite(client: &Client, round: u8, random: &mut StdRng) {
     let mut keys: Vec<usize> = (0..KEYS).collect();
@@ -25,7 +30,7 @@ async fn overwrite(client: &Client, round: u8, random: &mut StdRng) {
         let put = |key: &usize| {
             let put = pb::PutRequest {
                 key: format!("{key:050}").into(),
-                value: vec![round; VALUE_BYTES].into(),
+                value: value_of(round, *key).into(),
                 ..Default::default()
             };
             pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
@@ -85,7 +90,7 @@ async fn what_is_overwritten_and_compacted_leaves_the_disk() {
     assert!((alive..alive * 3 / 2).contains(&size), "{size} bytes, alive are {alive}");
     assert!(status.db_size_in_use <= status.db_size);
     let value = client.get(format!("{:050}", KEYS - 1)).await.expect("a read").expect("a value");
-    assert_eq!(value, [ROUNDS - 1; VALUE_BYTES]);
+    assert_eq!(value, value_of(ROUNDS - 1, KEYS - 1));
 }
 
 /// Writes continue during `defrag`, and all of them survive a kill right after it.
@@ -125,5 +130,5 @@ async fn writes_continue_during_defragmentation() {
     };
     assert_eq!(client.kv.clone().range(all).await.expect("a count").into_inner().count, written);
     let value = client.get(format!("{:050}", 0)).await.expect("a read").expect("a value");
-    assert_eq!(value, [2; VALUE_BYTES]);
+    assert_eq!(value, value_of(2, 0));
 }

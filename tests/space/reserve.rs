@@ -4,6 +4,7 @@
 use super::{alarms, is_refused};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use crate::harness::{eventually, skipped};
 use crate::space::disk::Disk;
 use std::fs::File;
@@ -77,7 +78,8 @@ async fn root_can_write_to_reserved_blocks() {
         return;
     };
     for number in 0..200 {
-        client.put(format!("{number}"), vec![b'v'; 100_000]).await.expect("there is room for root");
+        let value = incompressible(number, 100_000);
+        client.put(format!("{number}"), value).await.expect("there is room for root");
     }
     assert_eq!(alarms(&client).await, Vec::<u64>::new());
     drop((cluster, disk));
@@ -93,7 +95,8 @@ async fn root_stops_in_time_where_the_reserve_belongs_to_another() {
     else {
         return;
     };
-    let put = || async { client.put("more", vec![b'v'; 100_000]).await.err().filter(is_refused) };
+    let value = incompressible("more", 100_000);
+    let put = || async { client.put("more", value.clone()).await.err().filter(is_refused) };
     eventually("a refusal", put).await;
     assert_eq!(alarms(&client).await.len(), 1);
     assert!(client.get("before").await.expect("a read").is_some());

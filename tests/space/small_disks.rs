@@ -4,6 +4,7 @@
 use super::{alarms, compact, defragment, disarm, is_refused};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use crate::harness::{eventually, skipped};
 use crate::space::disk::Disk;
 use rusd::pb::etcdserverpb::DeleteRangeRequest;
@@ -44,7 +45,7 @@ fn all_run(cluster: &mut Cluster) {
 /// Puts values until there is no space, and returns how many succeeded.
 async fn fill(client: &Client, round: usize) -> usize {
     for number in 0..PUTS_MAX {
-        let value = vec![(number % 251) as u8; VALUE_BYTES];
+        let value = incompressible((round, number), VALUE_BYTES);
         match client.put(format!("r{round}/{number:06}"), value).await {
             Ok(_) => {}
             Err(error) if is_refused(&error) => return number,
@@ -91,7 +92,10 @@ async fn reads_work_on_a_disk_that_others_filled() {
     let Some((mut cluster, disks)) = on_disks("a disk that others fill", 1).await else { return };
     let client = cluster.client(0);
     for number in 0..100 {
-        client.put(format!("r/{number}"), vec![b'v'; 3 * VALUE_BYTES]).await.expect("a put");
+        client
+            .put(format!("r/{number}"), incompressible(number, 3 * VALUE_BYTES))
+            .await
+            .expect("a put");
     }
     disks[0].fill();
     let refused = || async { client.put("r/more", "v").await.err().filter(is_refused) };

@@ -2,6 +2,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::values::incompressible;
 use crate::store_faults::store::copy;
 use rusd::pb::etcdserverpb::DefragmentRequest;
 use std::path::Path;
@@ -56,7 +57,7 @@ async fn a_cold_backup_may_be_copied_over_the_directory() {
         copy_into("-a", &root.join(format!("backup-{run}")), &directory);
         let client = start(&mut cluster).await;
         assert_eq!(client.get("k").await.expect("a read"), Some(format!("run {run}").into_bytes()));
-        client.put("k", vec![b'v'; 10_000]).await.expect("a put");
+        client.put("k", incompressible(run, 10_000)).await.expect("a put");
         assert!(cluster.terminate(0).await.success());
         // This start leaves a list of pages that no backup has.
         start(&mut cluster).await;

@@ -5,6 +5,7 @@ use crate::harness::TEST_TIMEOUT;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run, tail};
+use crate::harness::values::incompressible;
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -83,15 +84,8 @@ fn key(number: usize) -> String {
     format!("key-{number:03}")
 }
 
-/// Bytes that can't be compressed, and that are the same in each run.
 fn value(number: usize) -> Vec<u8> {
-    let mut state = number as u64 + 1;
-    let mut next = || {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
-    (0..VALUE_BYTES).map(|_| next()).collect()
+    incompressible(number, VALUE_BYTES).into_bytes()
 }
 
 /// Asserts exit code 1, no panic, and one error line that contains all `fragments`, ignoring case.

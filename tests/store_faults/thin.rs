@@ -5,6 +5,7 @@
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::skipped;
+use crate::harness::values::incompressible;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -110,7 +111,7 @@ impl Acknowledged {
 }
 
 fn value(key: &str) -> Vec<u8> {
-    key.bytes().cycle().take(VALUE_BYTES).collect()
+    incompressible(key, VALUE_BYTES).into_bytes()
 }
 
 #[tokio::test]

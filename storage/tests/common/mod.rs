@@ -3,6 +3,8 @@
 
 pub mod copies;
 pub mod moving;
+#[path = "../../../tests/harness/values.rs"]
+pub mod values;
 
 use bytes::Bytes;
 use openraft::RaftLogReader;

@@ -1,11 +1,13 @@
 //! Corruption injection on a small store. After any bit flip, or any zeroed, random or misdirected
 //! sector, the store must either refuse to open or return all of its data unchanged.
 
+use crate::common::values::incompressible;
 use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
-    Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+    Completion, Engine, FRAME_BYTES_MAX, FrameId, LogEntry, Options, RecoveryEvent, Span,
+    StateFrame,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -21,9 +23,13 @@ fn entry(index: u64) -> LogEntry {
     LogEntry { position: position(index), body: Bytes::from(vec![index as u8; 30]) }
 }
 
+/// A small frame is stored compressed. A run has a plain part and a compressed one.
 fn frame(first: u64, last: u64, len: usize) -> StateFrame {
     let span = Span { first: position(first), last: position(last), ..Span::default() };
-    StateFrame { span, body: Bytes::from(vec![last as u8; len]) }
+    let random_bytes = if len > FRAME_BYTES_MAX { FRAME_BYTES_MAX } else { 0 };
+    let mut body = incompressible(last, random_bytes).into_bytes();
+    body.resize(len, last as u8);
+    StateFrame { span, body: body.into() }
 }
 
 fn wait(start: impl FnOnce(Completion)) {

@@ -65,6 +65,10 @@ fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
         }
         log.terms.insert(found.position.index, found.position.term);
     }
+    let plain_bytes: usize = frames.iter().map(|frame| frame.body.len()).sum();
+    if engine.format() == 1 && engine.state_bytes() != plain_bytes as u64 {
+        return Err("it claims format 1, but has compressed frames".into());
+    }
     let mut states = States::new();
     for found in frames {
         if found.body != frame(found.span).body {

@@ -123,9 +123,13 @@ pub fn installed(at: LogPosition) -> Span {
     Span { first: at, last: at, ..Span::default() }
 }
 
+/// Random bytes, repetitive ones, or half of each, so that plain and compressed frames are mixed.
 fn fill(seed: u64, len: u64) -> Bytes {
-    let first = Rng::new(seed).next();
-    (0..len).map(|at| (first.rotate_left((at % 61) as u32) ^ at) as u8).collect::<Vec<u8>>().into()
+    let mut rng = Rng::new(seed);
+    let (repeated, random) = (rng.next(), [0, len / 2, len, len][rng.below(4) as usize]);
+    let word = |at: u64| if at < random { rng.next() } else { repeated };
+    let words: Vec<[u8; 8]> = (0..len).step_by(8).map(word).map(u64::to_le_bytes).collect();
+    Bytes::copy_from_slice(&words.as_flattened()[..len as usize])
 }
 
 /// The entry at a position. Most are small, some fill a frame, and a few need a run of frames.

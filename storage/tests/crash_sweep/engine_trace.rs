@@ -5,7 +5,9 @@ use crate::engine_model::{Log, States, Step, entry, frame, installed, states_aft
 use crate::record::{self, Op};
 use crate::rng::Rng;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, FrameId, Options, RecoveryEvent, Span};
+use rusd_storage::engine::{
+    Completion, Compression, Engine, FrameId, Options, RecoveryEvent, Span,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
@@ -32,6 +34,8 @@ pub struct TraceOptions {
     pub bulk: bool,
     /// Whether writes are made durable through the journal.
     pub journal: bool,
+    /// Whether the store begins in format 1, and is converted back and forth.
+    pub converts: bool,
 }
 
 struct Tracer {
@@ -65,8 +69,10 @@ pub fn options(directory: &Path) -> Options {
 pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
     let steps = shape.steps;
     record::start(directory);
+    let compression = shape.converts.then_some(Compression::None);
     let (engine, _) =
-        Engine::open(directory, options(directory), &mut |_| Ok(())).expect("a new store");
+        Engine::open(directory, Options { compression, ..options(directory) }, &mut |_| Ok(()))
+            .expect("a new store");
     if shape.journal {
         engine.enable_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
     }
@@ -90,7 +96,7 @@ pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
         if tracer.rng.below(3) == 0 {
             tracer.wait();
         }
-        if tracer.rng.below(steps as u64) < 3 {
+        if tracer.rng.below(steps as u64) < if shape.converts { 12 } else { 3 } {
             tracer.reopen(directory);
         }
     }
@@ -276,11 +282,14 @@ impl Tracer {
 
     fn reopen(&mut self, directory: &Path) {
         self.sync();
+        let other = if self.engine().compresses() { Compression::None } else { Compression::Lz4 };
+        let options =
+            Options { compression: self.shape.converts.then_some(other), ..options(directory) };
         self.engine().close().expect("a healthy disk");
         let mut ids = BTreeMap::new();
         // The old engine must be dropped first, because it holds the lock of the directory.
         self.engine = None;
-        let opened = Engine::open(directory, options(directory), &mut |shown| {
+        let opened = Engine::open(directory, options, &mut |shown| {
             match shown {
                 RecoveryEvent::Frame(id, frame) => drop(ids.insert(frame.span.first.index, id)),
                 RecoveryEvent::Reset => ids.clear(),

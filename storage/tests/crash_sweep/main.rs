@@ -220,6 +220,7 @@ fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
             installs: true,
             bulk: false,
             journal: false,
+            converts: false,
         },
     );
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
@@ -238,8 +239,21 @@ fn the_journal_keeps_what_it_promised_at_every_cut() {
             installs: true,
             bulk: false,
             journal: true,
+            converts: false,
         },
     );
+    let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
+    assert!(judged > 40, "only {judged} images were judged");
+}
+
+/// Each restart requests the other format, and the next defragmentation or snapshot converts to it.
+#[test]
+fn a_conversion_keeps_what_was_acknowledged_at_every_cut() {
+    let _alone = SERIAL.lock();
+    let seed = seed();
+    let steps = if full() { 400 } else { 200 };
+    let shape = TraceOptions { steps, installs: true, bulk: false, journal: true, converts: true };
+    let trace = engine_trace(seed, shape);
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
 }
@@ -252,7 +266,7 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
     let seed = seed();
     let trace = engine_trace(
         seed,
-        TraceOptions { steps: 1400, installs: false, bulk: true, journal: true },
+        TraceOptions { steps: 1400, installs: false, bulk: true, journal: true, converts: false },
     );
     let mut points = points(Disk::default(), &trace.ops, seed, 8);
     // These images are large, so a full sweep takes only a quarter of the points.
@@ -269,7 +283,7 @@ fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
     let seed = seed();
     let trace = engine_trace(
         seed,
-        TraceOptions { steps: 150, installs: true, bulk: false, journal: false },
+        TraceOptions { steps: 150, installs: true, bulk: false, journal: false, converts: false },
     );
     let mut first = points(Disk::default(), &trace.ops, seed, 3);
     first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);

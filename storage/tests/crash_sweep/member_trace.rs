@@ -5,6 +5,7 @@
 //! its last entry.
 
 use crate::common::moving::{chunks, feed, install, outgoing, switch};
+use crate::common::values::mixed;
 use crate::common::{Member, put};
 use crate::record::{self, Op};
 use crate::rng::Rng;
@@ -176,7 +177,7 @@ impl Tracer {
             _ => self.rng.below(200),
         };
         let lease = if self.rng.below(6) == 0 { 1 + self.rng.below(3) as i64 } else { 0 };
-        let value = format!("{}{}", self.member.next, "v".repeat(len as usize));
+        let value = format!("{}{}", self.member.next, mixed(self.member.next, len as usize));
         let key = key(&mut self.rng);
         self.apply(Kind::Put(put(&key, &value, lease))).await;
     }

@@ -9,6 +9,8 @@ mod power;
 mod rng;
 #[path = "../../../tests/harness/skipped.rs"]
 mod skipped;
+#[path = "../../../tests/harness/values.rs"]
+mod values;
 mod workload;
 
 use rng::Rng;

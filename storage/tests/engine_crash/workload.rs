@@ -5,6 +5,7 @@
 //! checked without a model.
 
 use crate::rng::Rng;
+use crate::values::mixed;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
@@ -23,8 +24,7 @@ fn body(seed: u64) -> Bytes {
         6..=8 => 0,
         _ => rng.below(1200),
     };
-    let first = rng.next();
-    (0..len).map(|at| (first.rotate_left(at as u32 % 61) ^ at) as u8).collect::<Vec<u8>>().into()
+    mixed(rng.next(), len as usize).into()
 }
 
 fn entry(term: u64, index: u64) -> LogEntry {
@@ -32,11 +32,10 @@ fn entry(term: u64, index: u64) -> LogEntry {
 }
 
 fn frame(first: LogPosition, last: LogPosition) -> StateFrame {
-    let mut bytes = vec![0; (last.index - first.index + 1) as usize * 300 % 150_000];
-    bytes.fill((first.index ^ last.index ^ last.term) as u8);
+    let len = (last.index - first.index + 1) as usize * 300 % 150_000;
     StateFrame {
         span: Span { first, last, first_revision: 0, last_revision: 0 },
-        body: bytes.into(),
+        body: mixed((first.index, last.index, last.term), len).into(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Defragmentation at startup: an oversized file is rewritten, with the same content.
 
 use crate::common::moving::{VisibleState, visible};
+use crate::common::values::incompressible;
 use crate::common::{Member, ResultCollector, copies, put};
 use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command as Kind;
@@ -31,7 +32,7 @@ pub async fn grown(directory: &Path) -> (Member, VisibleState) {
     for round in 0..20 {
         for key in 0..40 {
             let lease = if key % 7 == 0 { 7 } else { 0 };
-            let value = format!("{round} {}", "x".repeat(50_000));
+            let value = format!("{round} {}", incompressible((round, key), 50_000));
             member
                 .apply(Kind::Put(put(&format!("key{key:02}"), &value, lease)))
                 .await

@@ -1,6 +1,7 @@
 //! Model-based tests of the engine, across restarts, kills, corruption and failing disks.
 
 use crate::common::copies::SyncCopies;
+use crate::common::values::{incompressible, mixed};
 use bytes::Bytes;
 use proptest::prelude::*;
 use rusd_storage::engine::{
@@ -17,8 +18,7 @@ fn position(term: u64, index: u64) -> LogPosition {
 }
 
 fn entry(term: u64, index: u64, len: usize) -> LogEntry {
-    let body: Vec<u8> = (0..len).map(|at| (at as u64 ^ index ^ (term << 3)) as u8).collect();
-    LogEntry { position: position(term, index), body: body.into() }
+    LogEntry { position: position(term, index), body: mixed((term, index), len).into() }
 }
 
 fn open(
@@ -50,7 +50,7 @@ fn state_frame(index: u64, len: usize) -> StateFrame {
         first_revision: 0,
         last_revision: 0,
     };
-    StateFrame { span, body: vec![index as u8; len].into() }
+    StateFrame { span, body: incompressible(index, len).into() }
 }
 
 #[derive(Clone, Debug)]
@@ -148,7 +148,8 @@ fn run(steps: Vec<Step>, options: &Options) {
             }
             Step::State(len) => {
                 model.made += 1;
-                let frame = state_frame(model.made, len);
+                let body = mixed(model.made, len).into();
+                let frame = StateFrame { body, ..state_frame(model.made, 0) };
                 let id = engine.put_state(frame.clone());
                 model.states.insert(id.0, frame.body);
             }
@@ -274,7 +275,7 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
             Options { run_bytes_max, ..Options::default() },
             &mut |frame| {
                 let RecoveryEvent::Frame(id, frame) = frame else { panic!("nothing is void") };
-                assert!(frame.body.iter().all(|byte| u64::from(*byte) == frame.span.first.index));
+                assert!(frame.body == state_frame(frame.span.first.index, frame.body.len()).body);
                 shown.push((id, frame.body.len()));
                 Ok(())
             },

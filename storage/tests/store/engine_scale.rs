@@ -2,6 +2,7 @@
 //! runs of megabytes, thousands of frames that are replaced at once, and a log far longer than the
 //! tail in memory. `RUSD_SEED` repeats a run.
 
+use crate::common::values::{incompressible, mixed};
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
@@ -61,7 +62,8 @@ impl Bench {
         let at = LogPosition { term: 1, index: self.made };
         StateFrame {
             span: Span { first: at, last: at, ..Span::default() },
-            body: vec![self.made as u8; len as usize].into(),
+            // `reopen` expects each body to take its full length on disk.
+            body: incompressible(self.made, len as usize).into(),
         }
     }
 
@@ -74,7 +76,7 @@ impl Bench {
             };
             LogEntry {
                 position: LogPosition { term: self.term, index },
-                body: vec![(index ^ self.term << 5) as u8; len as usize].into(),
+                body: mixed((self.term, index), len as usize).into(),
             }
         };
         let new: Vec<LogEntry> =

@@ -2,6 +2,7 @@
 //! database file is synced.
 
 use crate::common::copies::copy;
+use crate::common::values::incompressible;
 use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Recovered};
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
@@ -309,7 +310,7 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
     for (index, bytes) in
         (0..4000).map(|index| (index, if index % 1000 == 999 { 3 << 20 } else { 0 }))
     {
-        let body = if bytes > 0 { vec![7; bytes].into() } else { entry(index).body };
+        let body = if bytes > 0 { incompressible(index, bytes).into() } else { entry(index).body };
         wait(|done| engine.append(vec![LogEntry { position: entry(index).position, body }], done));
         if index % 500 == 250 {
             let found = engine.read_log(index - 240, index + 1, usize::MAX).expect("readable");

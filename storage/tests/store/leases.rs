@@ -3,6 +3,7 @@
 use crate::common::{Member, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_storage::engine::{Compression, Engine, Options};
 use tempfile::TempDir;
 
 /// Ids of the size that a server chooses, so that they take as many bytes when they are encoded.
@@ -10,9 +11,16 @@ fn id(number: i64) -> i64 {
     (number << 40) | 0x1234_5678
 }
 
+/// The store is uncompressed. Lease records shrink so much that compression would hide a leak.
 async fn member(leases: i64) -> (TempDir, Member) {
     let directory = tempfile::tempdir().expect("a directory");
+    let options = Options { compression: Some(Compression::None), ..Options::default() };
+    let (engine, _) =
+        Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
+    engine.close().expect("closes");
+    drop(engine);
     let mut member = Member::open_with(directory.path(), 64 << 20);
+    assert!(!member.opened.engine.compresses(), "an existing store keeps its format");
     for number in 1..=leases {
         member
             .apply(Kind::LeaseGrant(LeaseGrant { id: id(number), ttl_secs: 600 }))

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `engine`, `engine_scale` | frames in sled: ordering and sizes |
 //! | `journal` | the write-ahead log on another disk |
+//! | `format` | compression, and the conversion between storage formats |
 //! | `untouched` | read-only and failed opens change no file |
 //! | `raft` | openraft's own suite for log stores and state machines |
 //! | `apply`, `auth`, `leases`, `large` | applying entries, also with thousands of keys and users |
@@ -27,6 +28,7 @@ mod defragment;
 mod divergence;
 mod engine;
 mod engine_scale;
+mod format;
 mod grants;
 mod interrupted_replace;
 mod journal;

@@ -2,6 +2,7 @@
 
 use crate::common::moving::visible;
 use crate::common::put;
+use crate::common::values::incompressible;
 use crate::defragment::{file_bytes, grown};
 use rusd_storage::LogPosition;
 use rusd_storage::command::proposal::Command as Kind;
@@ -44,7 +45,7 @@ async fn writes_continue_during_a_move() {
             member
                 .apply(Kind::Put(put(
                     &format!("busy{key:02}"),
-                    &format!("{round} {}", "y".repeat(20_000)),
+                    &format!("{round} {}", incompressible((round, key), 20_000)),
                     0,
                 )))
                 .await

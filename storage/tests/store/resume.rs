@@ -2,6 +2,7 @@
 //! or restarts where resuming would be wrong.
 
 use crate::common::moving::{VisibleState, chunks, feed, install, outgoing, switch, visible};
+use crate::common::values::incompressible;
 use crate::common::{Member, put};
 use bytes::Bytes;
 use rusd_storage::command::proposal::Command as Kind;
@@ -23,7 +24,7 @@ async fn write_history(member: &mut Member) {
             member
                 .apply(Kind::Put(put(
                     &format!("key{key:02}"),
-                    &format!("{round} {}", "x".repeat(2000)),
+                    &format!("{round} {}", incompressible((round, key), 2000)),
                     lease,
                 )))
                 .await
@@ -35,7 +36,7 @@ async fn write_history(member: &mut Member) {
         .map(|key| Operation {
             operation: Some(operation::Operation::Put(put(
                 &format!("many{key:05}"),
-                &"y".repeat(2000),
+                &incompressible(("many", key), 2000),
                 0,
             ))),
         })
@@ -45,7 +46,10 @@ async fn write_history(member: &mut Member) {
         .await
         .expect("a large txn");
     for key in 0..150 {
-        member.put(&format!("late{key:03}"), &"z".repeat(2000)).await.expect("a put");
+        member
+            .put(&format!("late{key:03}"), &incompressible(("late", key), 2000))
+            .await
+            .expect("a put");
     }
     member.delete("late100", "late110").await;
 }
@@ -60,7 +64,7 @@ async fn write_more(member: &mut Member) {
     member.delete("late000", "late020").await;
     member.delete("many00000", "many00100").await;
     for key in 0..50 {
-        member.put(&format!("new{key}"), &"w".repeat(2000)).await.expect("a put");
+        member.put(&format!("new{key}"), &incompressible(("new", key), 2000)).await.expect("a put");
     }
     member.put("key01", "risen").await.expect("a put");
 }

@@ -1,6 +1,7 @@
 //! Opening a store read-only, or failing to open it, changes no byte and no file.
 
 use crate::common::copies::copy;
+use crate::common::values::incompressible;
 use rusd_storage::engine::{Completion, Engine, LogEntry, Options};
 use rusd_storage::{LogPosition, StorageError, raft};
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 fn entry(index: u64) -> LogEntry {
-    LogEntry { position: LogPosition { term: 1, index }, body: vec![index as u8; 3000].into() }
+    LogEntry { position: LogPosition { term: 1, index }, body: incompressible(index, 3000).into() }
 }
 
 fn wait(start: impl FnOnce(Completion)) -> Result<(), StorageError> {

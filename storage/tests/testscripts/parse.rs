@@ -1,8 +1,9 @@
 //! Argument parser for script commands: `name argument argument option=value +flag`.
 //!
-//! Bytes are literal, except that `\0` is a zero byte, `""` is empty, and `x*400` is an `x` four
-//! hundred times.
+//! Bytes are literal, except that `\0` is a zero byte, `""` is empty, `x*400` is an `x` four
+//! hundred times, and `x~400` is 400 incompressible bytes that begin with `x~`.
 
+use crate::common::values::incompressible;
 use bytes::Bytes;
 
 /// The unread arguments of one command.
@@ -79,6 +80,12 @@ fn number<N: std::str::FromStr>(text: &str, line: &str) -> N {
 pub fn bytes(word: &str) -> Bytes {
     if word == "\"\"" {
         return Bytes::new();
+    }
+    if let Some((seed, length)) = word.split_once('~') {
+        let length: usize = number(length, word);
+        let mut text = format!("{seed}~{}", incompressible(seed, length));
+        text.truncate(length);
+        return text.into();
     }
     if let Some((pattern, times)) = word.split_once('*') {
         return pattern.repeat(number(times, word)).into();

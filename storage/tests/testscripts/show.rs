@@ -8,6 +8,12 @@ use rusd_storage::{KeyValue, RangeResult, Record};
 
 /// Bytes: short ones as they are, and long ones that repeat a single byte as `x*400`.
 pub fn bytes(bytes: &[u8]) -> String {
+    if let Some((seed, _)) = String::from_utf8_lossy(bytes).split_once('~') {
+        let word = format!("{seed}~{}", bytes.len());
+        if crate::parse::bytes(&word)[..] == *bytes {
+            return word;
+        }
+    }
     match bytes.first() {
         None => "\"\"".into(),
         Some(first) if bytes.len() > 20 && bytes.iter().all(|byte| byte == first) => {

@@ -1,5 +1,6 @@
 //! Generates many keys of different shapes, and values.
 
+use crate::harness::values::mixed;
 use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -38,15 +39,21 @@ fn key(number: usize) -> Vec<u8> {
     }
 }
 
-/// A random value. Most are small, and a few have up to `largest` bytes. Few are equal.
+/// A random value. Most are small, and a few have up to `largest` bytes. Few are equal. Only
+/// some of the large ones compress.
 pub fn value(random: &mut StdRng, largest: usize) -> Bytes {
-    let length = match random.random_range(0..100_000) {
+    let length: usize = match random.random_range(0..100_000) {
         0..10_000 => 0,
         10_000..80_000 => random.random_range(1..60),
         80_000..99_000 => random.random_range(60..600),
-        99_000..99_990 => random.random_range(600..20_000),
+        99_000..99_840 => random.random_range(600..20_000),
+        // The sizes of Kubernetes pods.
+        99_840..99_990 => random.random_range(4_000..=70_000),
         _ => random.random_range(20_000..=largest),
     };
+    if length >= 600 {
+        return mixed(random.random::<u64>(), length.min(largest)).into();
+    }
     let mut value = vec![random.random::<u8>(); length.min(largest)];
     let number: [u8; 8] = random.random();
     let known = number.len().min(value.len());
