@@ -36,6 +36,8 @@ const BUSY_SPARE_BYTES: u64 = 128 << 20;
 const PURGE_ATTEMPTS: usize = 50;
 const PURGE_RETRY_DELAY: Duration = Duration::from_millis(50);
 const TRIM_ATTEMPTS: usize = 10;
+/// Less than the 5 s that `etcdctl defrag` waits.
+const QUEUED_FREES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Cooldown after concurrent writes kept the file from shrinking much.
 const INEFFECTIVE_COOLDOWN: Duration = Duration::from_secs(30);
 /// Slack allowed above 1.5 times the file's live size; a quarter of it when disk space is low.
@@ -245,10 +247,11 @@ impl ReclaimOutcome {
 }
 
 /// Under writes, what a regular compaction frees is soon filled again, and a copy would only raise
-/// the peak disk use. So the peak size counts, unless two thirds of it are gone.
+/// the peak disk use. So the peak size counts, unless two thirds of it are gone. A third is added,
+/// because reused slots keep old values, which makes the file up to 3.5 times the peak.
 fn expected_usage(usage: Usage, peak_bytes: u64) -> Usage {
     if usage.frame_bytes >= peak_bytes / 3 {
-        Usage { frame_bytes: peak_bytes, ..usage }
+        Usage { frame_bytes: peak_bytes / 3 * 4, ..usage }
     } else {
         usage
     }
@@ -312,11 +315,21 @@ async fn trim_log(server: &Server) {
     }
 }
 
+/// A compaction returns once it has queued its last frame to be freed. Until the writer has done
+/// so, those frames would count towards the size of the copy.
+async fn wait_for_queued_frees(engine: &Engine) {
+    let (done, synced) = tokio::sync::oneshot::channel();
+    engine.sync(Box::new(move |_| _ = done.send(())));
+    // On a full disk the writer may be waiting for space.
+    let _ = tokio::time::timeout(QUEUED_FREES_TIMEOUT, synced).await;
+}
+
 /// Defragments immediately, without throttling.
 ///
 /// # Errors
 /// The disk has failed or is full, or the store is out of service.
 pub async fn defragment(server: &Server) -> Result<(), Error> {
+    wait_for_queued_frees(&server.engine).await;
     let before = server.engine.usage();
     trim_log(server).await;
     purge_log(server).await;
