@@ -128,7 +128,8 @@ mod tests {
         let command = super::super::command().mut_args(for_shells);
         for flag in flags::all() {
             let takes_value = command.get_opts().any(|option| option.get_long() == Some(flag.name));
-            assert_eq!(takes_value, flag.kind != FlagKind::Bool, "--{}", flag.name);
+            let needs_equals = matches!(flag.kind, FlagKind::Bool | FlagKind::Switch(_));
+            assert_eq!(takes_value, !needs_equals, "--{}", flag.name);
         }
     }
 }

@@ -42,7 +42,7 @@ pub enum FlagKind {
     Origins,
     /// One of these values.
     OneOf(&'static [&'static str]),
-    /// One of these values, after `=`. The flag alone means the first.
+    /// One of these values, after `=`, or empty for unset. The flag alone means the first.
     Switch(&'static [&'static str]),
     /// A comma-separated subset of these values.
     SomeOf(&'static [&'static str]),
@@ -159,7 +159,7 @@ mod tests {
                 flag.name
             );
         }
-        assert_eq!(seen.len(), 122);
+        assert_eq!(seen.len(), 123);
         for (name, old) in LEGACY_FLAGS {
             assert!(seen.insert(name), "{name} is there twice");
             match old {

@@ -34,6 +34,7 @@ pub fn check(kind: FlagKind, text: &str) -> Result<(), String> {
                 .try_for_each(|origin| urls::parse(origin).map(drop))
                 .map_err(|error| error.to_string())
         }
+        FlagKind::Switch(_) if text.is_empty() => Ok(()),
         FlagKind::OneOf(words) | FlagKind::Switch(words) => {
             if words.contains(&text) {
                 Ok(())

@@ -217,8 +217,8 @@ pub const FEATURES: &[Flag] = &[
         Uint,
         "5000",
         Implemented,
-        "Number of Raft log entries kept after a purge. Raise it if lagging followers often \
-         need a full snapshot. If unset, purges also pause for up to five minutes while a member is \
+        "Number of Raft log entries kept after a purge; raise it if lagging followers often need a \
+         full snapshot. If unset, purges also pause for up to five minutes while a member is \
          unreachable.",
     ),
 ];
