@@ -55,8 +55,8 @@ pub enum StorageError {
     )]
     Contradiction(String),
     /// The store was written by a version that this one does not know.
-    #[error("{} has storage format {found}, this rusd knows up to {known}. Start it with the version of \
-         rusd that wrote it", path.display())]
+    #[error("{} has storage format {found}, this rusd knows up to {known}. Start it with the \
+         version of rusd that wrote it", path.display())]
     UnknownFormat {
         /// The format file.
         path: PathBuf,

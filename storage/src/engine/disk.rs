@@ -58,10 +58,10 @@ const BLOB_CHECK_SYNCS: u64 = 4096;
 /// every slot in use a leaf held 9 frames, and the cache took 130 MB (measured over 9,000 frames of
 /// 64 KiB: 283 MB at 1, 60 MB at 8, 42 MB at 16).
 const SLOT_SPACING: u32 = 8;
-/// Number of dummy lookups per 64 KiB of a frame that was used. A sled cache shard evicts only after 64
-/// accesses, which is seven frames written or 32 read. The lookups, about 0.4 us each, trigger
-/// eviction sooner: the 60 MB above drop to 28, and neither a LIST nor startup leaves hundreds of
-/// megabytes in the cache.
+/// Number of dummy lookups per 64 KiB of a frame that was used. A sled cache shard evicts only
+/// after 64 accesses, which is seven frames written or 32 read. The lookups, about 0.4 us each,
+/// trigger eviction sooner: the 60 MB above drop to 28, and neither a LIST nor startup leaves
+/// hundreds of megabytes in the cache.
 const EVICTION_TOUCHES: usize = 40;
 const _: () = assert!(FRAME_BYTES_MAX <= SEGMENT_BYTES / 72);
 

@@ -137,7 +137,8 @@ mod tests {
     fn the_file_gets_blocks_behind_its_end() {
         use std::os::unix::fs::MetadataExt;
         let path = tempfile::tempdir().expect("it is made");
-        let (directory, _) = Directory::open(path.path(), &crate::engine::Options::default()).expect("it opens");
+        let (directory, _) =
+            Directory::open(path.path(), &crate::engine::Options::default()).expect("it opens");
         let disk =
             Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
         let total = disk_space(path.path()).expect("a disk").total;

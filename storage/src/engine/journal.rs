@@ -18,7 +18,7 @@
 //! | 16..24 | epoch, advanced by each sync of the Db. Only records of the Db's epoch are valid |
 //! | 24..32 | number of the record in its epoch |
 //! | 32..48 | commit position (term, index + 1; 0 = none) |
-//! | 48.. | items: 1, length, vote; 2, length, term, index, entry; or 3, length, term, index, frame |
+//! | 48.. | items: kind, length, then a vote (1), or term, index and an entry (2) or a frame (3) |
 //!
 //! Only format 2 has frames. The position is that of the first entry, and each part of the body
 //! follows as codec, length, bytes.

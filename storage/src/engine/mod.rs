@@ -6,7 +6,8 @@
 //! |---|---|
 //! | `content`, `options` | stored data types; configuration |
 //! | `checkpoint` | background syncs of the watermark file `SYNCED` |
-//! | `directory`, `format`, `store_path` | lock, pointer to the current Db; storage format; renames |
+//! | `directory`, `store_path` | lock, pointer to the current Db; renames |
+//! | `format` | the storage format and its conversion |
 //! | `files` | file system primitives and their fallbacks |
 //! | `page_cache`, `readable` | handling of I/O errors from before the start |
 //! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |

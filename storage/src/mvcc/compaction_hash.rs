@@ -5,7 +5,7 @@
 //!
 //! | part | its segments come from | read from disk |
 //! |---|---|---|
-//! | records since | the index, which adds each record as it is applied | the edges; what predates the start |
+//! | records since | the index, as each record is applied | the edges; what predates the start |
 //! | older live records | the previous compaction | the segments in which a record has died |
 //!
 //! So after a restart the first compaction reads everything.

@@ -63,8 +63,8 @@ impl Segments {
         }
     }
 
-    /// Removes the segments that end at or before `main`. A later one must stay, because it may hold
-    /// the first records of the revision that is being applied.
+    /// Removes the segments that end at or before `main`. A later one must stay, because it may
+    /// hold the first records of the revision that is being applied.
     pub(super) fn take_until(&mut self, main: i64) -> VecDeque<Segment> {
         let count = self.list.partition_point(|segment| segment.last <= main);
         self.list.drain(..count).collect()

@@ -59,8 +59,8 @@ pub struct RangeListing {
     buffered: std::vec::IntoIter<KeyValue>,
     /// Bytes reserved for them.
     reserved: usize,
-    /// Whether to load all small values into the cache first. Done if they fit; each frame is then read
-    /// only once.
+    /// Whether to load all small values into the cache first. Done if they fit; each frame is then
+    /// read only once.
     prefetch: bool,
 }
 

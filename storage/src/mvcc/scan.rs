@@ -257,8 +257,8 @@ impl Store {
         index.budget.admissible_bytes(index.resident)
     }
 
-    /// Prefetches small values into the cache from the position of `walk` on, until `keys_max` keys were
-    /// scanned or about `bytes_max` bytes were read.
+    /// Prefetches small values into the cache from the position of `walk` on, until `keys_max` keys
+    /// were scanned or about `bytes_max` bytes were read.
     pub(super) fn prefetch(
         &self,
         mut walk: ScanCursor,
