@@ -50,7 +50,8 @@ with zstd. Every event and every LIST is verified. etcd is not defragmented. One
 	},
 	{
 		Title: "Small values",
-		Text:  "Values have 256 bytes, and 512 in the snapshot. The write outage is the longest interval between acknowledged puts.",
+		Text: `Values have 256 bytes, and 512 in the snapshot. The puts come from etcd's own benchmark tool, which repeats one value, so rusd
+compresses them unusually well; the snapshot's values are random. The write outage is the longest interval between acknowledged puts.`,
 		Rows: []PublishedRow{
 			{"put-64", "rate", "puts, 64 clients"},
 			{"put-64", "peak_mib", "peak resident memory under those puts"},
