@@ -3,6 +3,7 @@
 
 pub mod copies;
 pub mod moving;
+#[allow(clippy::duplicate_mod)] // The fuzz tests include this fixture next to the harness.
 #[path = "../../../tests/harness/values.rs"]
 pub mod values;
 
