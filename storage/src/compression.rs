@@ -9,6 +9,8 @@ const LENGTH_BYTES: usize = 4;
 /// Data stays uncompressed unless it shrinks by this fraction. Below that, decompression costs a
 /// reader more than the smaller read saves.
 const MIN_SAVINGS_DIVISOR: usize = 4;
+/// Less than this is not worth a call.
+const MIN_PLAIN_BYTES: usize = 128;
 /// Capacity of the output buffer that each compressing thread keeps.
 const SCRATCH_BYTES: usize = 64 << 10;
 
@@ -18,8 +20,8 @@ thread_local! {
 
 /// Compresses `plain`; `None` if that saves too little.
 pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-    let length = u32::try_from(plain.len()).ok()?;
-    let limit = (plain.len() - plain.len() / MIN_SAVINGS_DIVISOR).checked_sub(LENGTH_BYTES)?;
+    let length = u32::try_from(plain.len()).ok().filter(|_| plain.len() >= MIN_PLAIN_BYTES)?;
+    let limit = plain.len() - plain.len() / MIN_SAVINGS_DIVISOR - LENGTH_BYTES;
     SCRATCH.with_borrow_mut(|scratch| {
         scratch.resize(limit.max(SCRATCH_BYTES), 0);
         // It fails as soon as the output exceeds the limit.
@@ -39,12 +41,16 @@ pub fn plain_len(block: &[u8]) -> Option<usize> {
 
 /// Decompresses a block; `None` if it is malformed or declares more than `bytes_max`.
 pub fn decompress(block: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-    let length = plain_len(block).filter(|length| *length <= bytes_max)?;
-    let mut plain = vec![0; length];
-    let capacity = Some(i32::try_from(length).ok()?);
+    let mut plain = vec![0; plain_len(block).filter(|length| *length <= bytes_max)?];
+    decompress_into(block, &mut plain).map(|()| plain)
+}
+
+/// Decompresses a block; `None` if it is malformed or does not fill `plain` exactly.
+pub fn decompress_into(block: &[u8], plain: &mut [u8]) -> Option<()> {
+    let capacity = Some(i32::try_from(plain.len()).ok()?);
     let written =
-        lz4::block::decompress_to_buffer(&block[LENGTH_BYTES..], capacity, &mut plain).ok()?;
-    (written == length).then_some(plain)
+        lz4::block::decompress_to_buffer(block.get(LENGTH_BYTES..)?, capacity, plain).ok()?;
+    (written == plain.len()).then_some(())
 }
 
 #[cfg(test)]
@@ -79,7 +85,7 @@ mod tests {
             |zeros| noise(8000).chain(std::iter::repeat_n(0, zeros)).collect::<Vec<u8>>();
         assert_eq!(compress(&with_zeros(2000)), None);
         assert!(compress(&with_zeros(4000)).is_some());
-        for bytes in 0..16 {
+        for bytes in 0..MIN_PLAIN_BYTES {
             assert_eq!(compress(&vec![0; bytes]), None, "{bytes} bytes");
         }
     }

@@ -1,8 +1,10 @@
 //! A frame's body as it is stored: split into parts that fit a slot, each compressed if it shrinks.
 
 use super::FRAME_BYTES_MAX;
+use super::sections::{self, ALL_REVISIONS, FindCuts};
 use crate::compression;
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 
 /// How a part is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +13,8 @@ pub enum Codec {
     Plain,
     /// As a block of [`compression`].
     Lz4,
+    /// As [`sections`].
+    Sections,
 }
 
 impl Codec {
@@ -19,12 +23,13 @@ impl Codec {
         match self {
             Self::Plain => 1,
             Self::Lz4 => 2,
+            Self::Sections => 3,
         }
     }
 
     /// The codec with this number, if there is one.
     pub fn from_number(number: u8) -> Option<Self> {
-        [Self::Plain, Self::Lz4].into_iter().find(|codec| codec.number() == number)
+        [Self::Plain, Self::Lz4, Self::Sections].into_iter().find(|codec| codec.number() == number)
     }
 }
 
@@ -46,23 +51,49 @@ impl StoredPart {
         }
     }
 
+    /// Encodes a state frame's whole body, in sections if it has cuts.
+    pub fn encode_state(plain: Bytes, may_compress: bool, find_cuts: FindCuts) -> Self {
+        let cuts = if may_compress { find_cuts(&plain) } else { Vec::new() };
+        if cuts.is_empty() {
+            return Self::encode(plain, may_compress);
+        }
+        match sections::encode(&plain, &cuts) {
+            Some(stored) => Self { codec: Codec::Sections, bytes: stored.into() },
+            None => Self { codec: Codec::Plain, bytes: plain },
+        }
+    }
+
     /// The original bytes; `None` if the part is malformed.
     pub fn decode(self) -> Option<Bytes> {
+        self.decode_revisions(&ALL_REVISIONS)
+    }
+
+    /// Like [`Self::decode`], but it omits sections that hold none of `revisions`.
+    pub fn decode_revisions(self, revisions: &RangeInclusive<i64>) -> Option<Bytes> {
         match self.codec {
             Codec::Plain => Some(self.bytes),
             Codec::Lz4 => compression::decompress(&self.bytes, FRAME_BYTES_MAX).map(Bytes::from),
+            Codec::Sections => sections::decode(&self.bytes, revisions).map(Bytes::from),
         }
     }
 
     /// How many bytes compression has saved.
     pub fn saved_bytes(&self) -> usize {
-        match self.codec {
-            Codec::Plain => 0,
-            Codec::Lz4 => {
-                compression::plain_len(&self.bytes).unwrap_or(0).saturating_sub(self.bytes.len())
-            }
-        }
+        let plain_len = match self.codec {
+            Codec::Plain => None,
+            Codec::Lz4 => compression::plain_len(&self.bytes),
+            Codec::Sections => sections::plain_len(&self.bytes),
+        };
+        plain_len.unwrap_or(0).saturating_sub(self.bytes.len())
     }
+}
+
+/// Like [`encode_body`], for a state frame. Only one that fits its slot has sections.
+pub fn encode_state_body(body: &Bytes, may_compress: bool, find_cuts: FindCuts) -> Vec<StoredPart> {
+    if body.len() > FRAME_BYTES_MAX {
+        return encode_body(body, may_compress);
+    }
+    vec![StoredPart::encode_state(body.clone(), may_compress, find_cuts)]
 }
 
 /// Splits a body into its parts; there is at least one.

@@ -37,8 +37,8 @@ pub struct DbCopy {
     pub(super) log: HashMap<u64, LogFrame>,
     /// The number of the source Db.
     pub(super) source_db: u64,
-    /// The codec of the new storage format, if the copy converts to one.
-    pub(super) convert_to: Option<Codec>,
+    /// Whether the new storage format is compressed, if the copy converts to one.
+    pub(super) compress: Option<bool>,
 }
 
 /// Progress and throttling state of one pass.
@@ -227,9 +227,14 @@ impl DbCopy {
             };
             // The frames that it replaced are not in the copy.
             header.replaced = Vec::new();
-            if self.convert_to.is_some_and(|codec| codec != body.codec) {
+            let is_compressed = body.codec != Codec::Plain;
+            if let Some(compress) = self.compress.filter(|compress| *compress != is_compressed) {
                 let plain = body.decode().ok_or_else(|| disk.undecodable(ring, *slot))?;
-                body = StoredPart::encode(plain, self.convert_to == Some(Codec::Lz4));
+                body = if ring == RingName::State && header.parts == 1 {
+                    StoredPart::encode_state(plain, compress, self.incoming.cuts)
+                } else {
+                    StoredPart::encode(plain, compress)
+                };
             }
             bytes += body.bytes.len() as u64;
             copied.push(self.incoming.insert(ring, &header, &body)?);

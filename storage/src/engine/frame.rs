@@ -4,7 +4,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 0..4 | crc32c of all that follows |
-//! | 4, 5, 6..8 | codec (1 plain, 2 LZ4), kind (1 log, 2 state), number of replaced ids (u16) |
+//! | 4, 5, 6..8 | codec (see [`Codec`]), kind (1 log, 2 state), number of replaced ids (u16) |
 //! | 8..16 | frame id; the parts of a run share it |
 //! | 16..20, 20..24 | part, parts |
 //! | 24..56 | first and last log position (term, index each) |
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn what_is_encoded_is_decoded() {
         for kind in [FrameKind::Log, FrameKind::State] {
-            for codec in [Codec::Plain, Codec::Lz4] {
+            for codec in [Codec::Plain, Codec::Lz4, Codec::Sections] {
                 let body = StoredPart { codec, ..plain("body") };
                 let bytes = Bytes::from(encode(&header(kind), 77, &body));
                 assert_eq!((decode(&bytes), sequence(&bytes)), (Ok((header(kind), body)), 77));

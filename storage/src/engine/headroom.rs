@@ -25,6 +25,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The ballast file that reserves space for defragmentation.
 const RESERVE: &str = "RESERVE";
 
+/// A file that keeps [`BALLAST_BYTES`] free while the headroom of a copy is preallocated.
+const BALLAST: &str = "BALLAST";
+/// Ample for rewriting `CURRENT` and `FORMAT`.
+const BALLAST_BYTES: u64 = 256 << 10;
+
 /// Creates the reserve, unless it exists or the disk is low. It is best effort: without it,
 /// recovering from a full disk is harder.
 pub fn keep_reserve(directory: &Path) {
@@ -100,6 +105,19 @@ fn replenish(disk: &Disk, wanted: u64, free: u64) -> (Headroom, bool) {
         }
     }
     (Headroom::of(disk.preallocated_bytes(), wanted), false)
+}
+
+/// Preallocates the headroom of a Db that is about to become the current one. A preallocation that
+/// fails keeps every block that it got, so the space for the switch is held back meanwhile.
+pub fn fill_headroom_of_copy(directory: &Directory, copy: &Disk) -> Headroom {
+    let path = copy.path().join(BALLAST);
+    let ballast = File::create(&path).inspect(|file| _ = allocate(file, 0, BALLAST_BYTES));
+    let headroom = DiskWatch::default().fill_headroom(directory, copy);
+    let released = ballast.and_then(|file| file.set_len(0)).and(std::fs::remove_file(path));
+    if let Err(error) = released {
+        tracing::debug!(%error, "cannot hold back space for the switch");
+    }
+    headroom
 }
 
 /// The shared low-disk flag.

@@ -11,6 +11,7 @@
 //! | `files` | file system primitives and their fallbacks |
 //! | `page_cache`, `readable` | handling of I/O errors from before the start |
 //! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |
+//! | `sections` | compression of a state frame in pieces that are read separately |
 //! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
 //! | `log`, `state` | indexes of log entries and state frames |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
@@ -41,6 +42,7 @@ mod readable;
 mod relocate;
 mod replay;
 mod reserved_blocks;
+mod sections;
 mod sled_reader;
 mod space;
 mod start;
@@ -52,6 +54,7 @@ pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame}
 pub use files::{lock, sync_directory, write_synced};
 pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options};
+pub use sections::{Cut, FindCuts};
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
 pub use state::IncomingDb;
@@ -68,8 +71,10 @@ use headroom::DiskWatch;
 use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
 use queue::{Job, Queue, SwitchPositions};
+use sections::ALL_REVISIONS;
 use state::{FrameLocation, FrameLocations};
 use std::collections::{HashMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -362,17 +367,27 @@ impl Engine {
     /// Body of a frame, with its checksum verified. `None` means that the frame was freed
     /// meanwhile; the caller then looks the revision up again.
     pub fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        self.read_state_from(id, true)
+        self.read_revisions(id, &ALL_REVISIONS)
+    }
+
+    /// Like [`Self::read_state`], but the body may lack records outside these main revisions.
+    pub fn read_revisions(
+        &self,
+        id: FrameId,
+        revisions: &RangeInclusive<i64>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        self.read_state_from(id, revisions, true)
     }
 
     /// Like [`Self::read_state`], but always through sled, so that damage to its pages is noticed.
     pub fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        self.read_state_from(id, false)
+        self.read_state_from(id, &ALL_REVISIONS, false)
     }
 
     fn read_state_from(
         &self,
         id: FrameId,
+        revisions: &RangeInclusive<i64>,
         may_use_extent: bool,
     ) -> Result<Option<Bytes>, StorageError> {
         let (disk, stored) = {
@@ -385,7 +400,8 @@ impl Engine {
             Some(FrameLocation::Queued(body)) => Ok(Some(body)),
             Some(FrameLocation::Slots { slots, extent, .. }) => {
                 let extent = extent.filter(|_| may_use_extent);
-                match extent.and_then(|extent| disk.read_extent(id.0, extent)?.1.decode()) {
+                let found = extent.and_then(|extent| disk.read_extent(id.0, extent));
+                match found.and_then(|(_, part)| part.decode_revisions(revisions)) {
                     Some(body) => Ok(Some(body)),
                     None => disk.read_run(disk::RingName::State, id.0, &slots),
                 }

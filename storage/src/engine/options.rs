@@ -1,5 +1,6 @@
 //! Engine configuration and fault-injection hooks.
 
+use super::sections::FindCuts;
 use crate::progress::ProgressTracker;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub struct Options {
     /// A store in the other format is converted by its next defragmentation. If unset, an existing
     /// store keeps its format and a new one is compressed.
     pub compression: Option<Compression>,
+    /// Finds where a state frame may be cut into sections that are compressed separately.
+    pub cuts: FindCuts,
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
     /// Where to look for the previous run's journal if it was moved. See
@@ -82,6 +85,7 @@ impl Default for Options {
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,
             compression: None,
+            cuts: |_| Vec::new(),
             without_sync: false,
             journal_dir: None,
             without_journal: false,

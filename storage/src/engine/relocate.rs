@@ -8,7 +8,6 @@
 //! harmless. The copy also converts between storage formats (`format.rs`).
 
 use super::Engine;
-use super::body::Codec;
 use super::copy::{DbCopy, Throttle, no_space_error};
 use super::files::truncate_gradually;
 use super::headroom::free_reserve;
@@ -43,10 +42,9 @@ impl Engine {
             let disk = shared.disk.read();
             (shared.current_db.load(Ordering::Acquire), Arc::clone(&disk))
         };
-        let codec = if self.compresses() { Codec::Lz4 } else { Codec::Plain };
-        let convert_to = self.needs_conversion().then_some(codec);
+        let compress = self.needs_conversion().then_some(self.compresses());
         let incoming = self.begin_install()?;
-        let mut copy = DbCopy { incoming, log: HashMap::new(), source_db, convert_to };
+        let mut copy = DbCopy { incoming, log: HashMap::new(), source_db, compress };
         let missing = copy.catch_up_by_passes(shared, &old, throttle)?;
         if missing > MAX_CUTOVER_BYTES {
             return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));

@@ -1,12 +1,13 @@
 //! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
 
-use super::body::{StoredPart, encode_body, stored_bytes};
+use super::body::{StoredPart, encode_state_body, stored_bytes};
 use super::directory::{Directory, InUseGuard, RecentRemovals};
 use super::disk::{
     Disk, Extent, INSERTED_BYTES_MIN, RingName, Sighting, Slots, UNSYNCED_BYTES_MAX,
 };
 use super::frame::{FrameKind, HEADER, Header};
-use super::headroom::{DiskWatch, Headroom};
+use super::headroom::{Headroom, fill_headroom_of_copy};
+use super::sections::FindCuts;
 use super::{FrameId, Options, Shared, StateFrame};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -63,6 +64,7 @@ pub struct IncomingDb {
     pub(super) states: FrameLocations,
     next_id: Arc<AtomicU64>,
     compresses: bool,
+    pub(super) cuts: FindCuts,
     unsynced: usize,
     /// Whether a sync has failed. The kernel reports a write error only once, so nothing may
     /// succeed here afterwards.
@@ -137,6 +139,7 @@ impl IncomingDb {
             states,
             next_id,
             compresses: directory.format().compresses(),
+            cuts: options.cuts,
             unsynced: 0,
             failed: false,
             partial,
@@ -148,7 +151,7 @@ impl IncomingDb {
     pub fn put_state(&mut self, frame: StateFrame) -> Result<FrameId, StorageError> {
         self.check()?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let parts = encode_body(&frame.body, self.compresses);
+        let parts = encode_state_body(&frame.body, self.compresses, self.cuts);
         let mut header = Header::new(FrameKind::State, id, frame.span);
         let mut slots = Vec::with_capacity(parts.len());
         for (part, body) in parts.iter().enumerate() {
@@ -207,7 +210,7 @@ impl IncomingDb {
 
     /// Preallocates this Db's headroom while the current Db still exists.
     pub(super) fn reserve(&self, shared: &Shared) -> Result<(), StorageError> {
-        match DiskWatch::default().fill_headroom(&shared.directory, &self.disk) {
+        match fill_headroom_of_copy(&shared.directory, &self.disk) {
             Headroom::Available => Ok(()),
             _ => Err(StorageError::DiskFull("not enough disk space for both database files")),
         }

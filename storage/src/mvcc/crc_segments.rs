@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 /// About one frame, the smallest read. A segment takes 40 bytes of memory.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 256 } else { 64 << 10 };
+/// Shorter values are copied into the encoding buffer, which saves two calls of the CRC.
+const COPIED_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
 /// The encoding buffer keeps up to this capacity.
 const SCRATCH_BYTES: usize = 128 << 10;
 
@@ -31,21 +33,25 @@ impl Segments {
     /// Appends a newer record. A main revision is never split, because reads start at one.
     pub(super) fn push(&mut self, record: &Record) {
         let (main, encoded) = (record.revision.main, &mut self.scratch);
+        let open = self.list.back().and_then(|segment| {
+            let crc = segment.crc.filter(|crc| segment.last == main || crc.len < SEGMENT_BYTES)?;
+            Some((segment.first, crc))
+        });
+        let (first, mut crc) = open.unwrap_or((main, Crc::default()));
         etcd_encoding::put_key(record, encoded);
-        etcd_encoding::put_value(record, encoded);
-        match self.list.back_mut() {
-            Some(Segment { last, crc: Some(crc), .. })
-                if *last == main || crc.len < SEGMENT_BYTES =>
-            {
-                crc.append(encoded);
-                *last = main;
+        etcd_encoding::put_value_with(record, encoded, |encoded, value| {
+            if value.len() < COPIED_BYTES {
+                return encoded.extend_from_slice(value);
             }
-            _ => {
-                let mut crc = Crc::default();
-                crc.append(encoded);
-                self.list.push_back(Segment { first: main, last: main, crc: Some(crc) });
-            }
+            crc.append(encoded);
+            crc.append(value);
+            encoded.clear();
+        });
+        crc.append(encoded);
+        if open.is_some() {
+            self.list.pop_back();
         }
+        self.list.push_back(Segment { first, last: main, crc: Some(crc) });
         encoded.clear();
         encoded.shrink_to(SCRATCH_BYTES);
     }

@@ -3,7 +3,7 @@
 
 use crate::types::Record;
 use bytes::{BufMut, Bytes};
-use prost::encoding::{bytes as pb_bytes, int64};
+use prost::encoding::{WireType, bytes as pb_bytes, encode_key, encode_varint, int64};
 
 /// Writes the bucket key: `main _ sub`, followed by `t` for a tombstone.
 pub fn put_key(record: &Record, out: &mut Vec<u8>) {
@@ -19,18 +19,31 @@ pub fn put_key(record: &Record, out: &mut Vec<u8>) {
 /// key. A record without a key is the placeholder of `snapshot restore --bump-revision`, and its
 /// value is empty.
 pub fn put_value(record: &Record, out: &mut Vec<u8>) {
+    put_value_with(record, out, |out, value| out.extend_from_slice(value));
+}
+
+/// Like [`put_value`], but `put` handles the bytes of the key's value, and need not copy them.
+pub(super) fn put_value_with(
+    record: &Record,
+    out: &mut Vec<u8>,
+    put: impl FnOnce(&mut Vec<u8>, &[u8]),
+) {
     let kv = &record.kv;
     if kv.key.is_empty() {
         return;
     }
-    field(1, &kv.key, out);
+    pb_bytes::encode(1, &kv.key, out);
     if record.tombstone {
         return;
     }
     for (tag, number) in [(2, kv.create_revision), (3, kv.mod_revision), (4, kv.version)] {
         number_field(tag, number, out);
     }
-    field(5, &kv.value, out);
+    if !kv.value.is_empty() {
+        encode_key(5, WireType::LengthDelimited, out);
+        encode_varint(kv.value.len() as u64, out);
+        put(out, &kv.value);
+    }
     number_field(6, kv.lease, out);
 }
 
@@ -51,12 +64,6 @@ pub fn value_len(record: &Record) -> usize {
         + number(4, kv.version)
         + number(6, kv.lease);
     bytes(1, &kv.key) + bytes(5, &kv.value) + numbers
-}
-
-fn field(tag: u32, bytes: &Bytes, out: &mut Vec<u8>) {
-    if !bytes.is_empty() {
-        pb_bytes::encode(tag, bytes, out);
-    }
 }
 
 fn number_field(tag: u32, number: i64, out: &mut Vec<u8>) {

@@ -17,6 +17,7 @@ use std::sync::mpsc;
 /// The store can't be opened, or the disk fails.
 pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError> {
     let (mut frames, progress): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.progress.clone());
+    let options = Options { cuts: crate::statelog::find_cuts, ..options };
     let (engine, _) = Engine::open(directory, options, &mut |event| {
         match event {
             RecoveryEvent::Frame(id, frame) => frames.push((id, frame.span)),

@@ -52,9 +52,7 @@ impl Import {
     /// # Errors
     /// The directory holds a store already, or the disk fails.
     pub fn begin(directory: &Path, options: Options) -> Result<Self, StorageError> {
-        let engine_options =
-            engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
-        let (engine, recovered) = Engine::open(directory, engine_options, &mut |_| Ok(()))?;
+        let (engine, recovered) = Engine::open(directory, options.for_engine(), &mut |_| Ok(()))?;
         if recovered.last.is_some() || recovered.vote.is_some() {
             return Err(StorageError::Occupied("the directory holds a member already".into()));
         }

@@ -124,6 +124,14 @@ pub fn open(
     })
 }
 
+impl Options {
+    /// The engine's options, completed with what only the layers above it know.
+    fn for_engine(&self) -> engine::Options {
+        let cuts = crate::statelog::find_cuts;
+        engine::Options { memory_bytes: self.memory_bytes, cuts, ..self.engine.clone() }
+    }
+}
+
 /// Reads and checks the store, and returns it with its state and its vote.
 fn verify(
     directory: &Path,
@@ -131,8 +139,7 @@ fn verify(
 ) -> Result<(VerifiedStore, Arc<State>, Option<types::Vote>), StorageError> {
     let mut recovery = Recovery::new();
     let mut parts = StateRecovery::new(options.memory_bytes)?;
-    let engine_options =
-        engine::Options { memory_bytes: options.memory_bytes, ..options.engine.clone() };
+    let engine_options = options.for_engine();
     let progress = Arc::clone(&engine_options.progress);
     let verified = Engine::verify(directory, engine_options, &mut |event| match event {
         RecoveryEvent::Frame(id, frame) => {

@@ -21,6 +21,7 @@ mod unit;
 
 pub use frame_table::{DeadRecord, FrameInfo, FrameTable, Payload};
 pub use recovery::{Recovered, Recovery};
+pub use unit::find_cuts;
 
 use crate::command::state::Delta;
 use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, StateFrame};
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use frame_cache::FrameCache;
 use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The frame is closed once a unit ends at or beyond this size. Little else would fit.
@@ -48,6 +50,12 @@ pub trait Frames: Send + Sync {
     fn replace_state(&self, new: Option<StateFrame>, old: Vec<FrameId>) -> Option<FrameId>;
     /// The body of a frame; `None` if it was replaced meanwhile.
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError>;
+    /// Like [`Self::read_state`], but the body may lack records outside these main revisions.
+    fn read_revisions(
+        &self,
+        id: FrameId,
+        revisions: &RangeInclusive<i64>,
+    ) -> Result<Option<Bytes>, StorageError>;
     /// Like [`Self::read_state`], but also verifies what a restart needs to find the frame.
     fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         self.read_state(id)
@@ -65,6 +73,13 @@ impl Frames for Engine {
     }
     fn read_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         Engine::read_state(self, id)
+    }
+    fn read_revisions(
+        &self,
+        id: FrameId,
+        revisions: &RangeInclusive<i64>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        Engine::read_revisions(self, id, revisions)
     }
     fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         Engine::verify_state(self, id)

@@ -13,6 +13,7 @@ use crate::engine::FrameId;
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 
 /// How many records are looked up in the open frame per lock hold; no entry can be
 /// applied meanwhile.
@@ -83,13 +84,18 @@ impl StateLog {
             if !should_continue() {
                 return Ok(VisitOutcome { is_complete: false, lost });
             }
-            let Some((info, body)) = self.body_of(|table| table.holding(revision.main))? else {
+            let count_in = |info: &FrameInfo| {
+                wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision)
+            };
+            let revisions = |info: &FrameInfo| revision.main..=wanted[count_in(info) - 1].0.main;
+            let Some((info, body)) =
+                self.body_of(|table| table.holding(revision.main), revisions)?
+            else {
                 lost = Some(*revision);
                 wanted = &wanted[1..];
                 continue;
             };
-            let here =
-                wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision);
+            let here = count_in(&info);
             let found = pick(&body, &wanted[..here]).ok_or_else(|| malformed(&info))?;
             if found.len() < here {
                 // Both are sorted.
@@ -145,15 +151,22 @@ impl StateLog {
         if cached.is_some() { Ok(cached) } else { self.frames.read_state(id) }
     }
 
-    /// The frame that `choose` selects, with its body. Retries if the frame is replaced in between.
+    /// The frame that `choose` selects, with a part of its body that holds its `revisions`. Retries
+    /// if the frame is replaced in between.
     fn body_of(
         &self,
         choose: impl Fn(&FrameTable) -> Option<FrameInfo>,
+        revisions: impl Fn(&FrameInfo) -> RangeInclusive<i64>,
     ) -> Result<Option<(FrameInfo, Bytes)>, StorageError> {
         let mut missed = None;
         loop {
             let Some(info) = choose(&self.table.read()) else { return Ok(None) };
-            if let Some(body) = self.read_frame(info.id)? {
+            let cached = self.cache.lock().get(info.id);
+            let body = match cached {
+                None => self.frames.read_revisions(info.id, &revisions(&info))?,
+                cached => cached,
+            };
+            if let Some(body) = body {
                 return Ok(Some((info, body)));
             }
             if missed == Some(info.id) {
@@ -232,7 +245,9 @@ impl StateLog {
                 let main = record.revision.main;
                 (main >= next && (main > to || !visit(body, &record))).then(|| main.min(to + 1))
             };
-            if let Some((info, body)) = self.body_of(|table| table.holding_or_after(next))? {
+            if let Some((info, body)) =
+                self.body_of(|table| table.holding_or_after(next), |_| next..=to)?
+            {
                 if info.span.first_revision > to {
                     return Ok(to + 1);
                 }
@@ -241,7 +256,7 @@ impl StateLog {
                         return Ok(end);
                     }
                 }
-                next = next.max(info.span.last_revision + 1);
+                next = next.max(info.span.last_revision.min(to) + 1);
                 continue;
             }
             let open = self.open.lock();

@@ -74,4 +74,18 @@ impl Frames for FakeFrames {
         }
         Ok(self.inner.lock().1.get(&id.0).map(|frame| frame.body.clone()))
     }
+    /// Returns as little as the engine may, so that a reader that asks for too little fails.
+    fn read_revisions(
+        &self,
+        id: FrameId,
+        revisions: &std::ops::RangeInclusive<i64>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.read_state(id)?.map(|body| {
+            let cuts = super::find_cuts(&body);
+            let from = cuts.iter().rfind(|cut| cut.last_revision < *revisions.start());
+            let last = *revisions.end().max(revisions.start());
+            let to = cuts.iter().find(|cut| cut.last_revision >= last);
+            body.slice(from.map_or(0, |cut| cut.offset)..to.map_or(body.len(), |cut| cut.offset))
+        }))
+    }
 }

@@ -284,3 +284,24 @@ fn a_frame_exceeds_its_slot_only_for_a_single_large_unit() {
     }
     assert_eq!(recover(&frames).0, records);
 }
+
+#[test]
+fn a_frame_is_cut_between_revisions_and_each_record_is_found_in_its_section() {
+    let (frames, log) = log();
+    let mut all = Vec::new();
+    for main in 1..=40 {
+        let records = [record(main, 0, 700 * (main as usize % 13)), record(main, 1, 3000)];
+        let deltas = if main % 3 == 0 { vec![version("3.7.0")] } else { Vec::new() };
+        write(&log, main as u64, &records, &deltas);
+        all.extend(records);
+    }
+    log.flush();
+    let cuts: Vec<_> = frames.all().iter().flat_map(|(_, frame)| find_cuts(&frame.body)).collect();
+    assert!(cuts.len() > frames.all().len(), "{cuts:?}");
+    for (at, record) in all.iter().enumerate() {
+        assert_eq!(log.read(&[record.revision]).expect("sound"), [Some(record.clone())]);
+        let (from, to) = (record.revision.main, record.revision.main + 2);
+        let expected = &all[at / 2 * 2..all.len().min(at / 2 * 2 + 6)];
+        assert_eq!(log.history(from, to, usize::MAX).expect("sound"), (expected.to_vec(), to + 1));
+    }
+}

@@ -11,6 +11,7 @@
 //! header still covers these entries.
 
 use crate::command::state::Delta;
+use crate::engine::Cut;
 use crate::types::{KeyValue, LogPosition, Record, Revision};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -19,6 +20,9 @@ use prost::encoding::{decode_varint, encode_varint};
 const RECORD: u8 = 1;
 const DELTA: u8 = 2;
 const TOMBSTONE: u8 = 1;
+/// A section of a frame ends with the first unit that reaches this size: about two pods. Smaller
+/// sections are read faster, but compress worse.
+const SECTION_BYTES: usize = 16 << 10;
 
 /// A change of a unit.
 #[derive(Clone, Debug, PartialEq)]
@@ -263,6 +267,22 @@ impl<'b> Iterator for RecordRefs<'b> {
         }
         step.map_or(Some(Err(())), |record| record.map(Ok))
     }
+}
+
+/// Where the engine may cut a body into sections: between units, and between main revisions.
+pub fn find_cuts(body: &[u8]) -> Vec<Cut> {
+    let (mut records, mut cuts) = (RecordRefs::new(body), Vec::new());
+    let (mut start, mut last_revision) = (0, 0);
+    while records.rest.len() >= SECTION_BYTES / 4 {
+        let (offset, ends_unit) = (body.len() - records.rest.len(), records.left == 0);
+        let Some(Ok(record)) = records.next() else { break };
+        if ends_unit && offset - start >= SECTION_BYTES && record.revision.main > last_revision {
+            cuts.push(Cut { offset, last_revision });
+            start = offset;
+        }
+        last_revision = record.revision.main;
+    }
+    cuts
 }
 
 /// Iterates over the changes of a frame's body.

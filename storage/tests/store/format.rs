@@ -4,7 +4,8 @@ use crate::common::copies::copy;
 use bytes::Bytes;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use rusd_storage::engine::{
-    Completion, Compression, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+    Completion, Compression, Cut, Engine, Faults, FindCuts, LogEntry, Options, RecoveryEvent, Span,
+    StateFrame,
 };
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::BTreeMap;
@@ -170,4 +171,31 @@ fn a_compressed_batch_is_replayed_from_the_journal() -> Result<(), StorageError>
     let (replayed, _) = Engine::open(killed.path(), options, &mut |_| Ok(()))?;
     assert!(replayed.read_log(0, u64::MAX, usize::MAX)?.into_iter().eq((0..ENTRIES).map(entry)));
     Ok(())
+}
+
+#[test]
+fn a_read_decompresses_only_its_section_also_after_a_conversion() {
+    let cuts: FindCuts = |body| vec![Cut { offset: body.len() / 4, last_revision: 5 }];
+    let text = Bytes::from("some text; ".repeat(4000));
+    for first in [Compression::Lz4, Compression::None] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let open = |compression| {
+            let options = Options { cuts, ..with(Some(compression)) };
+            Engine::open(directory.path(), options, &mut |_| Ok(())).expect("it opens").0
+        };
+        let engine = open(first);
+        let id = engine.put_state(StateFrame { span: Span::default(), body: text.clone() });
+        drop(engine);
+        for (compression, expected) in [(Compression::Lz4, 11_000), (Compression::None, 44_000)] {
+            let engine = open(compression);
+            if engine.needs_conversion() {
+                engine.relocate(&|_| ()).expect("a healthy disk");
+            }
+            drop(engine);
+            let engine = open(compression);
+            let section = engine.read_revisions(id, &(5..=5)).expect("readable");
+            assert_eq!(section.map(|body| body.len()), Some(expected), "{compression:?}");
+            assert!(engine.read_state(id).expect("readable") == Some(text.clone()));
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Applies each kind of job to the Db: append, truncate, purge, and state frame writes.
 
 use super::{Writer, encode_position};
-use crate::engine::body::{StoredPart, encode_body, stored_bytes};
+use crate::engine::body::{StoredPart, encode_state_body, stored_bytes};
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
 use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder};
@@ -176,7 +176,7 @@ impl Writer {
         replaced: Vec<u64>,
     ) -> Result<(), StorageError> {
         let header = Header { replaced, ..Header::new(FrameKind::State, id.0, frame.span) };
-        let parts = encode_body(&frame.body, self.compresses());
+        let parts = encode_state_body(&frame.body, self.compresses(), self.shared.options.cuts);
         let slots = self.insert_run(RingName::State, header, &parts)?;
         self.state_upto = self.state_upto.max(Some(frame.span.last));
         let bytes = stored_bytes(&parts);
