@@ -25,10 +25,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The ballast file that reserves space for defragmentation.
 const RESERVE: &str = "RESERVE";
 
-/// A file that keeps [`BALLAST_BYTES`] free while the headroom of a copy is preallocated.
-const BALLAST: &str = "BALLAST";
+/// The ballast file in a new Db that reserves space for the switch to it.
+const SWITCH_RESERVE: &str = "SWITCH";
 /// Ample for rewriting `CURRENT` and `FORMAT`.
-const BALLAST_BYTES: u64 = 256 << 10;
+const SWITCH_BYTES: u64 = 1 << 20;
 
 /// Creates the reserve, unless it exists or the disk is low. It is best effort: without it,
 /// recovering from a full disk is harder.
@@ -59,11 +59,14 @@ pub fn keep_reserve(directory: &Path) {
 
 /// Removes the reserve.
 pub fn free_reserve(directory: &Path) {
-    let path = directory.join(RESERVE);
+    release(&directory.join(RESERVE));
+}
+
+fn release(path: &Path) {
     // XFS frees the blocks of a removed file later, and those of a truncated one at once.
-    let _ = File::options().write(true).truncate(true).open(&path);
+    let _ = File::options().write(true).truncate(true).open(path);
     if let Err(error) = std::fs::remove_file(path) {
-        tracing::debug!(%error, "cannot remove the reserve");
+        tracing::debug!(%error, path = %path.display(), "cannot remove a ballast file");
     }
 }
 
@@ -108,16 +111,22 @@ fn replenish(disk: &Disk, wanted: u64, free: u64) -> (Headroom, bool) {
 }
 
 /// Preallocates the headroom of a Db that is about to become the current one. A preallocation that
-/// fails keeps every block that it got, so the space for the switch is held back meanwhile.
+/// fails keeps every block that it got, so the space for the switch is reserved first.
 pub fn fill_headroom_of_copy(directory: &Directory, copy: &Disk) -> Headroom {
-    let path = copy.path().join(BALLAST);
-    let ballast = File::create(&path).inspect(|file| _ = allocate(file, 0, BALLAST_BYTES));
-    let headroom = DiskWatch::default().fill_headroom(directory, copy);
-    let released = ballast.and_then(|file| file.set_len(0)).and(std::fs::remove_file(path));
-    if let Err(error) = released {
-        tracing::debug!(%error, "cannot hold back space for the switch");
+    let ballast = File::create(copy.path().join(SWITCH_RESERVE));
+    if let Err(error) = ballast.and_then(|file| allocate(&file, 0, SWITCH_BYTES)) {
+        tracing::debug!(%error, "cannot reserve space for the switch");
     }
-    headroom
+    DiskWatch::default().fill_headroom(directory, copy)
+}
+
+/// Frees space for pointing `CURRENT` at `copy`. It must come first: retrying after a failure would
+/// be unsafe, since the kernel reports a failed sync only once.
+pub fn free_space_for_switch(directory: &Directory, copy: &Disk) {
+    release(&copy.path().join(SWITCH_RESERVE));
+    if directory.free_bytes().is_some_and(|free| free < SWITCH_BYTES) {
+        free_reserve(directory.path());
+    }
 }
 
 /// The shared low-disk flag.

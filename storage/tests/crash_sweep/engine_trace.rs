@@ -6,7 +6,7 @@ use crate::record::{self, Op};
 use crate::rng::Rng;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
-    Completion, Compression, Engine, FrameId, Options, RecoveryEvent, Span,
+    Completion, Compression, Cut, Engine, FrameId, Options, RecoveryEvent, Span,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -61,6 +61,7 @@ pub fn options(directory: &Path) -> Options {
         cache_bytes: 16 << 20,
         tail_bytes_max: 50_000,
         coalesce: Duration::ZERO,
+        cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
         ..Options::default()
     }
 }

@@ -3,6 +3,7 @@
 
 use super::{Writer, encode_position};
 use crate::engine::copy::DbCopy;
+use crate::engine::headroom::free_space_for_switch;
 use crate::engine::journal::{self, Journal};
 use crate::engine::log::LogFrame;
 use crate::engine::state::{FrameLocation, ReadyDb};
@@ -32,6 +33,7 @@ impl Writer {
         };
         let (ReadyDb { disk, states, number, slots, log_slots, unsynced, live }, frames) = ready;
         self.step("move: synced")?;
+        free_space_for_switch(&shared.directory, &disk);
         if let Err(error) = shared.directory.point_to(number) {
             // If there was no space to rewrite CURRENT, the old pointer and file remain valid.
             return if shared.directory.is_current(source_db) {

@@ -1,16 +1,13 @@
 //! Snapshot installation: atomically switches the store to the received Db.
 
 use super::{Writer, encode_position};
-use crate::engine::headroom::free_reserve;
+use crate::engine::headroom::free_space_for_switch;
 use crate::engine::log::LogFrame;
 use crate::engine::queue::SwitchPositions;
 use crate::engine::state::{FrameLocation, IncomingDb, ReadyDb};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// Below this much free space, rewriting CURRENT may fail.
-const POINTER_MIN_FREE_BYTES: u64 = 1 << 20;
 
 impl Writer {
     /// Makes a received Db the current one. Raft requires the vote, the floor and the log entries
@@ -60,11 +57,7 @@ impl Writer {
         self.renew_journal()?;
         self.disk.raise_watermark();
         self.step("switch: synced")?;
-        // Other processes may have used the remaining space. Retrying after a failure would be
-        // unsafe: the kernel reports a failed sync only once.
-        if self.shared.directory.free_bytes().is_some_and(|free| free < POINTER_MIN_FREE_BYTES) {
-            free_reserve(self.shared.directory.path());
-        }
+        free_space_for_switch(&self.shared.directory, &self.disk);
         self.shared.directory.point_to(number)?;
         self.step("switch: pointed")?;
         self.shared.swap_db(
