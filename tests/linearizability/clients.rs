@@ -7,11 +7,15 @@ use crate::linearizability::workload::Chooser;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rusd::pb::etcdserverpb::kv_client::KvClient;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tonic::transport::{Channel, Endpoint};
+
+/// The client URL of each current member, by its index in [`Shared::endpoints`].
+pub type Members = BTreeMap<usize, String>;
 
 /// What all clients, watchers and the nemesis of a run share.
 pub struct Shared {
@@ -23,6 +27,8 @@ pub struct Shared {
     pub newest: AtomicI64,
     /// History may be compacted up to this revision, because all watchers have recorded it.
     pub compactable: AtomicI64,
+    /// A client pauses for less than this many milliseconds after each operation.
+    pub pause_millis: AtomicUsize,
     calls: Arc<RwLock<()>>,
     history: Mutex<Vec<Operation>>,
     begun: Instant,
@@ -37,6 +43,7 @@ impl Shared {
             stop: AtomicBool::new(false),
             newest: AtomicI64::new(1),
             compactable: AtomicI64::new(0),
+            pause_millis: AtomicUsize::new(8),
             history: Mutex::default(),
             begun: Instant::now(),
         })
@@ -138,7 +145,8 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
         let failed = matches!(answer, Response::Unknown | Response::Refused);
         // A dead member refuses immediately, so the client must not retry without a pause. This
         // limits the load, and waits for no condition.
-        let pause = if failed { 20 } else { chooser.below(8) as u64 };
+        let limit = shared.pause_millis.load(Ordering::Relaxed);
+        let pause = if failed { 20 } else { chooser.below(limit) as u64 };
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }

@@ -9,12 +9,12 @@
 //!
 //! Leases whose revocation was requested may lose their keys at any time.
 
-use crate::fault::world::World;
 use crate::harness::TEST_TIMEOUT;
 use crate::linearizability::checker::Violation;
-use crate::linearizability::clients::kv;
+use crate::linearizability::clients::{Members, channel, kv};
 use crate::linearizability::lease_clients::{LeaseRecord, PREFIX};
 use crate::linearizability::watchers::WatchRecord;
+use rusd::pb::etcdserverpb::lease_client::LeaseClient;
 use rusd::pb::etcdserverpb::{LeaseLeasesRequest, RangeRequest};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -62,12 +62,11 @@ fn deletions(watchers: &[Vec<(u64, WatchRecord)>]) -> HashMap<&str, u64> {
 
 /// Waits until no member has a lease or a leased key. The cluster must be healthy, and no client
 /// may renew leases.
-pub async fn wait_all_expired(world: &World, violations: &mut Vec<String>) {
+pub async fn wait_all_expired(members: &Members, violations: &mut Vec<String>) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    for member in world.members() {
-        let url = world.cluster.members[member].client_url();
+    for (member, url) in members {
         loop {
-            let left = left(world, member, &url).await;
+            let left = left(url).await;
             if left == Ok((0, 0)) {
                 break;
             }
@@ -83,7 +82,7 @@ pub async fn wait_all_expired(world: &World, violations: &mut Vec<String>) {
     }
 }
 
-async fn left(world: &World, member: usize, url: &str) -> Result<(usize, i64), String> {
+async fn left(url: &str) -> Result<(usize, i64), String> {
     let request = RangeRequest {
         key: PREFIX.into(),
         range_end: "lease0".into(),
@@ -96,9 +95,7 @@ async fn left(world: &World, member: usize, url: &str) -> Result<(usize, i64), S
         .map_err(|status| status.to_string())?
         .into_inner()
         .count;
-    let leases = world
-        .client(member, REQUEST_TIMEOUT)
-        .lease
+    let leases = LeaseClient::new(channel(url, REQUEST_TIMEOUT))
         .lease_leases(LeaseLeasesRequest {})
         .await
         .map_err(|status| status.to_string())?;

@@ -11,7 +11,8 @@
 //! search                         checks by values alone, without trusting revisions
 //! watch_checker                  etcd's watch guarantees
 //! lease_clients, lease_checker   leases neither expire early nor live forever
-//! settle, trial                  convergence after a run, and a whole run
+//! settle, recording              convergence after a run; all clients and checkers together
+//! trial                          a whole run on real processes
 //! fault/                         fault injection
 //! ```
 //!
@@ -30,6 +31,7 @@ pub mod model;
 pub mod order;
 pub mod owners;
 pub mod perform;
+pub mod recording;
 pub mod search;
 pub mod settle;
 pub mod trial;

@@ -1,15 +1,15 @@
 //! Convergence check: after healing, all members must reach the same state, and it must be the one
 //! that clients observed.
 
-use crate::fault::world::World;
 use crate::harness::TEST_TIMEOUT;
-use crate::linearizability::clients::kv;
+use crate::linearizability::clients::{Members, channel, kv};
 use crate::linearizability::history::{Log, Version};
 use crate::linearizability::model::{self, State};
 use crate::linearizability::perform::version;
 use crate::linearizability::watch_checker::merge;
 use crate::linearizability::watchers::{WatchRecord, Watcher, watch_event};
 use crate::linearizability::wire::{Range, WatchRequests};
+use rusd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use rusd::pb::etcdserverpb::{HashKvRequest, RangeRequest};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,16 +23,14 @@ const QUIET_ROUNDS: usize = 4;
 
 /// Waits until all members serve linearizable reads and nothing changes any more, and
 /// returns the revision.
-pub async fn newest(world: &mut World, violations: &mut Vec<String>) -> i64 {
+pub async fn newest(members: &Members, violations: &mut Vec<String>) -> i64 {
     let deadline = Instant::now() + TEST_TIMEOUT;
     let mut rounds: Vec<Vec<i64>> = Vec::new();
     loop {
         let mut round = Vec::new();
-        for url in
-            world.members().into_iter().map(|member| world.cluster.members[member].client_url())
-        {
+        for url in members.values() {
             let request = RangeRequest { key: "any".into(), ..Default::default() };
-            let answer = kv(&url, REQUEST_TIMEOUT).range(request).await;
+            let answer = kv(url, REQUEST_TIMEOUT).range(request).await;
             round.push(
                 answer.map(|response| {
                     response.into_inner().header.map_or(0, |header| header.revision)
@@ -80,11 +78,10 @@ pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Ve
 }
 
 /// Compares the contents, history and hash of all members at revision `newest` with the log.
-pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut Vec<String>) {
+pub async fn compare(members: &Members, log: &Log, newest: i64, violations: &mut Vec<String>) {
     let mut state = State::new();
     log.revisions.iter().for_each(|changes| model::advance(&mut state, changes));
-    for member in world.members() {
-        let url = &world.cluster.members[member].client_url();
+    for (&member, url) in members {
         match contents(url, newest).await {
             Ok((revision, contents)) if revision < newest || contents != state => {
                 let keys = contents
@@ -111,7 +108,7 @@ pub async fn compare(world: &mut World, log: &Log, newest: i64, violations: &mut
     }
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     loop {
-        let hashes = hashes(world, newest).await;
+        let hashes = hashes(members, newest).await;
         if hashes.iter().all(|hash| hash.is_ok() && *hash == hashes[0]) {
             return;
         }
@@ -151,7 +148,7 @@ async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
 async fn history(url: &str, newest: i64) -> Result<Log, String> {
     let mut start = 2;
     'attempt: loop {
-        let channel = crate::linearizability::clients::channel(url, TEST_TIMEOUT);
+        let channel = channel(url, TEST_TIMEOUT);
         let mut client = rusd::pb::etcdserverpb::watch_client::WatchClient::new(channel)
             .max_decoding_message_size(usize::MAX);
         let (requests, incoming) = WatchRequests::new(&Range::everything(), start, false);
@@ -197,10 +194,10 @@ fn differences(member: usize, reported: &Log, log: &Log) -> Option<String> {
 }
 
 /// The HashKV of each member, with the compact revision that it refers to.
-async fn hashes(world: &World, revision: i64) -> Vec<Result<(u32, i64), String>> {
+async fn hashes(members: &Members, revision: i64) -> Vec<Result<(u32, i64), String>> {
     let mut hashes = Vec::new();
-    for member in world.members() {
-        let mut client = world.client(member, REQUEST_TIMEOUT).maintenance;
+    for url in members.values() {
+        let mut client = MaintenanceClient::new(channel(url, REQUEST_TIMEOUT));
         let answer =
             client.hash_kv(HashKvRequest { revision }).await.map(tonic::Response::into_inner);
         hashes.push(
