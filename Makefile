@@ -118,6 +118,13 @@ fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
 	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
 
+.PHONY: sim
+# MINUTES has a default, which must not turn the replay of one seed into a batch.
+sim_minutes = $(if $(SEED)$(SEEDS),$(if $(filter command line,$(origin MINUTES)),$(MINUTES)),$(MINUTES))
+sim: $(if $(RUSD_BIN),,build) ## simulated clusters under faults, for MINUTES or a number of SEEDS; SEED alone prints its timeline; REPLAY=1 runs each twice
+	RUSD_BIN=$(or $(RUSD_BIN),target/release/rusd) SIM_SEED=$(SEED) SIM_SEEDS=$(SEEDS) SIM_MINUTES=$(sim_minutes) SIM_REPLAY=$(REPLAY) \
+		$(CARGO) test --workspace --test sim
+
 .PHONY: compare
 compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response compared; SEED repeats a run, KEYS sets its size
 	tools/build.sh etcd

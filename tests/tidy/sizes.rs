@@ -9,7 +9,7 @@ const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 150;
 const COMMENT_COLUMNS_MAX: usize = 100;
 
-const TESTS: [&str; 8] = [
+const TESTS: [&str; 9] = [
     "tests",
     "benches",
     "ctl/tests",
@@ -18,6 +18,7 @@ const TESTS: [&str; 8] = [
     "transport/tests",
     "etcdfiles/tests",
     "patches",
+    "sim",
 ];
 
 #[test]

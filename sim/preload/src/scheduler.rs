@@ -1,0 +1,123 @@
+//! The seeded scheduler: which threads wait for what, and which one runs next.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use rusd_sim::protocol::{Machine, NEVER, Nanos};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+
+/// A real futex word on which a thread is parked while others run.
+pub type Baton = Arc<AtomicU32>;
+
+/// What a thread waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// A wake-up of the futex at this address.
+    Futex(usize),
+    /// An event in the `epoll` instance with this index.
+    Epoll(usize),
+    /// The exit of a thread.
+    Exit(libc::pthread_t),
+    /// A change of the disk.
+    Disk,
+    /// Only its deadline.
+    Time,
+}
+
+struct Thread {
+    id: libc::pthread_t,
+    baton: Baton,
+    /// `None` once it has been woken.
+    wait: Option<Wait>,
+    /// It is runnable from this time on.
+    due: Nanos,
+}
+
+pub struct Scheduler {
+    /// The simulated time of this process.
+    pub now: Nanos,
+    pub machine: Machine,
+    random: StdRng,
+    threads: Vec<Thread>,
+    /// The index of the running thread.
+    current: usize,
+}
+
+impl Scheduler {
+    pub fn new(seed: u64, machine: Machine) -> Self {
+        let random = StdRng::seed_from_u64(seed);
+        Self { now: 0, machine, random, threads: Vec::new(), current: 0 }
+    }
+
+    pub fn add(&mut self, id: libc::pthread_t, baton: Baton) {
+        self.threads.push(Thread { id, baton, wait: None, due: self.now });
+    }
+
+    pub fn is_alive(&self, id: libc::pthread_t) -> bool {
+        self.threads.iter().any(|thread| thread.id == id)
+    }
+
+    /// Removes the running thread.
+    pub fn exit(&mut self) {
+        let thread = self.threads.remove(self.current);
+        self.wake(Wait::Exit(thread.id), usize::MAX);
+    }
+
+    /// Makes the running thread wait, at most until `deadline`. Returns its baton.
+    pub fn suspend(&mut self, wait: Wait, deadline: Nanos) -> Baton {
+        let thread = &mut self.threads[self.current];
+        (thread.wait, thread.due) = (Some(wait), deadline);
+        thread.baton.clone()
+    }
+
+    /// Whether the running thread was woken before its deadline.
+    pub fn take_wakeup(&mut self) -> bool {
+        self.threads[self.current].wait.take().is_none()
+    }
+
+    /// Wakes up to `count` threads, and returns how many.
+    pub fn wake(&mut self, wait: Wait, count: usize) -> usize {
+        let mut woken = 0;
+        while woken < count
+            && let Some(index) = self.choose(|thread| thread.wait == Some(wait))
+        {
+            let due = self.now + self.delay();
+            (self.threads[index].wait, self.threads[index].due) = (None, due);
+            woken += 1;
+        }
+        woken
+    }
+
+    /// If the running thread is to be preempted, when it may continue.
+    pub fn preemption(&mut self) -> Option<Nanos> {
+        let is_preempted = self.random.random_ratio(self.machine.preemption_percent, 100);
+        is_preempted.then(|| self.now + self.delay())
+    }
+
+    /// Makes a runnable thread the running one, and returns its baton.
+    pub fn pick(&mut self) -> Option<Baton> {
+        let now = self.now;
+        self.current = self.choose(|thread| thread.due <= now)?;
+        Some(self.threads[self.current].baton.clone())
+    }
+
+    /// When the next thread becomes runnable.
+    pub fn next_due(&self) -> Nanos {
+        self.threads.iter().map(|thread| thread.due).min().unwrap_or(NEVER)
+    }
+
+    fn choose(&mut self, is_eligible: impl Fn(&Thread) -> bool) -> Option<usize> {
+        let mut eligible = (0..self.threads.len()).filter(|at| is_eligible(&self.threads[*at]));
+        match eligible.clone().count() {
+            0 => None,
+            count => eligible.nth(self.random.random_range(0..count)),
+        }
+    }
+
+    fn delay(&mut self) -> Nanos {
+        match self.random.random_ratio(1, 100) {
+            true => self.random.random_range(0..=self.machine.scheduling_delay),
+            false => 0,
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The checks that run during a simulation. Those of the clients' histories run afterwards, and are
+//! in `tests/linearizability`.
+
+use crate::cluster::{Cluster, Seats, name, names, request};
+use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
+use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Longer than the server's own timeout with any flags of a world.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+pub const RETRY_DELAY: Duration = Duration::from_millis(200);
+const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Demands a write while the faults last, if they leave a healthy quorum.
+pub async fn progress(cluster: &Cluster) {
+    let started = Instant::now();
+    while let Some(quorum) = healthy_quorum(cluster) {
+        let writes = quorum.iter().map(|seat| Box::pin(write(*seat)));
+        let Err(error) = futures::future::select_ok(writes).await else {
+            return println!("progress during the fault after {:.1?}", started.elapsed());
+        };
+        if started.elapsed() > cluster.world.progress_timeout()
+            && healthy_quorum(cluster).is_some_and(|now| now == quorum)
+        {
+            return cluster.violation(format!(
+                "no progress for {:.1?}, although {} are healthy and connected: {error}",
+                started.elapsed(),
+                names(&quorum)
+            ));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The largest set of healthy members with healthy links between them, if it is a majority of each
+/// configuration.
+fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
+    let mut healthy = cluster.members();
+    healthy.retain(|seat| {
+        let state = &cluster.seats[*seat];
+        let is_up = state.is_running.get() && !state.is_paused.get();
+        let may_exit = state.may_exit.get() || state.is_in_transition.get();
+        is_up && !may_exit && state.disk.get() == cluster.healthy_disk(*seat)
+    });
+    let subsets = (1..1_u32 << healthy.len()).map(|bits| -> Seats {
+        (0..healthy.len()).filter(|at| bits >> at & 1 == 1).map(|at| healthy[at]).collect()
+    });
+    let (broken, configurations) = (cluster.broken_links.borrow(), cluster.configurations.borrow());
+    subsets
+        .filter(|set| !broken.iter().any(|(from, to)| set.contains(from) && set.contains(to)))
+        .filter(|set| configurations.iter().all(|all| 2 * (set & all).len() > all.len()))
+        .max_by_key(Seats::len)
+}
+
+/// Demands a write through every member. All faults must be healed.
+pub async fn recovery(cluster: &Cluster) {
+    let started = Instant::now();
+    for seat in cluster.members() {
+        while let Err(error) = write(seat).await {
+            if started.elapsed() > cluster.world.progress_timeout() {
+                let (name, elapsed) = (name(seat), started.elapsed());
+                return cluster
+                    .violation(format!("{name} has not recovered in {elapsed:.1?}: {error}"));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+    println!("all members write after {:.1?}", started.elapsed());
+}
+
+/// Writes through one member. Disarms the alarm that a full disk has left, as an operator would.
+pub async fn write(seat: usize) -> Result<(), String> {
+    request(seat, REQUEST_TIMEOUT, async |mut client| {
+        let written = client.put("other/alive", "yes").await;
+        if written.as_ref().is_err_and(|status| status.code() == tonic::Code::ResourceExhausted) {
+            let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+            for raised in
+                client.maintenance.alarm(AlarmRequest::default()).await?.into_inner().alarms
+            {
+                let disarm = AlarmRequest { action, member_id: raised.member_id, alarm };
+                client.maintenance.alarm(disarm).await?;
+            }
+        }
+        written.map(drop)
+    })
+    .await
+}
+
+/// Samples the members: no term has two leaders, and no revision has two hashes. It never returns.
+pub async fn monitor(cluster: &Cluster) {
+    let (mut leaders, mut hashes) = (BTreeMap::new(), BTreeMap::new());
+    let mut revision = 0;
+    loop {
+        tokio::time::sleep(MONITOR_INTERVAL).await;
+        let samples = cluster.members().into_iter().map(|seat| {
+            request(seat, MONITOR_INTERVAL, async move |mut client| {
+                let hash = client.maintenance.hash_kv(HashKvRequest { revision }).await;
+                Ok((seat, client.status().await?, hash.ok().map(tonic::Response::into_inner)))
+            })
+        });
+        for (seat, status, hash) in futures::future::join_all(samples).await.into_iter().flatten() {
+            let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
+            revision = revision.max(header.revision);
+            if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {
+                cluster.violation(format!("{} lead term {term}", names(&[leaders[&term], seat])));
+            }
+            let Some(hash) = hash else { continue };
+            let range = (hash.compact_revision, hash.hash_revision);
+            let (first, expected) = *hashes.entry(range).or_insert((seat, hash.hash));
+            if hash.hash != expected {
+                let members = names(&[first, seat]);
+                cluster.violation(format!("{members} differ in the hash of revisions {range:?}"));
+            }
+        }
+    }
+}

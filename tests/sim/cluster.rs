@@ -1,0 +1,251 @@
+//! The simulated cluster as the scenario knows it: the members' processes, the active faults, and
+//! the violations so far. All tasks that use it run on one thread.
+
+use crate::harness::client::{Client, channel};
+use crate::linearizability::clients::Members;
+use crate::world::{World, draw_member_flags, pick};
+use rand::RngExt;
+use rand::distr::uniform::{SampleRange, SampleUniform};
+use rand::rngs::StdRng;
+use rusd_sim::control;
+use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, address};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::time::Duration;
+
+/// A set of seats.
+pub type Seats = BTreeSet<usize>;
+
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The place of one member.
+#[derive(Default)]
+pub struct Seat {
+    pub is_running: Cell<bool>,
+    /// Whether it is started again when it is down, as by systemd.
+    pub is_supervised: Cell<bool>,
+    pub is_paused: Cell<bool>,
+    /// Its present process has met a fault that allows it to exit.
+    pub may_exit: Cell<bool>,
+    /// It is joining or leaving, or has lost data. Any of its processes may exit.
+    pub is_in_transition: Cell<bool>,
+    pub disk: Cell<Disk>,
+    /// The flags that tell it how to find its cluster.
+    pub bootstrap_flags: RefCell<Vec<String>>,
+}
+
+pub struct Cluster {
+    pub world: World,
+    pub seats: Vec<Seat>,
+    pub random: RefCell<StdRng>,
+    /// The voters. During a change, also those after it.
+    pub configurations: RefCell<Vec<Seats>>,
+    /// The links that have a fault.
+    pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
+    unknown_flags: Vec<String>,
+    violations: Cell<usize>,
+}
+
+pub fn host(seat: usize) -> Host {
+    Host::try_from(seat + 1).expect("few seats")
+}
+
+/// The member's name, which is also its label in the timeline.
+pub fn name(seat: usize) -> String {
+    format!("m{}", host(seat))
+}
+
+pub fn names<'a>(seats: impl IntoIterator<Item = &'a usize>) -> String {
+    seats.into_iter().map(|seat| name(*seat)).collect::<Vec<_>>().join(",")
+}
+
+pub fn client_url(seat: usize) -> String {
+    format!("http://{}:2379", address(host(seat)))
+}
+
+pub fn peer_url(seat: usize) -> String {
+    format!("http://{}:2380", address(host(seat)))
+}
+
+/// Sends a request over a new connection. Any failure is returned as text.
+pub async fn request<T, F: Future<Output = Result<T, tonic::Status>>>(
+    seat: usize,
+    timeout: Duration,
+    call: impl FnOnce(Client) -> F,
+) -> Result<T, String> {
+    let client = Client::over(channel(&client_url(seat), timeout));
+    match tokio::time::timeout(timeout, call(client)).await {
+        Ok(response) => response.map_err(|status| status.message().to_string()),
+        Err(_) => Err("timed out".into()),
+    }
+}
+
+impl Cluster {
+    /// Sets up the links and disks, and starts the initial members.
+    pub fn start(world: World, random: StdRng, unknown_flags: &str) -> Self {
+        let members: Seats = (0..world.members).collect();
+        let cluster = Self {
+            seats: world.seats.iter().map(|_| Seat::default()).collect(),
+            world,
+            random: RefCell::new(random),
+            configurations: RefCell::new(vec![members.clone()]),
+            broken_links: RefCell::default(),
+            unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
+            violations: Cell::new(0),
+        };
+        for (seat, hardware) in cluster.world.seats.iter().enumerate() {
+            let link = Link { latency: hardware.client_latency, ..Link::default() };
+            cluster.execute(Command::Link(0, host(seat), link));
+            cluster.execute(Command::Link(host(seat), 0, link));
+            for (to, link) in cluster.world.links[seat].iter().enumerate() {
+                cluster.execute(Command::Link(host(seat), host(to), *link));
+            }
+            cluster.set_disk(seat, cluster.healthy_disk(seat));
+        }
+        members.iter().for_each(|seat| cluster.start_new_member(*seat, &members, "new"));
+        cluster
+    }
+
+    pub fn violation(&self, what: impl std::fmt::Display) {
+        self.violations.set(self.violations.get() + 1);
+        println!("VIOLATION {what}");
+    }
+
+    pub fn has_violations(&self) -> bool {
+        self.violations.get() > 0
+    }
+
+    pub fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        pick(&mut self.random.borrow_mut(), choices)
+    }
+
+    pub fn chance(&self, probability: f64) -> bool {
+        self.random.borrow_mut().random_bool(probability)
+    }
+
+    pub fn between<T: SampleUniform>(&self, range: impl SampleRange<T>) -> T {
+        self.random.borrow_mut().random_range(range)
+    }
+
+    /// Sleeps for up to this many election timeouts. Short pauses are the most likely.
+    pub async fn pause(&self, election_timeouts: u32) {
+        let longest = self.world.election_timeout * election_timeouts;
+        tokio::time::sleep(longest.mul_f64(self.between(0.0..1.0_f64).powi(2))).await;
+    }
+
+    /// The seats that are voters, or may be.
+    pub fn members(&self) -> Vec<usize> {
+        let all: Seats = self.configurations.borrow().iter().flatten().copied().collect();
+        all.into_iter().collect()
+    }
+
+    pub fn member_urls(&self) -> Members {
+        self.members().into_iter().map(|seat| (seat, client_url(seat))).collect()
+    }
+
+    /// The member that claims to lead the newest term.
+    pub async fn leader(&self) -> Option<usize> {
+        let claims = self.members().into_iter().map(|seat| async move {
+            let status = request(seat, STATUS_TIMEOUT, async |client| client.status().await);
+            let status = status.await.ok()?;
+            (status.header?.member_id == status.leader).then_some((status.raft_term, seat))
+        });
+        futures::future::join_all(claims).await.into_iter().flatten().max().map(|(_, seat)| seat)
+    }
+
+    /// A random member; the leader at least half of the time.
+    pub async fn victim(&self) -> usize {
+        let leader = if self.chance(0.5) { self.leader().await } else { None };
+        leader.unwrap_or_else(|| self.pick(&self.members()))
+    }
+
+    /// Executes a command, and judges the exits that it reports.
+    pub fn execute(&self, command: Command) {
+        for Exit { host, code } in control::execute(command) {
+            let seat = &self.seats[usize::from(host) - 1];
+            seat.is_running.set(false);
+            let is_allowed = seat.may_exit.get() || seat.is_in_transition.get();
+            match code {
+                Some(code @ (0 | 1)) if is_allowed => println!("m{host} has exited with {code}"),
+                _ => self.violation(format!("m{host} has exited without cause, with {code:?}")),
+            }
+        }
+    }
+
+    /// Starts a member with an empty data directory. `state` is `--initial-cluster-state`.
+    pub fn start_new_member(&self, seat: usize, members: &Seats, state: &str) {
+        let peers: Vec<_> =
+            members.iter().map(|seat| format!("{}={}", name(*seat), peer_url(*seat))).collect();
+        self.seats[seat].bootstrap_flags.replace(vec![
+            format!("--initial-cluster={}", peers.join(",")),
+            format!("--initial-cluster-state={state}"),
+        ]);
+        self.restart(seat);
+    }
+
+    /// Starts a member unless it is running, and keeps it running.
+    pub fn restart(&self, seat: usize) {
+        let state = &self.seats[seat];
+        state.is_supervised.set(true);
+        if state.is_running.get() {
+            return;
+        }
+        let mut drawn = draw_member_flags(&mut self.random.borrow_mut());
+        drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
+        println!("start {} with {}", name(seat), drawn.join(" "));
+        let mut flags = vec![
+            format!("--name={}", name(seat)),
+            "--data-dir=data".into(),
+            "--log-format=console".into(),
+            format!("--listen-client-urls={}", client_url(seat)),
+            format!("--advertise-client-urls={}", client_url(seat)),
+            format!("--listen-peer-urls={}", peer_url(seat)),
+            format!("--initial-advertise-peer-urls={}", peer_url(seat)),
+        ];
+        flags.extend(
+            [state.bootstrap_flags.borrow().clone(), self.world.flags.clone(), drawn].concat(),
+        );
+        state.is_running.set(true);
+        state.is_paused.set(false);
+        state.may_exit.set(is_fatal(state.disk.get()));
+        self.execute(Command::Start(host(seat), self.world.seats[seat].machine, flags));
+    }
+
+    /// Ends a process with [`Command::Kill`] or [`Command::PowerCut`]. It stays down.
+    pub fn stop(&self, seat: usize, command: fn(Host) -> Command) {
+        self.execute(command(host(seat)));
+        self.seats[seat].is_running.set(false);
+        self.seats[seat].is_supervised.set(false);
+    }
+
+    pub fn healthy_disk(&self, seat: usize) -> Disk {
+        Disk { sync_time: self.world.seats[seat].sync_time, fault: None }
+    }
+
+    pub fn set_disk(&self, seat: usize, disk: Disk) {
+        self.execute(Command::Disk(host(seat), disk));
+        let state = &self.seats[seat];
+        state.disk.set(disk);
+        state.may_exit.set(state.may_exit.get() || is_fatal(disk));
+    }
+
+    /// Notices exits, and restarts the supervised members. It never returns.
+    pub async fn supervise(&self) {
+        loop {
+            tokio::time::sleep(SUPERVISION_INTERVAL).await;
+            self.execute(Command::Poll);
+            for (seat, state) in self.seats.iter().enumerate() {
+                if state.is_supervised.get() && !state.is_running.get() && self.chance(0.3) {
+                    self.restart(seat);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a member may exit because of this disk. A slow or hung disk is no reason.
+fn is_fatal(disk: Disk) -> bool {
+    matches!(disk.fault, Some(DiskFault::SyncErrors | DiskFault::WriteErrors | DiskFault::Full))
+}

@@ -1,0 +1,60 @@
+//! Deterministic simulation of whole clusters: see docs/testing.md. The members are the real
+//! binary, on the simulated operating system of `sim/`.
+//!
+//! ```text
+//! runner       outside the simulation: runs seeds, compares replays, counts rare paths
+//! scenario     inside: clients, episodes of faults, the final checks
+//! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
+//! cluster      the members' processes, and which of them may exit
+//! faults       injecting and healing
+//! membership   an operator who adds, removes and replaces members
+//! checks       progress, recovery, one leader in a term, equal hashes
+//! ```
+
+#[path = "../harness/mod.rs"]
+mod harness;
+#[path = "../linearizability"]
+#[allow(dead_code)] // Some of it is only for real clusters.
+mod linearizability {
+    pub mod bulk;
+    pub mod checker;
+    pub mod clients;
+    pub mod history;
+    pub mod lease_checker;
+    pub mod lease_clients;
+    pub mod model;
+    pub mod order;
+    pub mod owners;
+    pub mod perform;
+    pub mod recording;
+    pub mod search;
+    pub mod settle;
+    pub mod watch_checker;
+    pub mod watchers;
+    pub mod wire;
+    pub mod workload;
+}
+
+mod checks;
+mod cluster;
+mod faults;
+mod membership;
+mod runner;
+mod scenario;
+mod world;
+
+use std::process::ExitCode;
+
+/// The argument with which the runner starts this program inside a simulation.
+const SCENARIO_FLAG: &str = "--scenario";
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let has_passed = match arguments.as_slice() {
+        [flag, seed, unknown_flags] if flag == SCENARIO_FLAG => {
+            scenario::run(seed.parse().expect("a seed"), unknown_flags)
+        }
+        _ => runner::run(&arguments),
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

@@ -1,0 +1,216 @@
+//! An operator who changes the membership, and retries until the member list shows the change.
+
+use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::cluster::{Cluster, Seats, host, name, peer_url, request};
+use rusd::pb::etcdserverpb::{
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+};
+use rusd_sim::protocol::Command;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const MEMBERS_MAX: usize = 7;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Change {
+    AddVoter,
+    /// A learner joins, and is promoted.
+    AddLearner,
+    Remove,
+    /// A member starts with an empty data directory, and is then replaced.
+    Wipe,
+    /// A member starts with an earlier copy of its data directory, and is then replaced.
+    RollBack,
+    /// Only the leader survives. It restarts with `--force-new-cluster`, and gets a new peer.
+    ForceNewCluster,
+}
+
+pub const CHANGES: &[Change] = &[
+    Change::AddVoter,
+    Change::AddLearner,
+    Change::Remove,
+    Change::Wipe,
+    Change::RollBack,
+    Change::ForceNewCluster,
+];
+
+impl Change {
+    /// Whether other faults may be active. Raft doesn't promise to survive the loss of a disk
+    /// together with a second fault.
+    pub fn tolerates_faults(self) -> bool {
+        !matches!(self, Self::Wipe | Self::RollBack | Self::ForceNewCluster)
+    }
+}
+
+/// Carries out a change, if the cluster has a suitable size. It returns only when it is complete.
+pub async fn perform(cluster: &Cluster, change: Change) {
+    let count = cluster.members().len();
+    let is_unused = |seat: &usize| cluster.seats[*seat].bootstrap_flags.borrow().is_empty();
+    match (change, (0..cluster.seats.len()).find(is_unused)) {
+        (Change::AddVoter | Change::AddLearner, Some(seat)) if count < MEMBERS_MAX => {
+            println!("CHANGE {change:?} {}", name(seat));
+            add(cluster, seat, change == Change::AddLearner).await;
+        }
+        (Change::Remove, _) if count > 1 => {
+            let seat = cluster.victim().await;
+            println!("CHANGE {change:?} {}", name(seat));
+            remove(cluster, seat).await;
+        }
+        (Change::Wipe | Change::RollBack, _) if count > 2 => {
+            let seat = cluster.victim().await;
+            println!("CHANGE {change:?} {}", name(seat));
+            lose_data(cluster, seat, change == Change::RollBack).await;
+            remove(cluster, seat).await;
+            std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
+            add(cluster, seat, false).await;
+        }
+        (Change::ForceNewCluster, _) if count > 1 => {
+            let Some(survivor) = cluster.leader().await else { return };
+            println!("CHANGE {change:?} {}", name(survivor));
+            force_new_cluster(cluster, survivor).await;
+            let seat = (0..cluster.seats.len()).find(is_unused).expect("the lost seats are free");
+            add(cluster, seat, false).await;
+        }
+        _ => return,
+    }
+    println!("the change is complete");
+}
+
+async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
+    let before: Seats = cluster.members().into_iter().collect();
+    let after = &before | &Seats::from([seat]);
+    let id = loop {
+        let through = cluster.pick(&cluster.members());
+        let added = request(through, REQUEST_TIMEOUT, async |mut client| {
+            let peer_ur_ls = vec![peer_url(seat)];
+            client.cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner }).await.map(drop)
+        });
+        println!("add {} through {}: {:?}", name(seat), name(through), added.await);
+        if let Ok(Some(member)) = find(cluster, seat).await {
+            break member.id;
+        }
+        cluster.pause(2).await;
+    };
+    // Until it starts, the new member must not count towards the quorum.
+    cluster.pause(10).await;
+    cluster.configurations.replace(vec![before.clone(), after.clone()]);
+    cluster.seats[seat].is_in_transition.set(true);
+    cluster.start_new_member(seat, &after, "existing");
+    while !find(cluster, seat).await.is_ok_and(|found| found.is_some_and(|it| !it.is_learner)) {
+        let through = cluster.pick(&Vec::from_iter(before.iter().copied()));
+        if is_learner {
+            let promoted = request(through, REQUEST_TIMEOUT, async |mut client| {
+                client.cluster.member_promote(MemberPromoteRequest { id }).await.map(drop)
+            });
+            println!("promote {} through {}: {:?}", name(seat), name(through), promoted.await);
+        }
+        cluster.pause(2).await;
+    }
+    while checks::write(seat).await.is_err() {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    cluster.execute(Command::Poll);
+    cluster.seats[seat].is_in_transition.set(false);
+    // A member that serves may still be a pending voter for a moment, so both quorums stay needed
+    // until the episode ends.
+}
+
+/// Forgets the configuration from before a change. The cluster must have recovered.
+pub fn conclude(cluster: &Cluster) {
+    let mut configurations = cluster.configurations.borrow_mut();
+    *configurations = configurations.pop().into_iter().collect();
+}
+
+async fn remove(cluster: &Cluster, seat: usize) {
+    let before: Seats = cluster.members().into_iter().collect();
+    let after = &before - &Seats::from([seat]);
+    let state = &cluster.seats[seat];
+    cluster.configurations.replace(vec![before, after.clone()]);
+    state.is_in_transition.set(true);
+    loop {
+        match find(cluster, seat).await {
+            Ok(None) => break,
+            Ok(Some(Member { id, .. })) => {
+                let through = cluster.pick(&cluster.members());
+                let removed = request(through, REQUEST_TIMEOUT, async |mut client| {
+                    client.cluster.member_remove(MemberRemoveRequest { id }).await.map(drop)
+                });
+                println!("remove {} through {}: {:?}", name(seat), name(through), removed.await);
+            }
+            Err(_) => {}
+        }
+        cluster.pause(2).await;
+    }
+    cluster.configurations.replace(vec![after]);
+    state.is_supervised.set(false);
+    println!("{} is removed, and must exit", name(seat));
+    while state.is_running.get() {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Restarts a member with nothing, or with the data that it had a while ago.
+async fn lose_data(cluster: &Cluster, seat: usize, keeps_copy: bool) {
+    let copy = PathBuf::from("copy");
+    std::fs::create_dir(&copy).expect("the real disk works");
+    if keeps_copy {
+        // No member runs during the copy, so it is like a snapshot of the volume.
+        copy_directory(&directory(seat), &copy).expect("the real disk works");
+        cluster.pause(5).await;
+    }
+    cluster.stop(seat, Command::Kill);
+    std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
+    std::fs::rename(copy, directory(seat)).expect("the real disk works");
+    cluster.seats[seat].is_in_transition.set(true);
+    cluster.pause(2).await;
+    cluster.restart(seat);
+    cluster.pause(10).await;
+    checks::progress(cluster).await;
+    cluster.stop(seat, Command::Kill);
+}
+
+async fn force_new_cluster(cluster: &Cluster, survivor: usize) {
+    for seat in cluster.members().into_iter().filter(|seat| *seat != survivor) {
+        cluster.stop(seat, Command::Kill);
+        std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
+        cluster.seats[seat].bootstrap_flags.take();
+    }
+    // Followers may have committed entries that the leader hasn't written yet. Once it has, no
+    // acknowledged write may be lost.
+    let sync_time = Duration::from_nanos(cluster.healthy_disk(survivor).sync_time);
+    tokio::time::sleep(Duration::from_secs(1) + sync_time * 10).await;
+    cluster.stop(survivor, Command::Kill);
+    cluster.configurations.replace(vec![Seats::from([survivor])]);
+    let flags = &cluster.seats[survivor].bootstrap_flags;
+    flags.borrow_mut().push("--force-new-cluster".into());
+    cluster.restart(survivor);
+    flags.borrow_mut().pop();
+    checks::recovery(cluster).await;
+}
+
+fn directory(seat: usize) -> PathBuf {
+    format!("../{}", host(seat)).into()
+}
+
+fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            std::fs::create_dir(&target)?;
+            copy_directory(&entry.path(), &target)?;
+        } else {
+            std::fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}
+
+/// Looks for a seat in the linearizable member list of a random member.
+async fn find(cluster: &Cluster, seat: usize) -> Result<Option<Member>, String> {
+    let list = request(cluster.pick(&cluster.members()), REQUEST_TIMEOUT, async |mut client| {
+        client.cluster.member_list(MemberListRequest { linearizable: true }).await
+    });
+    let members = list.await?.into_inner().members;
+    Ok(members.into_iter().find(|member| member.peer_ur_ls == [peer_url(seat)]))
+}

@@ -1,0 +1,237 @@
+//! Runs seeds, and reports on them. The variables choose what it does:
+//!
+//! | variables | what runs |
+//! |---|---|
+//! | none | the fixed seeds, each twice, and the traces must be equal |
+//! | `SIM_SEED` | that seed, and its timeline is printed |
+//! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SIM_SEED` or a random seed on |
+//! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
+
+use crate::scenario::HISTORY_FILE;
+use crate::{SCENARIO_FLAG, harness};
+use rusd_sim::protocol::SECOND;
+use rusd_sim::{Setup, Trace};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{LazyLock, Mutex};
+use std::time::{Duration, Instant};
+
+/// The seeds of `cargo test`. Their worlds are small, and lack the two kinds of faults behind the
+/// open findings in docs/testing.md.
+const FIXED_SEEDS: [u64; 1] = [13];
+/// A batch of at least this many seeds fails if it misses one of the rare paths.
+const COVERAGE_SEEDS_MIN: usize = 300;
+
+/// The flags that are left out for a server that lacks them.
+const OPTIONAL_FLAGS: [&str; 1] = ["--rusd-compression"];
+
+/// The rare paths, each with a phrase of the timeline that shows it.
+const RARE_PATHS: &[(&str, &str)] = &[
+    ("write during a fault", "progress during the fault"),
+    ("membership change", "the change is complete"),
+    ("new cluster forced", "CHANGE ForceNewCluster"),
+    ("snapshot installed", "snapshot installed"),
+    ("leader without a quorum", "stepped down to follower since quorum is not active"),
+    ("read retried", "waiting for ReadIndex response took too long"),
+    ("storage failure", "storage failed"),
+    ("journal failure", "journal write failed"),
+    ("NOSPACE alarm", "no space for further writes"),
+    ("storage format converted", "converting the storage format"),
+    ("defragmentation", "] defragmented"),
+    ("journal replayed", "replaying the journal"),
+    ("snapshot transfer failed", "failed to send database snapshot"),
+    ("fast failover", "leader is down (peer port closed)"),
+    ("leader leaves a slow disk", "this leader's disk is sick"),
+    ("pending voter promoted", "promoted a pending voter"),
+    ("lease checkpoint of unknown outcome", "lease checkpoint failed"),
+    ("wiped member fenced", "has already been bootstrapped"),
+    ("rolled-back member fenced", "has lost entries that it had acknowledged"),
+];
+
+/// Phrases that fail a run, the most important first.
+const FAILURES: [&str; 3] = ["SIMULATOR FAILURE", "VIOLATION", "panicked at"];
+
+#[derive(Default)]
+struct Totals {
+    seeds: usize,
+    simulated_secs: u64,
+    failed: Vec<u64>,
+    /// In how many seeds each rare path was reached.
+    reached: BTreeMap<&'static str, usize>,
+}
+
+/// Returns whether all seeds have passed. `arguments` are those of `cargo test`.
+pub fn run(arguments: &[String]) -> bool {
+    let mut filters = arguments.iter().filter(|argument| !argument.starts_with('-')).peekable();
+    let is_filtered_out = filters.peek().is_some() && !filters.any(|filter| filter == "sim");
+    if is_filtered_out || arguments.iter().any(|flag| flag == "--list" || flag == "--ignored") {
+        return true;
+    }
+    let is_repeatable = rusd_sim::is_repeatable();
+    if !is_repeatable {
+        harness::skipped("replays of simulations", "they need personality(ADDR_NO_RANDOMIZE)");
+    }
+    let (seed, replays) = (variable("SIM_SEED"), is_repeatable && variable("SIM_REPLAY").is_some());
+    match (seed, variable("SIM_SEEDS"), variable("SIM_MINUTES")) {
+        (None, None, None) => batch(FIXED_SEEDS.into_iter(), Duration::MAX, is_repeatable),
+        (Some(seed), None, None) => {
+            pin_to(cores()[0]);
+            let (trace, failure) = run_seed(seed, replays, true);
+            eprintln!("{}", summary(seed, &trace, failure.as_deref()));
+            failure.is_none()
+        }
+        (first, count, minutes) => {
+            let first = first.unwrap_or_else(|| rand::random::<u32>().into());
+            let time = minutes.map_or(Duration::MAX, Duration::from_mins);
+            batch(first..count.map_or(u64::MAX, |count| first + count), time, replays)
+        }
+    }
+}
+
+fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
+}
+
+fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool) -> bool {
+    println!("simulating {}", harness::rusd().display());
+    let (seeds, totals, started) =
+        (Mutex::new(seeds), Mutex::new(Totals::default()), Instant::now());
+    let next = || seeds.lock().expect("no panic").next().filter(|_| started.elapsed() < time);
+    let work = |core| {
+        pin_to(core);
+        while let Some(seed) = next() {
+            let (trace, failure) = run_seed(seed, replays, false);
+            println!("{}", summary(seed, &trace, failure.as_deref()));
+            let mut totals = totals.lock().expect("no panic");
+            totals.seeds += 1;
+            totals.simulated_secs += trace.duration / SECOND;
+            totals.failed.extend(failure.map(|_| seed));
+            for (path, phrase) in RARE_PATHS {
+                *totals.reached.entry(path).or_default() +=
+                    usize::from(trace.timeline.contains(phrase));
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for core in cores() {
+            scope.spawn(move || work(core));
+        }
+    });
+    let Totals { seeds, simulated_secs, failed, reached } = totals.into_inner().expect("no panic");
+    println!("\nseeds that reached each rare path:");
+    reached.iter().for_each(|(path, count)| println!("{count:>7} {path}"));
+    let is_covered = seeds < COVERAGE_SEEDS_MIN || reached.values().all(|count| *count > 0);
+    if !is_covered {
+        println!("FAILED: a rare path was never reached");
+    }
+    let cpu_secs = cpu_secs();
+    println!(
+        "{seeds} seeds{}, {simulated_secs} simulated seconds in {cpu_secs:.0} CPU seconds; \
+         failed: {failed:?}",
+        if replays { ", each run twice" } else { "" }
+    );
+    failed.is_empty() && is_covered
+}
+
+fn summary(seed: u64, trace: &Trace, failure: Option<&str>) -> String {
+    let Trace { duration, turns, checksum, .. } = trace;
+    let outcome = failure.map_or("passed".into(), |failure| format!("FAILED\n  {failure}"));
+    format!(
+        "seed {seed}: {} s, {turns} turns, checksum {checksum:08x}, {outcome}",
+        duration / SECOND
+    )
+}
+
+/// Returns the trace of a seed, and why it has failed. The files of a failure are kept.
+fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Option<String>) {
+    let (trace, history) = simulate(seed, prints_timeline);
+    let first_line = |phrase| trace.timeline.lines().find(|line| line.contains(phrase));
+    let mut failure = FAILURES.into_iter().find_map(first_line).map(|line| line.trim().to_string());
+    if !trace.has_passed {
+        failure.get_or_insert_with(|| "the scenario has crashed".into());
+    }
+    let mut files = vec![("timeline.txt", trace.timeline.clone())];
+    files.extend(history.map(|history| (HISTORY_FILE, history)));
+    if let Some((replay, _)) =
+        replays.then(|| simulate(seed, false)).filter(|(replay, _)| *replay != trace)
+    {
+        failure = Some("the replay differs".into());
+        files.push(("replay.txt", replay.timeline));
+    }
+    let Some(failure) = failure else { return (trace, None) };
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("target/sim/{seed}"));
+    std::fs::create_dir_all(&kept).expect("the target directory is writable");
+    for (name, text) in files {
+        std::fs::write(kept.join(name), text).expect("the target directory is writable");
+    }
+    (trace, Some(format!("{failure}\n  see {}, or `make sim SEED={seed}`", kept.display())))
+}
+
+/// Returns the trace, and the clients' history if the scenario has left one.
+fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
+    let mut directory = tempfile::Builder::new();
+    directory.prefix("rusd-sim-");
+    let directory = directory.tempdir_in("/dev/shm").or_else(|_| directory.tempdir());
+    let directory = directory.expect("a temporary directory");
+    let this = std::env::current_exe().expect("this program has a path");
+    let preload = this.with_file_name("librusd_sim_preload.so");
+    assert!(preload.exists(), "cargo has not built {}", preload.display());
+    let trace = rusd_sim::run(&Setup {
+        seed,
+        preload: &preload,
+        scenario: (&this, &[SCENARIO_FLAG.into(), seed.to_string(), unknown_flags()]),
+        program: &harness::rusd(),
+        directory: directory.path(),
+        prints_timeline,
+    });
+    (trace, std::fs::read_to_string(directory.path().join("0").join(HISTORY_FILE)).ok())
+}
+
+/// The optional flags that the server lacks, as an earlier release does, separated by commas.
+fn unknown_flags() -> String {
+    static HELP: LazyLock<String> = LazyLock::new(|| {
+        let output = Command::new(harness::rusd()).arg("--help").output();
+        String::from_utf8_lossy(&output.expect("the server is built").stdout).into_owned()
+    });
+    OPTIONAL_FLAGS.into_iter().filter(|flag| !HELP.contains(flag)).collect::<Vec<_>>().join(",")
+}
+
+/// The cores that this process may use.
+#[allow(unsafe_code)]
+fn cores() -> Vec<usize> {
+    // SAFETY: an empty set is all zeros, and its size is passed with it.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        assert_eq!(libc::sched_getaffinity(0, size_of_val(&set), &raw mut set), 0);
+        (0..libc::CPU_SETSIZE as usize).filter(|core| libc::CPU_ISSET(*core, &set)).collect()
+    }
+}
+
+/// Keeps this thread and its children on one core. Only one of them runs at a time, and waking a
+/// thread on another core is much slower.
+#[allow(unsafe_code)]
+fn pin_to(core: usize) {
+    // SAFETY: as in `cores`.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(core, &mut set);
+        libc::sched_setaffinity(0, size_of_val(&set), &raw const set);
+    }
+}
+
+/// The CPU time of this process and of all its children that have exited.
+#[allow(unsafe_code)]
+fn cpu_secs() -> f64 {
+    let used = |who| {
+        // SAFETY: the structure holds only numbers, and the pointer is valid.
+        let usage = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            libc::getrusage(who, &raw mut usage);
+            usage
+        };
+        [usage.ru_utime, usage.ru_stime].map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6)
+    };
+    [libc::RUSAGE_SELF, libc::RUSAGE_CHILDREN].into_iter().flat_map(used).sum()
+}

@@ -1,0 +1,125 @@
+//! One run, inside the simulation: episodes of faults under load, then recovery and the checks of
+//! the history. What it prints becomes part of the timeline.
+
+use crate::cluster::{Cluster, client_url};
+use crate::linearizability::clients::Shared;
+use crate::linearizability::history::render;
+use crate::linearizability::recording::{Recording, Verdict};
+use crate::world::World;
+use crate::{checks, faults, membership};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// The file in which a failed run leaves what the clients have observed.
+pub const HISTORY_FILE: &str = "history.txt";
+/// One fault in the product often causes hundreds of violations.
+const PRINTED_VIOLATIONS_MAX: usize = 10;
+
+/// Returns whether the run has passed. No member gets one of `unknown_flags`.
+pub fn run(seed: u64, unknown_flags: &str) -> bool {
+    let mut random = StdRng::seed_from_u64(seed);
+    let world = World::draw(&mut random);
+    world.describe();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let cluster = Cluster::start(world, random, unknown_flags);
+    runtime.expect("a runtime").block_on(async {
+        tokio::select! {
+            () = cluster.supervise() => {}
+            () = checks::monitor(&cluster) => {}
+            () = drive(&cluster, seed) => {}
+        }
+    });
+    !cluster.has_violations()
+}
+
+async fn drive(cluster: &Cluster, seed: u64) {
+    let world = &cluster.world;
+    if !world.has_early_faults {
+        checks::recovery(cluster).await;
+    }
+    let shared = Shared::new((0..cluster.seats.len()).map(client_url).collect(), Arc::default());
+    let recording = Recording::begin(shared.clone(), world.load, seed);
+    let started = Instant::now();
+    while started.elapsed() < world.duration && !cluster.has_violations() {
+        // Load costs real time, so it is mostly light.
+        shared.pause_millis.store(cluster.pick(&[20, 150, 150, 500]), Ordering::Relaxed);
+        cluster.pause(3).await;
+        if !world.changes.is_empty() && cluster.chance(0.4) {
+            change_membership(cluster).await;
+        } else {
+            episode(cluster).await;
+        }
+    }
+    if !cluster.has_violations() {
+        checks::recovery(cluster).await;
+    }
+    if !cluster.has_violations() {
+        report(cluster, &recording.verify(&cluster.member_urls()).await);
+    }
+}
+
+/// Injects a few faults, keeps them for a while, and heals them.
+async fn episode(cluster: &Cluster) {
+    for _ in 0..cluster.pick(&[1, 1, 2, 2, 3, 5]) {
+        faults::inject(cluster, cluster.pick(&cluster.world.faults)).await;
+        cluster.pause(2).await;
+    }
+    cluster.pause(8).await;
+    if cluster.chance(0.6) {
+        checks::progress(cluster).await;
+    }
+    faults::heal(cluster);
+}
+
+/// Changes the membership, mostly during an episode. It must be complete soon after that.
+async fn change_membership(cluster: &Cluster) {
+    checks::recovery(cluster).await;
+    if cluster.has_violations() {
+        return;
+    }
+    let change = cluster.pick(&cluster.world.changes);
+    let timeout = cluster.world.progress_timeout() * 3;
+    let mut changing = std::pin::pin!(futures::future::maybe_done(async {
+        cluster.pause(2).await;
+        membership::perform(cluster, change).await;
+    }));
+    if change.tolerates_faults() && cluster.chance(0.8) {
+        let mut faults = std::pin::pin!(episode(cluster));
+        tokio::select! {
+            () = &mut faults => {}
+            () = &mut changing => faults.await,
+        }
+    }
+    match tokio::time::timeout(timeout, changing).await {
+        Ok(()) => checks::recovery(cluster).await,
+        Err(_) => cluster.violation(format!("{change:?} is not complete after {timeout:?}")),
+    }
+    membership::conclude(cluster);
+}
+
+fn report(cluster: &Cluster, verdict: &Verdict) {
+    let Verdict { operations, log, moments, leases: (leases, _), violations, undecided } = verdict;
+    let writes = operations.iter().filter(|operation| operation.answer.changed()).count();
+    println!(
+        "checked {} operations, {writes} acknowledged writes, {} revisions and {leases} leases; \
+         {undecided} groups undecided by search",
+        operations.len(),
+        log.revisions.len(),
+    );
+    for violation in violations.iter().take(PRINTED_VIOLATIONS_MAX) {
+        cluster.violation(violation.chars().take(600).collect::<String>());
+    }
+    if !violations.is_empty() {
+        let mut text = render(operations, log);
+        for (number, moments) in moments.iter().enumerate() {
+            for (time, moment) in moments {
+                writeln!(text, "{time:>10} watcher {number} {moment:?}").expect("it is a string");
+            }
+        }
+        std::fs::write(HISTORY_FILE, text).expect("the real disk works");
+    }
+}

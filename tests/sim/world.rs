@@ -1,0 +1,154 @@
+//! What a seed chooses before the run begins. Each seed leaves out about half of the faults,
+//! because an even mixture never reaches the states that need one fault many times.
+
+use crate::faults::{self, Fault};
+use crate::linearizability::recording::Load;
+use crate::membership::{self, Change};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rusd_sim::protocol::{Link, MICROSECOND, MILLISECOND, Machine, Nanos};
+use std::time::Duration;
+
+/// The conditions of one run. A seat is the place of a member; seat N is host N + 1.
+pub struct World {
+    /// Number of members at the beginning.
+    pub members: usize,
+    /// The hardware of each seat, including those for members that join later.
+    pub seats: Vec<Hardware>,
+    /// The healthy link from each seat to each other.
+    pub links: Vec<Vec<Link>>,
+    pub election_timeout: Duration,
+    /// The flags that all members share.
+    pub flags: Vec<String>,
+    pub load: Load,
+    pub faults: Vec<Fault>,
+    pub changes: Vec<Change>,
+    /// Whether faults begin before the cluster has bootstrapped.
+    pub has_early_faults: bool,
+    /// How long new episodes of faults begin.
+    pub duration: Duration,
+}
+
+#[derive(Debug)]
+pub struct Hardware {
+    pub machine: Machine,
+    pub sync_time: Nanos,
+    /// The latency to the clients, each way.
+    pub client_latency: Nanos,
+}
+
+pub fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
+    *choices.choose(random).expect("there is a choice")
+}
+
+impl World {
+    pub fn draw(random: &mut StdRng) -> Self {
+        let members = pick(random, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
+        let changes = match random.random_bool(0.5) {
+            true => subset(random, membership::CHANGES),
+            false => Vec::new(),
+        };
+        let count = members + if changes.is_empty() { 0 } else { 2 };
+        let (heartbeat_millis, election_millis) =
+            pick(random, &[(100, 1000), (100, 1000), (50, 500), (30, 300), (250, 2500)]);
+        // A cluster must work while a round trip takes less than the election timeout.
+        let round_trip = match random.random_range(0..10) {
+            0..5 => MILLISECOND,
+            5..8 => election_millis * MILLISECOND / 20,
+            _ => election_millis * MILLISECOND / 2,
+        };
+        let sync_time = pick(random, &[100, 1000, 1000, 5000, 5000, 30_000, 270_000]) * MICROSECOND;
+        let mut flags = vec![
+            format!("--heartbeat-interval={heartbeat_millis}"),
+            format!("--election-timeout={election_millis}"),
+            format!("--pre-vote={}", random.random_bool(0.9)),
+            format!("--strict-reconfig-check={}", random.random_bool(0.3)),
+            format!("--watch-progress-notify-interval={}", pick(random, &["200ms", "5s"])),
+        ];
+        if random.random_bool(0.3) {
+            flags.push("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true".into());
+        }
+        Self {
+            members,
+            seats: (0..count).map(|_| Hardware::draw(random, sync_time)).collect(),
+            links: draw_links(random, count, round_trip),
+            election_timeout: Duration::from_millis(election_millis),
+            flags,
+            load: Load {
+                clients: random.random_range(1..=6),
+                value_bytes_max: pick(random, &[0, 0, 2000, 70_000]),
+                tenants: pick(random, &[0, 1, 3, 6]),
+            },
+            faults: subset(random, faults::FAULTS),
+            changes,
+            has_early_faults: random.random_bool(0.15),
+            duration: Duration::from_secs(random.random_range(15..45)),
+        }
+    }
+
+    /// How long a cluster may take for anything that it should be able to do. It covers the start
+    /// of a member, TCP's timeouts and several elections, so only a cluster that is stuck fails.
+    pub fn progress_timeout(&self) -> Duration {
+        let sync_time = self.seats.iter().map(|seat| seat.sync_time).max().unwrap_or(0);
+        Duration::from_secs(20) + self.election_timeout * 20 + Duration::from_nanos(sync_time) * 100
+    }
+
+    /// Prints it, as the beginning of the timeline.
+    pub fn describe(&self) {
+        println!("{} members for {:?} with {}", self.members, self.duration, self.flags.join(" "));
+        println!("{:?}, faults {:?}, changes {:?}", self.load, self.faults, self.changes);
+        for (seat, Hardware { machine, sync_time, .. }) in self.seats.iter().enumerate() {
+            let latencies: Vec<_> =
+                self.links[seat].iter().map(|link| Duration::from_nanos(link.latency)).collect();
+            let sync_time = Duration::from_nanos(*sync_time);
+            println!("m{}: sync {sync_time:.1?}, latencies {latencies:.1?}, {machine:?}", seat + 1);
+        }
+    }
+}
+
+impl Hardware {
+    fn draw(random: &mut StdRng, sync_time: Nanos) -> Self {
+        Self {
+            machine: Machine {
+                cores: pick(random, &[1, 2, 4]),
+                // The clients' clock judges leases, so no member's clock may be faster.
+                slow_ppm: pick(random, &[0, 0, 100, 10_000]),
+                preemption_percent: pick(random, &[0, 5, 30]),
+                scheduling_delay: pick(random, &[0, 100, 2000, 20_000]) * MICROSECOND,
+            },
+            sync_time: sync_time / pick(random, &[1, 1, 2, 20]),
+            client_latency: pick(random, &[50, 500, 5000]) * MICROSECOND,
+        }
+    }
+}
+
+/// The flags that a member gets anew at each start. Most make thresholds so small that a short run
+/// purges the log, sends snapshots and reads values from disk.
+pub fn draw_member_flags(random: &mut StdRng) -> Vec<String> {
+    let (count, kept) = pick(random, &[(5, 1), (20, 5), (50, 10), (10_000, 5000)]);
+    vec![
+        format!("--snapshot-count={count}"),
+        format!("--snapshot-catchup-entries={kept}"),
+        format!("--compaction-batch-limit={}", pick(random, &[2, 1000])),
+        format!("--rusd-memory-budget={}", pick(random, &[1, 64 << 20])),
+        format!("--rusd-compression={}", pick(random, &["lz4", "lz4", "lz4", "none"])),
+        format!("--initial-election-tick-advance={}", random.random_bool(0.7)),
+    ]
+}
+
+fn draw_links(random: &mut StdRng, seats: usize, round_trip: Nanos) -> Vec<Vec<Link>> {
+    let bytes_per_sec = pick(random, &[0, 0, 12_500_000, 1_250_000]);
+    let mut draw = || {
+        let delay = round_trip / 2 / pick(random, &[1, 1, 2, 10]);
+        let jitter = delay * pick(random, &[0, 1, 5]) / 10;
+        Link { latency: delay - jitter, jitter, bytes_per_sec, ..Link::default() }
+    };
+    (0..seats).map(|_| (0..seats).map(|_| draw()).collect()).collect()
+}
+
+/// About half of the choices, and at least one.
+fn subset<T: Copy>(random: &mut StdRng, all: &[T]) -> Vec<T> {
+    let chosen: Vec<T> = all.iter().copied().filter(|_| random.random_bool(0.5)).collect();
+    if chosen.is_empty() { vec![pick(random, all)] } else { chosen }
+}
