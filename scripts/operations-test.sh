@@ -18,7 +18,7 @@ create_hosts "$bin"
 pages=()
 for page in docs/*.md; do
     # These are for developers: their blocks are make targets.
-    case $page in docs/envelope.md | docs/etcd-tests.md | docs/releasing.md) ;; *) pages+=("$page") ;; esac
+    case $page in docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"
 
