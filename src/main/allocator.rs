@@ -5,8 +5,7 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Four arenas (`src/boot/arenas.rs` adds more on large machines), thread caches for small sizes
-/// only, and a background thread that returns free pages within a second. At 250 ms, page
-/// faults cost 5 % of the CPU under large writes.
+/// only, and a background thread that returns free pages within a second.
 /// `_RJEM_MALLOC_CONF` overrides individual settings. See docs/internals/profiling.md.
 const SETTINGS: &[u8] = b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000,background_thread:true\0";
 
