@@ -14,7 +14,7 @@ use tonic_prost::ProstDecoder;
 /// operations.
 const BLOCKING_DECODE_BYTES: usize = 128 << 10;
 /// Messages of at least this size are encoded as blocking work. The threshold is higher, because
-/// responses are usually larger; a chunk of a RangeStream stays below it.
+/// responses are usually larger; most chunks of a RangeStream stay below it.
 const BLOCKING_ENCODE_BYTES: usize = 1 << 20;
 
 /// Initial size of an RPC's two buffers, which grow on demand. tonic's default of 8 KiB exceeds the
