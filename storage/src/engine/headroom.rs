@@ -12,6 +12,7 @@
 //! Replenishing then fails, so the disk also counts as low.
 //!
 //! The *reserve* is the ballast file `RESERVE`. It is removed when defragmentation needs its space.
+//! A new Db has its own ballast file, `SWITCH`, until `CURRENT` is rewritten to name it.
 
 use super::directory::Directory;
 use super::disk::Disk;
