@@ -6,6 +6,7 @@ use crate::engine::sled_reader::SEGMENT_BYTES;
 use crate::engine::{Options, page_cache};
 use crate::error::StorageError;
 use std::fs::{self, File, OpenOptions};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,20 @@ pub struct Writable {
     pub state: sled::Tree,
     /// The file `SYNCED`.
     pub watermark: Arc<File>,
+    // Declared after the other handles, so that it is the one that closes the Db.
+    _closer: Closer,
+}
+
+/// Closes a Db. sled syncs its file then, and panics if that fails. Nothing depends on that sync,
+/// so the panic must not end the thread that drops a copy or a replaced Db.
+struct Closer(Option<sled::Db>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        if catch_unwind(AssertUnwindSafe(|| drop(self.0.take()))).is_err() {
+            tracing::warn!("the last sync of a closed database file failed; no data depends on it");
+        }
+    }
 }
 
 impl Disk {
@@ -75,7 +90,8 @@ impl Disk {
             .write(true)
             .open(&path)
             .map_err(failed("open", &path))?;
-        self.writable.get_or_init(|| Writable { db, log, state, watermark: Arc::new(watermark) });
+        let (watermark, _closer) = (Arc::new(watermark), Closer(Some(db.clone())));
+        self.writable.get_or_init(|| Writable { db, log, state, watermark, _closer });
         keep_owner(&self.path);
         fs::read_dir(&*self.path)
             .into_iter()
