@@ -8,7 +8,7 @@ use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
 use crate::peer_admission::{self, LogRateLimiter};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::transfer::{self, PartialSnapshot, ReceiveContext};
-use crate::{Caller, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
+use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
 use futures::{Stream, StreamExt, future};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -324,6 +324,22 @@ impl Drop for AppendStreamGuard {
     }
 }
 
+/// Counts a forward stream while it is open.
+struct ForwardStreamGuard(Arc<PeerMetrics>);
+
+impl ForwardStreamGuard {
+    fn new(metrics: Arc<PeerMetrics>) -> Self {
+        metrics.forward_streams.fetch_add(1, Relaxed);
+        Self(metrics)
+    }
+}
+
+impl Drop for ForwardStreamGuard {
+    fn drop(&mut self) {
+        self.0.forward_streams.fetch_sub(1, Relaxed);
+    }
+}
+
 /// Repeats peer admission for a long-lived stream whenever the membership or the peer table
 /// changes.
 struct StreamAdmission {
@@ -525,9 +541,10 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
+        let open = ForwardStreamGuard::new(self.0.links.metrics(caller.member_id));
         let responses = request
             .into_inner()
-            .scan((), |(), message| future::ready(message.ok()))
+            .scan(open, |_, message| future::ready(message.ok()))
             .take_while(move |_| future::ready(admission.is_admitted()))
             .map(move |batch| {
                 let local = local.clone();

@@ -22,6 +22,7 @@ use crate::server::Server;
 use crate::server::background::compactor::{self, Compactor};
 use crate::server::background::{
     backups, cluster_version, corruption, publish, revision_times, self_check, slow_disk, space,
+    unreachable_leader,
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
@@ -150,6 +151,9 @@ pub fn for_background_work(
         Box::pin(cluster_version::log_changes(server))
     });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
+    group.start_background("unreachable leader", server, |server| {
+        Box::pin(unreachable_leader::watch(server))
+    });
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
     group.start_background("space reclamation", server, |server| Box::pin(space::reclaim(server)));

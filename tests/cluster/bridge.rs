@@ -68,6 +68,12 @@ impl Bridge {
         self.cut_after(bytes);
     }
 
+    /// Breaks each connection at its next byte to the member, and refuses new ones until `heal`.
+    pub fn shut(&self) {
+        self.state.shut.store(true, Relaxed);
+        self.shut_after(1);
+    }
+
     /// Sets the round-trip time and per-connection bandwidth (0 = no limit).
     pub fn shape(&self, round_trip: Duration, bytes_per_sec: u64) {
         self.state.delay_millis.store(round_trip.as_millis() as u64 / 2, Relaxed);

@@ -164,3 +164,44 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
     );
     assert_eq!(leadership(&cluster).await, (leader, term));
 }
+
+/// The leader can still dial its followers, so Raft sees no fault.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_be_dialed_is_replaced() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let bridges = bridge::before_all(&mut cluster).await;
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (old, _) = leadership(&cluster).await;
+    bridges[old].shut();
+    for follower in [(old + 1) % 3, (old + 2) % 3] {
+        let follower = client(&cluster, follower);
+        retry("a write", || follower.put("k", "v")).await;
+    }
+    bridges[old].heal();
+    let former = client(&cluster, old);
+    retry("a write through the former leader", || former.put("k", "w")).await;
+}
+
+/// The copy is closed while syncs still fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_defragmentation_whose_syncs_fail_reports_that_and_can_be_repeated() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let Some(disk) = faulty(&mut cluster, 0) else { return };
+    cluster.start_all();
+    cluster.wait_all().await;
+    let mut client = client(&cluster, 0);
+    client.put("k", "v").await.expect("a write");
+    disk.fail_syncs(libc::EIO);
+    let failed = client.maintenance.defragment(pb::DefragmentRequest {}).await;
+    let status = failed.expect_err("no sync succeeds");
+    assert!(!status.message().contains("panic"), "{status}");
+    disk.heal();
+    // A sync of the store itself may have failed too, which ends the member.
+    cluster.kill(0);
+    cluster.start_all();
+    cluster.wait_all().await;
+    let mut client = self::client(&cluster, 0);
+    client.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
+    assert!(client.get("k").await.expect("a read").is_some());
+}

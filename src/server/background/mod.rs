@@ -11,3 +11,4 @@ pub mod revision_times;
 pub mod self_check;
 pub mod slow_disk;
 pub mod space;
+pub mod unreachable_leader;
