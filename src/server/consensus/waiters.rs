@@ -60,13 +60,21 @@ pub struct Waiters {
 }
 
 /// A point in the sequence of applied entries, used to determine later whether a proposal was lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ApplyEpoch {
     /// Term of the last applied entry.
     pub term: u64,
     /// Number of snapshots installed. Entries in a snapshot are applied without notifying their
     /// waiters.
-    installs: u64,
+    pub installs: u64,
+}
+
+impl ApplyEpoch {
+    /// Whether a proposal for `term` that was sent in the epoch `sent` is lost for good, given that
+    /// it has no result yet.
+    pub fn proves_loss(self, sent: Self, term: u64) -> bool {
+        self.term > term && self.installs == sent.installs
+    }
 }
 
 impl Waiters {
@@ -138,13 +146,8 @@ impl Waiters {
     /// `epoch`, because the snapshot may contain the proposal.
     pub async fn lost(&self, epoch: ApplyEpoch, term: u64) {
         let mut now = self.epoch.subscribe();
-        let later = now
-            .wait_for(|now| now.term > term || now.installs != epoch.installs)
-            .await
-            .map(|now| now.installs == epoch.installs);
-        if !matches!(later, Ok(true)) {
-            std::future::pending::<()>().await;
-        }
+        // Cannot fail: `self` owns the sender.
+        let _ = now.wait_for(|now| now.proves_loss(epoch, term)).await;
     }
 
     /// Resolves once a snapshot is installed after `epoch`. Local waiters are never notified of the

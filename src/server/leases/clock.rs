@@ -38,6 +38,7 @@ const MIN_LEASES_TO_SPREAD: usize = 1000;
 /// Expiry rate when expiries are spread.
 const SPREAD_EXPIRIES_PER_SECOND: u32 = 750;
 
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct LeaseClock {
     /// What a new leader adds to each TTL: one election timeout.
     extension: Duration,
@@ -96,6 +97,7 @@ pub(super) enum RevokeOutcome {
     Unknown,
 }
 
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct LeaseDeadline {
     ttl_secs: i64,
     /// The log index of the grant; 0 if it isn't known.
@@ -504,3 +506,6 @@ impl LeaseClock {
         }
     }
 }
+
+#[cfg(test)]
+mod model;

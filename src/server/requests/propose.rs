@@ -468,3 +468,6 @@ impl ProposerInner {
         }
     }
 }
+
+#[cfg(test)]
+mod model;

@@ -119,6 +119,12 @@ impl Unconfirmed {
     fn is_quorum(&self, granted: &BTreeSet<u64>) -> bool {
         self.voters.iter().all(|set| set.intersection(granted).count() > set.len() / 2)
     }
+
+    /// Whether this leader and the follower `from`, which has confirmed `granted_term`, are a
+    /// quorum for this index.
+    fn is_granted(&self, me: u64, from: u64, granted_term: u64) -> bool {
+        self.term == granted_term && self.is_quorum(&BTreeSet::from([me, from]))
+    }
 }
 
 /// Why an attempt failed. All but `Stopped` are retryable.
@@ -297,8 +303,8 @@ impl ReadIndexInner {
         let taken =
             self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
         let me = self.consensus.member_id();
-        let leads = taken.term == granted_term && self.consensus.vote().confirms(taken.term, me);
-        (leads && taken.is_quorum(&BTreeSet::from([me, from]))).then_some(taken.index)
+        let leads = self.consensus.vote().confirms(taken.term, me);
+        (leads && taken.is_granted(me, from, granted_term)).then_some(taken.index)
     }
 
     async fn index_as_leader(&self) -> Result<u64, AttemptError> {
@@ -455,3 +461,6 @@ impl ReadIndexInner {
         }
     }
 }
+
+#[cfg(test)]
+mod model;

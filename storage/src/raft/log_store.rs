@@ -45,10 +45,12 @@ impl VoteCell {
     /// Whether `leader` may still be the leader of `term`, as far as this member knows: its own
     /// vote has a lower term, or this term and this leader.
     pub fn confirms(&self, term: u64, leader: u64) -> bool {
-        self.get().is_none_or(|vote| {
-            vote.leader_id.term < term
-                || (vote.leader_id.term == term && vote.leader_id.voted_for == leader)
-        })
+        self.get().is_none_or(|vote| Self::allows(&vote, term, leader))
+    }
+    /// The rule of [`Self::confirms`], for a member whose newest vote is `vote`.
+    pub fn allows(vote: &Vote, term: u64, leader: u64) -> bool {
+        vote.leader_id.term < term
+            || (vote.leader_id.term == term && vote.leader_id.voted_for == leader)
     }
     fn set(&self, vote: Vote) {
         *self.0.lock() = Some(vote);
