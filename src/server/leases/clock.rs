@@ -71,8 +71,17 @@ pub(super) enum CheckpointState {
     None,
     /// A checkpoint entry is in flight. There is at most one, so they cannot be reordered.
     Proposing,
+    /// An entry that clears it is queued or in flight. This differs from `Proposing`, because an
+    /// entry for an earlier lease with the same id may settle in either state.
+    Clearing,
     /// There is, or may be, a checkpoint.
     Set,
+}
+
+impl CheckpointState {
+    fn is_in_flight(self) -> bool {
+        matches!(self, Self::Proposing | Self::Clearing)
+    }
 }
 
 /// Expiry state of a lease.
@@ -141,7 +150,7 @@ impl LeaseDeadline {
         let remaining = left.saturating_sub(extension.min(EXTENSION_MIN));
         let secs = (remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0)).max(1) as i64;
         let is_useful = self.expiry == ExpiryState::Open
-            && self.checkpoint != CheckpointState::Proposing
+            && !self.checkpoint.is_in_flight()
             && !left.is_zero()
             && secs < self.ttl_secs;
         is_useful.then_some(secs)
@@ -424,7 +433,7 @@ impl LeaseClock {
             if let Some(deadline) = self
                 .leases
                 .get_mut(id)
-                .filter(|deadline| deadline.checkpoint == CheckpointState::Proposing)
+                .filter(|deadline| deadline.checkpoint == CheckpointState::Clearing)
             {
                 deadline.checkpoint = left;
                 deadline.settle();
@@ -442,7 +451,7 @@ impl LeaseClock {
         } else {
             // The id was reused meanwhile. The checkpoint is for the earlier lease, but members on
             // older releases have stored it with this one.
-            deadline.checkpoint = CheckpointState::Proposing;
+            deadline.checkpoint = CheckpointState::Clearing;
             self.clears.push(id);
         }
     }
@@ -459,11 +468,11 @@ impl LeaseClock {
         if deadline.expiry != ExpiryState::Open || deadline.at <= now {
             return Renewal::Expiring(deadline.settled());
         }
-        if deadline.checkpoint == CheckpointState::Proposing {
+        if deadline.checkpoint.is_in_flight() {
             return Renewal::AwaitingCheckpoint(deadline.settled());
         }
         if deadline.checkpoint == CheckpointState::Set || lease.remaining_ttl_secs > 0 {
-            deadline.checkpoint = CheckpointState::Proposing;
+            deadline.checkpoint = CheckpointState::Clearing;
             let (settled, at) = (deadline.settled(), deadline.at.max(now + CLEAR_GRACE_PERIOD));
             if at > deadline.at {
                 deadline.at = at;

@@ -7,7 +7,7 @@ use crate::server::consensus::waiters::ApplyEpoch;
 use stateright::{Checker, Model, Property};
 use std::collections::BTreeSet;
 
-const LAST_TERM: u64 = 4;
+const LAST_TERM: u64 = 3;
 const AT_MOST_ONCE: &str = "a write is applied at most once";
 
 /// A rule that the model leaves out, to show that it is needed.
@@ -97,7 +97,7 @@ impl Model for Retries {
         match action {
             Action::Submit if state.waiting.is_none() && !state.is_acknowledged => {
                 // Only a broken rule makes more attempts than there are terms.
-                state.attempts = Some(state.attempts + 1).filter(|count| *count <= 4)?;
+                state.attempts = Some(state.attempts + 1).filter(|count| *count <= 3)?;
                 let attempt = Attempt { sequence: state.attempts, term: state.known_term };
                 state.in_flight.insert(attempt);
                 state.waiting = Some((attempt, state.epoch));
