@@ -1,4 +1,4 @@
-//! Go compatibility: `%q`, `strconv` and `time.Duration`, including their error messages.
+//! Go compatibility: `%q`, `strconv`, `net/url` and `time.Duration`, including their error messages.
 //!
 //! etcd's flags, errors and etcdctl's output are defined by these Go functions, and scripts depend
 //! on them. `tests/go_samples.rs` compares this crate with results recorded from Go.
@@ -6,7 +6,9 @@
 mod duration;
 mod numbers;
 mod quote;
+mod url;
 
 pub use duration::{DurationError, format_duration, format_nanos, parse_duration};
 pub use numbers::{NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_uint};
 pub use quote::{escape_unprintable, quote, quote_char, scan_quoted};
+pub use url::{UrlParts, UrlSyntaxError};

@@ -1,10 +1,8 @@
 //! URL parsing and formatting compatible with etcd, including the name-to-URL map of
-//! `--initial-cluster`. `parts.rs` implements the rules of Go's `net/url`.
+//! `--initial-cluster`. `UrlParts` implements the rules of Go's `net/url`.
 
-mod parts;
-
-pub use parts::UrlParts;
-use rusd_gocompat::quote;
+pub use rusd_gocompat::UrlParts;
+use rusd_gocompat::UrlSyntaxError;
 use std::collections::BTreeSet;
 use url::Url;
 
@@ -24,8 +22,8 @@ pub type Cluster = Vec<(String, Vec<String>)>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum UrlError {
-    #[error("parse {}: {}", quote(.0), .1)]
-    Unreadable(String, String),
+    #[error(transparent)]
+    Unreadable(#[from] UrlSyntaxError),
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),
     #[error("URL address does not have the form \"host:port\": {0}")]
@@ -37,7 +35,7 @@ pub enum UrlError {
 impl UrlError {
     /// The invalid input; `None` if it is empty.
     pub fn text(&self) -> Option<&str> {
-        let (Self::Unreadable(text, _)
+        let (Self::Unreadable(UrlSyntaxError(text, _))
         | Self::Scheme(text)
         | Self::NoPort(text)
         | Self::Path(text)) = self;

@@ -2,9 +2,13 @@
 //! `etcd.1` and `etcd_1` are valid hosts. Member IDs are hashes of URL strings, so every character
 //! matters.
 
-use super::UrlError;
-use rusd_gocompat::quote;
+use crate::quote;
 use std::net::IpAddr;
+
+/// The text that Go could not parse, and its reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("parse {}: {}", quote(.0), .1)]
+pub struct UrlSyntaxError(pub String, pub String);
 
 /// The unescaped components of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,14 +103,13 @@ impl Component {
 
 impl UrlParts {
     /// Parses a URL. Also returns the string that Go would print.
-    pub fn read(url: &str) -> Result<(Self, String), UrlError> {
+    pub fn read(url: &str) -> Result<(Self, String), UrlSyntaxError> {
         let (address, fragment) = url.split_once('#').unwrap_or((url, ""));
-        let (parts, mut text) =
-            read(address).map_err(|why| UrlError::Unreadable(address.into(), why))?;
+        let (parts, mut text) = read(address).map_err(|why| UrlSyntaxError(address.into(), why))?;
         if !fragment.is_empty() {
             let bytes = Component::Fragment
                 .unescape(fragment)
-                .map_err(|why| UrlError::Unreadable(url.into(), why))?;
+                .map_err(|why| UrlSyntaxError(url.into(), why))?;
             text = format!("{text}#{}", Component::Fragment.re_escape(fragment, &bytes));
         }
         Ok((parts, text))
