@@ -1,12 +1,13 @@
 //! X.509 certificate parser (RFC 5280, section 4).
 //!
-//! Unused fields aren't parsed: CRL distribution points, for example, may be malformed.
+//! Unused extensions are parsed as far as Go does, so that nothing is accepted that etcd rejects.
 
 use super::der::{self, BOOLEAN, Fields, INTEGER, OCTETS, SEQUENCE, SET, compound, simple};
-use super::name_constraints::NameConstraints;
+use super::name_constraints::{NameConstraints, is_domain};
 use super::policies::Policies;
 use super::signature::{Key, Scheme};
 use super::{Malformed, names};
+use rusd_gocompat::UrlParts;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -53,7 +54,7 @@ pub struct Certificate {
     /// The encoded SAN extension, and the SANs that are neither hosts nor addresses.
     pub(super) names: Option<Vec<u8>>,
     pub(super) emails: Vec<String>,
-    pub(super) uris: Vec<String>,
+    pub(super) uris: Vec<UrlParts>,
     /// Name constraints.
     pub(super) name_constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
@@ -218,7 +219,11 @@ impl Certificate {
         mut value: Fields<'_>,
     ) -> Option<bool> {
         let [first, second, kind] = *id else {
-            return (id != AUTHORITY_ACCESS || !is_critical).then_some(id == AUTHORITY_ACCESS);
+            return match id {
+                AUTHORITY_ACCESS if is_critical => None,
+                AUTHORITY_ACCESS => check_authority_access(value).map(|()| true),
+                _ => Some(false),
+            };
         };
         if [first, second] != EXTENSION {
             return Some(false);
@@ -237,7 +242,7 @@ impl Certificate {
                 let is_ca = constraints.optional(BOOLEAN)?.map_or(Some(false), der::boolean)?;
                 let max_path_len = constraints
                     .optional(INTEGER)?
-                    .map(|max_path_len| der::small(max_path_len).ok_or(()))
+                    .map(|max_path_len| der::count(max_path_len).ok_or(()))
                     .transpose()
                     .ok()?;
                 self.basic_constraints = Some((is_ca, max_path_len));
@@ -248,7 +253,7 @@ impl Certificate {
                 return Some(is_known);
             }
             // CRL distribution points. etcd uses a CRL file instead.
-            31 => {}
+            31 => check_distribution_points(value)?,
             32 | 33 | 36 | 54 => self.policies.read(kind, value)?,
             35 if !is_critical => {
                 self.issuer_key_id =
@@ -278,7 +283,10 @@ impl Certificate {
             match name.tag ^ 0x80 {
                 1 => self.emails.push(text()?),
                 2 => self.hosts.push(text()?),
-                6 => self.uris.push(text()?),
+                6 => {
+                    let (uri, _) = UrlParts::read(&text()?).ok()?;
+                    self.uris.push(Some(uri).filter(|uri| is_domain(uri.authority()))?);
+                }
                 7 => self.addresses.push(der::address(name.content)?),
                 _ => {}
             }
@@ -295,6 +303,29 @@ impl Certificate {
     pub(in crate::tls) fn is_valid_at(&self, now_secs: i64) -> bool {
         (self.valid_secs.0..=self.valid_secs.1).contains(&now_secs)
     }
+}
+
+/// `None` if the CRL distribution points are malformed.
+fn check_distribution_points(mut value: Fields<'_>) -> Option<()> {
+    let points = &mut value.inside(SEQUENCE)?;
+    while !points.is_empty() {
+        if let Some(name) = points.inside(SEQUENCE)?.optional(compound(0))? {
+            let names = &mut Fields(name).inside(compound(0))?;
+            while names.optional(simple(6))?.is_some() {}
+        }
+    }
+    Some(())
+}
+
+/// `None` if the authority information access is malformed.
+fn check_authority_access(mut value: Fields<'_>) -> Option<()> {
+    let descriptions = &mut value.inside(SEQUENCE)?;
+    while !descriptions.is_empty() {
+        let description = &mut descriptions.inside(SEQUENCE)?;
+        description.identifier()?;
+        description.optional(simple(6))?;
+    }
+    Some(())
 }
 
 /// Parses a distinguished name and returns its last common name.

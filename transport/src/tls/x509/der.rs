@@ -158,6 +158,11 @@ pub fn small(content: &[u8]) -> Option<u64> {
     Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
+/// Like [`small`], for a value that Go keeps in a signed integer.
+pub fn count(content: &[u8]) -> Option<u64> {
+    small(content).filter(|number| i64::try_from(*number).is_ok())
+}
+
 /// Reads a BOOLEAN.
 pub fn boolean(content: &[u8]) -> Option<bool> {
     match content {

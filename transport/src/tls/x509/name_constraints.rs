@@ -2,6 +2,7 @@
 
 use super::Certificate;
 use super::der::{Fields, SEQUENCE, address, compound, simple};
+use rusd_gocompat::UrlParts;
 use std::net::IpAddr;
 
 /// Maximum number of comparisons per CA. The remote side controls both the names and the
@@ -73,7 +74,7 @@ impl NameConstraints {
             (permitted.networks.is_empty() || permitted.networks.iter().any(holds))
                 && !excluded.networks.iter().any(holds)
         };
-        let allows_uri = |uri: &String| {
+        let allows_uri = |uri: &UrlParts| {
             host_of(uri).is_some_and(|host| {
                 is_domain(host) && allows(host, &permitted.uris, &excluded.uris, is_below)
             })
@@ -105,9 +106,10 @@ impl Subtrees {
                 })
             };
             match name.tag ^ simple(0) {
-                1 => parsed
-                    .emails
-                    .push(text().filter(|text| mailbox(text).is_some()).or_else(domain)?),
+                1 => parsed.emails.push(match name.content.contains(&b'@') {
+                    true => text().filter(|text| mailbox(text).is_some())?,
+                    false => domain()?,
+                }),
                 2 => parsed.hosts.push(domain()?),
                 6 => parsed.uris.push(domain().filter(|domain| domain.parse::<IpAddr>().is_err())?),
                 7 => {
@@ -155,22 +157,33 @@ fn is_mask(mask: &IpAddr) -> bool {
 
 /// Whether a string can be a domain. Go is lenient here: certificates have underscores, asterisks
 /// and more.
-fn is_domain(name: &str) -> bool {
+pub fn is_domain(name: &str) -> bool {
     name.is_empty()
         || name
             .split('.')
             .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
-/// Splits an e-mail address into local part and domain.
-fn mailbox(address: &str) -> Option<(&str, &str)> {
-    let (local, domain) = address.rsplit_once('@')?;
-    let is_name = local.starts_with('"')
-        || !(local.is_empty()
-            || local.starts_with('.')
-            || local.ends_with('.')
-            || local.contains(".."));
-    (is_name && !domain.is_empty() && is_domain(domain)).then_some((local, domain))
+/// Splits an e-mail address into its unescaped local part and its domain (RFC 2821, 4.1.2).
+fn mailbox(address: &str) -> Option<(String, &str)> {
+    let is_quoted = address.starts_with('"');
+    let (mut rest, mut local) = (address.chars(), String::new());
+    if is_quoted {
+        rest.next();
+    }
+    loop {
+        let letter = match rest.next()? {
+            '"' if is_quoted => break rest.next().filter(|at| *at == '@').map(drop)?,
+            '@' if !is_quoted => break,
+            '\\' => rest.next()?,
+            letter if is_quoted && letter != '\t' => letter,
+            letter if letter.is_ascii_graphic() && !"\"(),:;<>[]".contains(letter) => letter,
+            _ => return None,
+        };
+        local.push(Some(letter).filter(|letter| !"\0\r\n".contains(*letter))?);
+    }
+    let (domain, is_name) = (rest.as_str(), !local.split('.').any(str::is_empty));
+    ((is_quoted || is_name) && !domain.is_empty() && is_domain(domain)).then_some((local, domain))
 }
 
 /// A subtree is either one address, or a domain with all its addresses.
@@ -183,13 +196,8 @@ fn is_mailbox_below(tree: &str, address: &str) -> bool {
 }
 
 /// The host of a URI. One without a host, or with an IP address, can't be checked.
-fn host_of(uri: &str) -> Option<&str> {
-    let (_, rest) = uri.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let authority = authority.rsplit_once('@').map_or(authority, |(_, authority)| authority);
-    let host = authority
-        .rsplit_once(':')
-        .filter(|_| !authority.ends_with(']'))
-        .map_or(authority, |(host, _)| host);
-    (!host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
+fn host_of(uri: &UrlParts) -> Option<&str> {
+    let host = uri.host();
+    let is_name = !host.is_empty() && !host.contains([':', ']']) && host.parse::<IpAddr>().is_err();
+    is_name.then_some(host)
 }

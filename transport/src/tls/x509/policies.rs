@@ -4,7 +4,7 @@
 //! must then be valid along the whole path.
 
 use super::Certificate;
-use super::der::{Fields, IDENTIFIER, INTEGER, SEQUENCE, simple, small};
+use super::der::{Fields, IDENTIFIER, INTEGER, SEQUENCE, count, simple};
 use std::collections::BTreeSet;
 
 /// 2.5.29.32.0
@@ -26,13 +26,13 @@ impl Policies {
     /// Reads an extension of this kind; `None` if it is malformed.
     pub fn read(&mut self, kind: u8, mut value: Fields<'_>) -> Option<()> {
         if kind == 54 {
-            self.inhibit_any_policy = Some(small(value.content(INTEGER)?)?);
+            self.inhibit_any_policy = Some(count(value.content(INTEGER)?)?);
             return Some(());
         }
         let list = &mut value.inside(SEQUENCE)?;
         if kind == 36 {
             let number = |content: Option<&[u8]>| {
-                content.map(|content| small(content).ok_or(())).transpose().ok()
+                content.map(|content| count(content).ok_or(())).transpose().ok()
             };
             self.require_explicit_policy = number(list.optional(simple(0))?)?;
             self.inhibit_policy_mapping = number(list.optional(simple(1))?)?;
@@ -42,6 +42,10 @@ impl Policies {
             let entry = &mut list.inside(SEQUENCE)?;
             let policy = entry.content(IDENTIFIER)?.to_vec();
             policy.last().filter(|last| **last & 0x80 == 0)?;
+            let mut arcs = policy.split_inclusive(|byte| byte & 0x80 == 0);
+            if arcs.any(|arc| arc[0] == 0x80) {
+                return None;
+            }
             if kind == 33 {
                 self.mappings.push((policy, entry.content(IDENTIFIER)?.to_vec()));
             } else if !self.own.insert(policy) {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 /// The verification time of Go's results: the first second of 2027.
-const NOW_SECS: i64 = 1_798_761_600;
+pub(super) const NOW_SECS: i64 = 1_798_761_600;
 
 /// Returns the recorded results of a file.
 pub(in crate::tls) fn go_results(format: &str) -> Vec<Value> {
@@ -21,7 +21,7 @@ pub(in crate::tls) fn go_results(format: &str) -> Vec<Value> {
 }
 
 /// The sample certificates, by name.
-static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
+pub(super) static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
     let read = |answer: Value| {
         let der =
             BASE64_STANDARD.decode(answer["value"].as_str().unwrap_or_default()).expect("base64");
@@ -79,14 +79,12 @@ fn chains_that_go_accepts_are_accepted() {
             (Err(ours), Some(go)) => go.starts_with(ours.as_str()),
             _ => false,
         };
-        // URIs are parsed only under a name constraint.
-        let is_odd_uri = go.is_some_and(|error| error.contains("cannot parse URI"));
         let row = purpose.iter().position(|keyword| {
             result["sample"].as_str().is_some_and(|sample| sample.contains(keyword))
         });
         match row {
             Some(row) if ours.is_err() && go.is_none() => used[row] = true,
-            _ if agree || is_odd_uri => {}
+            _ if agree => {}
             _ => wrong.push(format!("{result}\n    here: {ours:?}")),
         }
     }
@@ -114,10 +112,7 @@ fn certificates_that_go_parses_are_parsed() {
     let mut wrong = Vec::new();
     for (der, result) in whole.chain(damaged) {
         let ours = Certificate::parse(&der).map(|_| ());
-        // URIs are parsed only under a name constraint.
-        let is_uri =
-            result["error"].as_str().is_some_and(|error| error.contains("cannot parse URI"));
-        if ours.is_ok() != result["error"].is_null() && !is_uri {
+        if ours.is_ok() != result["error"].is_null() {
             wrong.push(format!("{result}\n    here: {ours:?}"));
         }
     }
