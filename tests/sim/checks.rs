@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, Seats, name, names, request};
 use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
-use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest};
+use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, SnapshotRequest};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -85,6 +85,36 @@ pub async fn write(seat: usize) -> Result<(), String> {
         written.map(drop)
     })
     .await
+}
+
+/// The snapshot file of a member's applied state.
+pub async fn snapshot(seat: usize) -> Result<Vec<u8>, String> {
+    request(seat, REQUEST_TIMEOUT, async |mut client| {
+        let mut parts = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut file = Vec::new();
+        while let Some(part) = parts.message().await? {
+            file.extend(part.blob);
+        }
+        Ok(file)
+    })
+    .await
+}
+
+/// Demands equal snapshots, which hold the applied index, keys, leases, members and alarms. The
+/// clients must have stopped.
+pub async fn equal_state(cluster: &Cluster) {
+    let started = Instant::now();
+    loop {
+        let files = futures::future::join_all(cluster.members().into_iter().map(snapshot)).await;
+        if files.iter().all(|file| file.is_ok() && *file == files[0]) {
+            return println!("all members have the same state");
+        }
+        if started.elapsed() > cluster.world.progress_timeout() {
+            let sizes: Vec<_> = files.iter().map(|file| file.as_ref().map(Vec::len)).collect();
+            return cluster.violation(format!("the members' snapshots differ; sizes: {sizes:?}"));
+        }
+        tokio::time::sleep(MONITOR_INTERVAL).await;
+    }
 }
 
 /// Samples the members: no term has two leaders, and no revision has two hashes. It never returns.

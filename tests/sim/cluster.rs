@@ -31,6 +31,8 @@ pub struct Seat {
     pub may_exit: Cell<bool>,
     /// It is joining or leaving, or has lost data. Any of its processes may exit.
     pub is_in_transition: Cell<bool>,
+    /// How its last process has exited.
+    exit_code: Cell<Option<i32>>,
     pub disk: Cell<Disk>,
     /// The flags that tell it how to find its cluster.
     pub bootstrap_flags: RefCell<Vec<String>>,
@@ -166,6 +168,7 @@ impl Cluster {
         for Exit { host, code } in control::execute(command) {
             let seat = &self.seats[usize::from(host) - 1];
             seat.is_running.set(false);
+            seat.exit_code.set(code);
             let is_allowed = seat.may_exit.get() || seat.is_in_transition.get();
             match code {
                 Some(code @ (0 | 1)) if is_allowed => println!("m{host} has exited with {code}"),
@@ -174,15 +177,39 @@ impl Cluster {
         }
     }
 
-    /// Starts a member with an empty data directory. `state` is `--initial-cluster-state`.
+    /// Starts a member with an empty data directory.
     pub fn start_new_member(&self, seat: usize, members: &Seats, state: &str) {
+        self.set_bootstrap_flags(seat, members, state);
+        self.restart(seat);
+    }
+
+    /// `state` is `--initial-cluster-state`.
+    pub fn set_bootstrap_flags(&self, seat: usize, members: &Seats, state: &str) {
         let peers: Vec<_> =
             members.iter().map(|seat| format!("{}={}", name(*seat), peer_url(*seat))).collect();
         self.seats[seat].bootstrap_flags.replace(vec![
             format!("--initial-cluster={}", peers.join(",")),
             format!("--initial-cluster-state={state}"),
         ]);
-        self.restart(seat);
+    }
+
+    /// Runs a subcommand with the flags of a stopped member. It must succeed.
+    pub async fn run_command(&self, seat: usize, command: &[&str]) {
+        let state = &self.seats[seat];
+        let arguments = command.iter().map(ToString::to_string).chain(self.fixed_flags(seat));
+        state.is_running.set(true);
+        state.may_exit.set(true);
+        self.execute(Command::Start(
+            host(seat),
+            self.world.seats[seat].machine,
+            arguments.collect(),
+        ));
+        while state.is_running.get() {
+            tokio::time::sleep(SUPERVISION_INTERVAL).await;
+        }
+        if state.exit_code.get() != Some(0) {
+            self.violation(format!("{command:?} has failed at {}", name(seat)));
+        }
     }
 
     /// Starts a member unless it is running, and keeps it running.
@@ -195,7 +222,16 @@ impl Cluster {
         let mut drawn = draw_member_flags(&mut self.random.borrow_mut());
         drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
         println!("start {} with {}", name(seat), drawn.join(" "));
-        let mut flags = vec![
+        let flags = [self.fixed_flags(seat), drawn].concat();
+        state.is_running.set(true);
+        state.is_paused.set(false);
+        state.may_exit.set(is_fatal(state.disk.get()));
+        self.execute(Command::Start(host(seat), self.world.seats[seat].machine, flags));
+    }
+
+    /// The flags of a member that don't change at each start.
+    fn fixed_flags(&self, seat: usize) -> Vec<String> {
+        let own = vec![
             format!("--name={}", name(seat)),
             "--data-dir=data".into(),
             "--log-format=console".into(),
@@ -204,13 +240,7 @@ impl Cluster {
             format!("--listen-peer-urls={}", peer_url(seat)),
             format!("--initial-advertise-peer-urls={}", peer_url(seat)),
         ];
-        flags.extend(
-            [state.bootstrap_flags.borrow().clone(), self.world.flags.clone(), drawn].concat(),
-        );
-        state.is_running.set(true);
-        state.is_paused.set(false);
-        state.may_exit.set(is_fatal(state.disk.get()));
-        self.execute(Command::Start(host(seat), self.world.seats[seat].machine, flags));
+        [own, self.seats[seat].bootstrap_flags.borrow().clone(), self.world.flags.clone()].concat()
     }
 
     /// Ends a process with [`Command::Kill`] or [`Command::PowerCut`]. It stays down.

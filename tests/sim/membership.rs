@@ -23,6 +23,8 @@ pub enum Change {
     RollBack,
     /// Only the leader survives. It restarts with `--force-new-cluster`, and gets a new peer.
     ForceNewCluster,
+    /// All members are restored from a snapshot. One may first return with its old data.
+    Restore,
 }
 
 pub const CHANGES: &[Change] = &[
@@ -32,13 +34,14 @@ pub const CHANGES: &[Change] = &[
     Change::Wipe,
     Change::RollBack,
     Change::ForceNewCluster,
+    Change::Restore,
 ];
 
 impl Change {
     /// Whether other faults may be active. Raft doesn't promise to survive the loss of a disk
     /// together with a second fault.
     pub fn tolerates_faults(self) -> bool {
-        !matches!(self, Self::Wipe | Self::RollBack | Self::ForceNewCluster)
+        !matches!(self, Self::Wipe | Self::RollBack | Self::ForceNewCluster | Self::Restore)
     }
 }
 
@@ -70,6 +73,11 @@ pub async fn perform(cluster: &Cluster, change: Change) {
             force_new_cluster(cluster, survivor).await;
             let seat = (0..cluster.seats.len()).find(is_unused).expect("the lost seats are free");
             add(cluster, seat, false).await;
+        }
+        (Change::Restore, _) if count > 1 => {
+            let Some(source) = cluster.leader().await else { return };
+            println!("CHANGE {change:?} from {}", name(source));
+            restore(cluster, source).await;
         }
         _ => return,
     }
@@ -169,16 +177,49 @@ async fn lose_data(cluster: &Cluster, seat: usize, keeps_copy: bool) {
     cluster.stop(seat, Command::Kill);
 }
 
+/// Kills all other members, and returns them once the leader has every acknowledged write.
+async fn stop_followers(cluster: &Cluster, leader: usize) -> Vec<usize> {
+    let followers: Vec<_> = cluster.members().into_iter().filter(|seat| *seat != leader).collect();
+    followers.iter().for_each(|seat| cluster.stop(*seat, Command::Kill));
+    // They may have committed entries that the leader hasn't written yet.
+    let sync_time = Duration::from_nanos(cluster.healthy_disk(leader).sync_time);
+    tokio::time::sleep(Duration::from_secs(1) + sync_time * 10).await;
+    followers
+}
+
+/// Restores without a revision bump, so that the clients' history must continue unbroken.
+async fn restore(cluster: &Cluster, source: usize) {
+    let followers = stop_followers(cluster, source).await;
+    let snapshot = match checks::snapshot(source).await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return cluster.violation(format!("no snapshot without a quorum: {error}")),
+    };
+    std::fs::write("../backup.db", snapshot).expect("the real disk works");
+    cluster.stop(source, Command::Kill);
+    let late = (followers.len() > 1 && cluster.chance(0.5)).then(|| cluster.pick(&followers));
+    let members: Seats = cluster.members().into_iter().collect();
+    for seat in members.iter().copied().filter(|seat| Some(*seat) != late).chain(late) {
+        if Some(seat) == late {
+            println!("{} returns with its data from before the restore", name(seat));
+            cluster.seats[seat].is_in_transition.set(true);
+            cluster.restart(seat);
+            cluster.pause(10).await;
+            checks::progress(cluster).await;
+            cluster.stop(seat, Command::Kill);
+            cluster.seats[seat].is_in_transition.set(false);
+        }
+        cluster.set_bootstrap_flags(seat, &members, "new");
+        let command = ["restore", "--bump-revision=0", "--other-members", "../backup.db"];
+        cluster.run_command(seat, &command).await;
+        cluster.restart(seat);
+    }
+}
+
 async fn force_new_cluster(cluster: &Cluster, survivor: usize) {
-    for seat in cluster.members().into_iter().filter(|seat| *seat != survivor) {
-        cluster.stop(seat, Command::Kill);
+    for seat in stop_followers(cluster, survivor).await {
         std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
         cluster.seats[seat].bootstrap_flags.take();
     }
-    // Followers may have committed entries that the leader hasn't written yet. Once it has, no
-    // acknowledged write may be lost.
-    let sync_time = Duration::from_nanos(cluster.healthy_disk(survivor).sync_time);
-    tokio::time::sleep(Duration::from_secs(1) + sync_time * 10).await;
     cluster.stop(survivor, Command::Kill);
     cluster.configurations.replace(vec![Seats::from([survivor])]);
     let flags = &cluster.seats[survivor].bootstrap_flags;

@@ -17,8 +17,7 @@ use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-/// The seeds of `cargo test`. Their worlds are small, and lack the two kinds of faults behind the
-/// open findings in docs/testing.md.
+/// The seeds of `cargo test`. Their worlds are small.
 const FIXED_SEEDS: [u64; 1] = [13];
 /// A batch of at least this many seeds fails if it misses one of the rare paths.
 const COVERAGE_SEEDS_MIN: usize = 300;
@@ -31,6 +30,9 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("write during a fault", "progress during the fault"),
     ("membership change", "the change is complete"),
     ("new cluster forced", "CHANGE ForceNewCluster"),
+    ("restore", "CHANGE Restore"),
+    ("proposal resubmitted", "resubmitting a proposal"),
+    ("leader cannot be dialed", "a quorum cannot connect to this leader"),
     ("snapshot installed", "snapshot installed"),
     ("leader without a quorum", "stepped down to follower since quorum is not active"),
     ("read retried", "waiting for ReadIndex response took too long"),
@@ -51,6 +53,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
 
 /// Phrases that fail a run, the most important first.
 const FAILURES: [&str; 3] = ["SIMULATOR FAILURE", "VIOLATION", "panicked at"];
+/// Where sled panics if the sync at its close fails. The engine catches that.
+const CAUGHT_PANIC: &str = "src/pagecache/logger.rs:467";
 
 #[derive(Default)]
 struct Totals {
@@ -147,7 +151,9 @@ fn summary(seed: u64, trace: &Trace, failure: Option<&str>) -> String {
 /// Returns the trace of a seed, and why it has failed. The files of a failure are kept.
 fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Option<String>) {
     let (trace, history) = simulate(seed, prints_timeline);
-    let first_line = |phrase| trace.timeline.lines().find(|line| line.contains(phrase));
+    let first_line = |phrase| {
+        trace.timeline.lines().find(|line| line.contains(phrase) && !line.contains(CAUGHT_PANIC))
+    };
     let mut failure = FAILURES.into_iter().find_map(first_line).map(|line| line.trim().to_string());
     if !trace.has_passed {
         failure.get_or_insert_with(|| "the scenario has crashed".into());

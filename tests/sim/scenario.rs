@@ -60,6 +60,9 @@ async fn drive(cluster: &Cluster, seed: u64) {
     if !cluster.has_violations() {
         report(cluster, &recording.verify(&cluster.member_urls()).await);
     }
+    if !cluster.has_violations() {
+        checks::equal_state(cluster).await;
+    }
 }
 
 /// Injects a few faults, keeps them for a while, and heals them.

@@ -379,6 +379,7 @@ impl ProposerInner {
                     if let Some(Ok(result)) = waiter.try_outcome() {
                         return Ok(result);
                     }
+                    tracing::info!(term, "resubmitting a proposal that a former leader has lost");
                     // Use a new sequence number, so that a late response to the lost proposal is
                     // not mistaken for the retry's.
                     *waiter = self.waiters.register();
