@@ -28,7 +28,7 @@ test: tools ## all Rust tests except the longest fault scenarios; lists skipped 
 
 .PHONY: unit
 unit: ## only the unit tests, which need no tools and no servers
-	$(CARGO) test --workspace --no-fail-fast --lib --bins
+	$(CARGO) test --workspace --no-fail-fast --lib --bins -- --skip against_go
 
 .PHONY: release-check
 release-check: ## every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects
@@ -114,6 +114,10 @@ keep-store: ## after each release: save its store, which all later releases must
 .PHONY: fuzz
 fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
 	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --test member fuzz:: -- --nocapture --test-threads=8
+
+.PHONY: fuzz-parsers
+fuzz-parsers: tools ## fuzz each parser that faces a network for MINUTES; SEED repeats a run
+	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --workspace --lib -- --nocapture ::fuzz_
 
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
 	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture

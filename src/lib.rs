@@ -25,3 +25,7 @@ pub mod proxy;
 pub mod server;
 pub mod spans;
 pub mod watch;
+
+#[cfg(test)]
+#[path = "../tests/fuzz/mutate.rs"]
+mod mutate;

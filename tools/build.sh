@@ -6,7 +6,7 @@
 # older dependencies, and promtool because it has hundreds; so do the previous release's etcd and
 # etcdutl, and etcd's test suites. A binary is rebuilt only if its go.mod or go.sum changed or, for
 # our own `bench`, `envelope` (both tools/bench) and `k8swalk` (tools/k8s), its sources. Arguments
-# select what to build: tools/build.sh etcdctl. Our own tools, the previous release, promtool,
+# select what to build: tools/build.sh etcdctl. Those three, the previous release, promtool,
 # etcd's test suites (e2e-tests common-tests) and the Kubernetes binaries (kube-apiserver
 # kube-controller-manager kubectl), which take minutes, are built only when named.
 set -euo pipefail
@@ -36,6 +36,7 @@ package() {
         envelope) echo "$here/bench rusd/tools/bench/envelope" ;;
         e2e-tests | common-tests) echo "$here/tests go.etcd.io/etcd/tests/v3/${1%-tests}" ;;
         kube-apiserver | kube-controller-manager | kubectl) echo "$here/k8s k8s.io/kubernetes/cmd/$1" ;;
+        gorules) echo "$here/gorules rusd/tools/gorules" ;;
         k8swalk) echo "$here/k8s rusd/tools/k8s/walk" ;;
         *) echo "tools: no such tool: $1" >&2; return 1 ;;
     esac
@@ -48,7 +49,7 @@ stamps="-X k8s.io/component-base/version.gitVersion=$k8s -X k8s.io/component-bas
 stamps+=" -X k8s.io/component-base/version.gitMinor=${minor%%.*}"
 
 names=("$@")
-[ ${#names[@]} -gt 0 ] || names=(etcdctl etcd etcdutl bbolt grpcurl actionlint benchmark)
+[ ${#names[@]} -gt 0 ] || names=(etcdctl etcd etcdutl bbolt grpcurl actionlint benchmark gorules)
 for name in "${names[@]}"; do
     read -r dir pkg <<<"$(package "$name")"
     [ -n "$dir" ] || exit 1

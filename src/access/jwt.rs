@@ -449,4 +449,40 @@ mod tests {
             }
         }
     }
+
+    /// No altered token is valid.
+    #[test]
+    fn fuzz_jwt_tokens() {
+        for method in ["HS256", "ES256", "EdDSA"] {
+            let keys = keys(method);
+            let jwt = Jwt::new(method, Some(&keys.private), None, Duration::from_hours(24));
+            let jwt = jwt.expect("a valid key");
+            let token = jwt.sign("root", 7).expect("a private key");
+            crate::mutate::fuzz(&[token.clone().into()], 3000, |input| {
+                let input = String::from_utf8_lossy(input);
+                assert_eq!(jwt.verify(&input).is_some(), input == token);
+                input == token
+            });
+        }
+    }
+
+    /// Whatever the key's owner signs, a valid token names exactly the user in its claims.
+    #[test]
+    fn fuzz_jwt_claims() {
+        let keys = keys("HS256");
+        let jwt = Jwt::new("HS256", Some(&keys.private), None, Duration::ZERO).expect("a key");
+        let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256"}"#);
+        let seed = br#"{"exp":1e11,"nbf":-1.5,"revision":7,"username":"r\u006fot"}"#;
+        crate::mutate::fuzz(&[seed.into()], 5000, |claims| {
+            let message = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
+            let signature =
+                jwt.signer.as_ref().and_then(|it| it.sign(jwt.method, message.as_bytes()));
+            let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature.expect("a key")));
+            let Some(principal) = jwt.verify(&token) else { return false };
+            let claims: Value = serde_json::from_slice(claims).expect("valid JSON");
+            assert_eq!(claims["username"], principal.name());
+            assert!(claims["exp"].as_f64().is_none_or(|expiry| expiry + 5.0 > now() as f64));
+            true
+        });
+    }
 }

@@ -382,6 +382,44 @@ mod tests {
         [&size[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     }
 
+    /// Rewrites the input as it arrives in reads of this size.
+    fn rewritten(input: &[u8], read_bytes: usize) -> Vec<u8> {
+        let mut frames = FrameRewriter { preface: &[], left: 0 };
+        let (mut output, mut held) = (Vec::new(), Vec::new());
+        for read in input.chunks(read_bytes) {
+            held.extend(read);
+            let seen = frames.rewrite(&mut held).expect("the preface was seen");
+            output.extend(held.drain(..seen));
+        }
+        [output, held].concat()
+    }
+
+    /// Frames keep their sizes, and the result doesn't depend on how the input is split into reads.
+    #[test]
+    fn fuzz_http2_frames() {
+        let (huffman, name) = (encoded("#initially=[a:1]"), encoded(":authority"));
+        let blocks = [
+            [&[0x83, 0x86, 0x84, 0x41, 0x80 | huffman.len() as u8][..], &huffman].concat(),
+            [&[0x3f, 0xe1, 0x1f, 0x83, 0, 0x80 | name.len() as u8][..], &name, b"\x04/a b"]
+                .concat(),
+            b"\x83\x86\x84\x40\x0a:authority\0".to_vec(),
+            vec![0x83, 0x81, 0x86, 0x84, 0xbe],
+        ];
+        let seeds = blocks.map(|block| {
+            [frame(HEADERS, 4, 1, &block), frame(DATA, 0, 1, b""), frame(DATA, 1, 1, b"x")].concat()
+        });
+        crate::mutate::fuzz(&seeds, 20_000, |input| {
+            let whole = rewritten(input, usize::MAX);
+            assert_eq!([rewritten(input, 1), rewritten(input, 7)], [&whole[..]; 2]);
+            let mut at = 0;
+            while let Some(&[high, middle, low]) = input.get(at..at + 3) {
+                assert_eq!(whole[at..at + 3], [high, middle, low]);
+                at += FRAME_HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
+            }
+            whole != input
+        });
+    }
+
     #[test]
     fn huffman_code_matches_the_examples() {
         for (text, bytes) in [

@@ -125,12 +125,8 @@ func (s *story) ask(trusted []*certificate, sent []*certificate, hosts ...string
 		return
 	}
 	for _, host := range append([]string{""}, hosts...) {
-		options := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: now, DNSName: host}
-		if host == "" {
-			options.KeyUsages = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-		}
 		asked := answer{Sample: sent[0].name, Value: question{host, names(sent), names(trusted)}}
-		if err := verify(trusted, sent, options); err != nil {
+		if err := verify(trusted, sent, verifyOptions(host)); err != nil {
 			asked.Error = err.Error()
 		}
 		s.chains = append(s.chains, asked)

@@ -5,6 +5,7 @@
 //
 // etcd accepts what Go's standard library accepts, so these results are the reference for rusd's
 // parsers. They are checked in under tests/rules, one file per format, so the tests do not need Go.
+// With -verify it judges certificate chains for the fuzzer instead: see verdicts.go.
 // Each format has its own source file here, which registers itself in formats.
 package main
 
@@ -28,6 +29,10 @@ var formats = map[string]func() []answer{}
 
 func main() {
 	names := os.Args[1:]
+	if slices.Equal(names, []string{"-verify"}) {
+		serveVerdicts()
+		return
+	}
 	if len(names) == 0 {
 		for name := range formats {
 			names = append(names, name)

@@ -25,3 +25,7 @@ pub use dial::{Dialer, port_is_closed, port_is_open};
 pub use port::{AcceptedConnection, Listener, Port};
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;
+
+#[cfg(test)]
+#[path = "../../tests/fuzz/mutate.rs"]
+mod mutate;

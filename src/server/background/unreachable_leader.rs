@@ -35,7 +35,8 @@ pub async fn watch(server: &Server) {
                     "a quorum cannot connect to this leader's peer URLs; transferring leadership. \
                      Check the firewall, and the URLs and certificate of this member"
                 );
-                if let Err(error) = transfer.to(cut_off[0], timeouts.election, timeouts.stall).await {
+                if let Err(error) = transfer.to(cut_off[0], timeouts.election, timeouts.stall).await
+                {
                     tracing::warn!(%error, "leader transfer failed");
                 }
                 tokio::time::sleep(TRANSFER_COOLDOWN).await;

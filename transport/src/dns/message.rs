@@ -169,6 +169,18 @@ mod tests {
     }
 
     #[test]
+    fn fuzz_dns_responses() {
+        let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
+        crate::mutate::fuzz(&[response(&query)], 20_000, |input| {
+            let Some(Reply::Servers(servers)) = query.reply(input) else { return false };
+            for Server { host, .. } in servers {
+                assert!(host.len() <= MAX_NAME_BYTES + 1 && !host.contains(['/', ':', '@', ',']));
+            }
+            true
+        });
+    }
+
+    #[test]
     fn invalid_names_are_not_queried() {
         for name in ["", "a..b", &"a".repeat(64), &"a.".repeat(128)] {
             assert!(Query::new(0, name, TYPE::SRV).is_none(), "{name}");

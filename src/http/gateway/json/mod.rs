@@ -43,6 +43,29 @@ mod tests {
         (any::<prop::sample::Index>(), 0..4_usize, prop::sample::select(fragments.to_vec()))
     }
 
+    /// Scanning doesn't depend on how the input is split, and what is read is written as JSON that
+    /// reads the same.
+    #[test]
+    fn fuzz_json_requests() {
+        let kind = SCHEMA.method("etcdserverpb.KV", "Txn").expect("a method").request;
+        let decode = |body: &[u8]| TxnRequest::decode(&body[5..]).expect("valid protobuf");
+        crate::mutate::fuzz(&[TXN.into()], 20_000, |input| {
+            let end = JsonScanner::default().read(input);
+            let mut scanner = JsonScanner::default();
+            let by_byte = input.chunks(1).enumerate().find_map(|(at, byte)| {
+                scanner.read(byte).map(|end| end.map(|end| at + end)).transpose()
+            });
+            assert_eq!(by_byte.transpose(), end);
+            let Ok(Some(end)) = end else { return false };
+            let Ok(body) = read(input[..end].trim_ascii(), kind) else { return false };
+            let mut json = Vec::new();
+            JsonWriter::new(kind, false).write(&body, &mut json);
+            serde_json::from_slice::<IgnoredAny>(&json).expect("valid JSON");
+            assert_eq!(decode(&read(&json, kind).expect("a valid request")), decode(&body));
+            true
+        });
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5000))]
         /// The scanner agrees with serde on what is valid JSON, and the reader emits valid

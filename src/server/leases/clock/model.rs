@@ -43,8 +43,13 @@ enum Broken {
 enum Entry {
     /// A client revokes the lease, and is granted a longer one with its id.
     Regrant,
-    Expire { granted: u64 },
-    Checkpoint { granted: u64, remaining_ttl_secs: i64 },
+    Expire {
+        granted: u64,
+    },
+    Checkpoint {
+        granted: u64,
+        remaining_ttl_secs: i64,
+    },
     Clear,
 }
 
@@ -213,7 +218,9 @@ impl Model for Leases {
             }
             Action::Tick => {
                 for id in state.clock.take_expired() {
-                    state.uncommitted.push_back(Entry::Expire { granted: state.clock.revoking(id)? });
+                    state
+                        .uncommitted
+                        .push_back(Entry::Expire { granted: state.clock.revoking(id)? });
                 }
                 let items = state.clock.take_checkpoint();
                 self.propose_checkpoints(&mut state, items);

@@ -120,7 +120,9 @@ impl Model for Retries {
                 state.is_acknowledged |=
                     state.waiting.take_if(|(own, _)| Some(*own) == applied).is_some();
             }
-            Action::InstallSnapshot if state.applied < state.committed && state.epoch.installs == 0 => {
+            Action::InstallSnapshot
+                if state.applied < state.committed && state.epoch.installs == 0 =>
+            {
                 state.applied = state.committed;
                 state.epoch = ApplyEpoch { term: state.log[state.applied - 1].0, installs: 1 };
             }

@@ -153,7 +153,8 @@ impl Model for Reads {
             Action::ServeRequest => {
                 let (follower, leader, granted_term) = state.request.take()?;
                 let taken = self.take_index(&state, leader)?;
-                state.served = taken.is_granted(leader, follower, granted_term).then_some(taken.index);
+                state.served =
+                    taken.is_granted(leader, follower, granted_term).then_some(taken.index);
             }
             Action::StartBatch(leader) if is_idle => {
                 let Unconfirmed { index, term, .. } = self.take_index(&state, leader)?;
@@ -196,8 +197,13 @@ fn a_confirmed_index_is_never_stale() {
 #[test]
 fn each_rule_of_reads_is_needed() {
     use Broken::*;
-    let rules =
-        [ConfirmsDeposedLeader, JoinsRunningBatch, IgnoresFirstEntry, RequestAlwaysConfirms, SkipsOwnVote];
+    let rules = [
+        ConfirmsDeposedLeader,
+        JoinsRunningBatch,
+        IgnoresFirstEntry,
+        RequestAlwaysConfirms,
+        SkipsOwnVote,
+    ];
     for broken in rules {
         let checker = Reads(Some(broken)).checker().finish_when(HasDiscoveries::AnyFailures);
         assert!(checker.spawn_bfs().join().discovery(FRESH).is_some(), "{broken:?}");

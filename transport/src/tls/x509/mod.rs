@@ -28,6 +28,8 @@ mod certificate;
 mod chain;
 mod crl;
 mod der;
+#[cfg(test)]
+mod fuzz;
 mod hosts;
 mod name_constraints;
 mod names;
