@@ -4,9 +4,11 @@
 //! on them. `tests/go_samples.rs` compares this crate with results recorded from Go.
 
 mod duration;
+mod escape;
 mod numbers;
 mod quote;
 
 pub use duration::{DurationError, format_duration, format_nanos, parse_duration};
+pub use escape::{escape_json, escape_unprintable, shell_quote};
 pub use numbers::{NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_uint};
-pub use quote::{escape_unprintable, quote, quote_char, scan_quoted};
+pub use quote::{quote, quote_char, scan_quoted};

@@ -16,18 +16,6 @@ pub fn quote(input: &(impl AsRef<[u8]> + ?Sized)) -> String {
     quoted + "\""
 }
 
-/// Escapes only unprintable characters, so that the result cannot control a terminal.
-pub fn escape_unprintable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for char in text.chars() {
-        match char {
-            '"' | '\\' | '\t' => shown.push(char),
-            _ => escape(&mut shown, char, '"'),
-        }
-    }
-    shown
-}
-
 /// Formats one character with `%q`, in single quotes.
 pub fn quote_char(char: char) -> String {
     let mut quoted = String::from("'");
@@ -35,7 +23,7 @@ pub fn quote_char(char: char) -> String {
     quoted + "'"
 }
 
-fn escape(quoted: &mut String, char: char, mark: char) {
+pub(crate) fn escape(quoted: &mut String, char: char, mark: char) {
     let simple = match char {
         '\x07' => "\\a",
         '\x08' => "\\b",
@@ -58,9 +46,12 @@ fn escape(quoted: &mut String, char: char, mark: char) {
 }
 
 /// Rust and Go agree on what is printable, except that Rust escapes a leading combining mark.
-fn is_printable(char: char) -> bool {
+pub(crate) fn is_printable(char: char) -> bool {
+    if char.is_ascii() {
+        return !char.is_ascii_control();
+    }
     let text = format!("a{char}");
-    matches!(char, '\'' | '"') || text.escape_debug().eq(text.chars())
+    text.escape_debug().eq(text.chars())
 }
 
 /// Parses a quoted string after whitespace, as `Sscanf` does with `%q`. Returns it and the rest.

@@ -6,6 +6,7 @@ use crate::boot;
 use crate::config::{Config, ConfigError, Flags, ParseError, flags};
 use crate::doctor::{self, Check, Finding, Level, Scope};
 use clap::{Arg, ArgMatches, Command};
+use rusd_gocompat::escape_unprintable;
 use rusd_network::MAX_REQUEST_BYTES;
 use serde_json::json;
 use std::fmt::Write;
@@ -230,9 +231,9 @@ fn render_text(checks: &[Check]) -> String {
         errors += usize::from(finding.level == Level::Error);
         // Writing to a String can't fail.
         let _ =
-            writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_controls(&finding.text));
+            writeln!(text, "{level:<5}  {:<12}  {}", check.name, escape_unprintable(&finding.text));
         if let Some(next) = &finding.next {
-            let _ = writeln!(text, "{:21}-> {}", "", escape_controls(next));
+            let _ = writeln!(text, "{:21}-> {}", "", escape_unprintable(next));
         }
     }
     let verdict = match (errors, warnings) {
@@ -242,20 +243,6 @@ fn render_text(checks: &[Check]) -> String {
         (errors, warnings) => format!("Errors: {errors}; warnings: {warnings}."),
     };
     text + "\n" + &verdict + "\n"
-}
-
-/// Escapes control characters: names come from other hosts and could contain terminal escape
-/// sequences.
-fn escape_controls(text: &str) -> String {
-    text.chars()
-        .map(|character| {
-            if character.is_control() {
-                character.escape_default().to_string()
-            } else {
-                character.to_string()
-            }
-        })
-        .collect()
 }
 
 #[cfg(test)]
@@ -298,7 +285,7 @@ mod tests {
         let check = Check::error("others", "\"\u{1b}[2J\" at http://a:1", "stop it\n");
         assert_eq!(
             render_text(&[check]),
-            "error  others        \"\\u{1b}[2J\" at http://a:1\n                     -> stop \
+            "error  others        \"\\x1b[2J\" at http://a:1\n                     -> stop \
              it\\n\n\nErrors: 1.\n"
         );
     }

@@ -5,6 +5,7 @@
 
 use super::member_names;
 use chrono::{DateTime, Local};
+use rusd_gocompat::{escape_json, escape_unprintable};
 use serde_json::{Map, Value};
 use std::fmt::{self, Write as _};
 use tracing::Event;
@@ -68,7 +69,7 @@ impl Line {
             }
         }
         line.push('}');
-        line
+        escape_json(line)
     }
 
     /// Formats it for the console. `member_name` distinguishes members that share a terminal.
@@ -93,7 +94,7 @@ impl Line {
             let _ = write!(line, "  {name}={}", console_value(error.as_ref().unwrap_or(value)));
         }
         let _ = write!(line, "  ({})", self.caller);
-        line
+        escape_unprintable(&line)
     }
 
     fn put(&mut self, field: &Field, value: Value) {

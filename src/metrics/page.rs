@@ -130,7 +130,10 @@ impl Series<'_> {
 
 /// Escapes a string. Quotes are escaped in label values, but not in help.
 fn escaped(text: &str, with_quotes: bool) -> String {
-    let text = text.replace('\\', r"\\").replace('\n', r"\n");
+    // The format has an escape for newlines, but none for other control characters.
+    let lines =
+        text.split('\n').map(|line| rusd_gocompat::escape_unprintable(line).replace('\\', r"\\"));
+    let text = lines.collect::<Vec<_>>().join(r"\n");
     if with_quotes { text.replace('"', "\\\"") } else { text }
 }
 
