@@ -2,6 +2,7 @@
 //! the scheme asks for it.
 
 use crate::dns;
+use crate::proxy::ForwardProxy;
 use crate::stream::{Address, Socket, Stream, UNBUFFERED};
 use crate::target::{Destination, Target, target};
 use crate::tls::{Connector, Settings};
@@ -25,6 +26,7 @@ pub struct Dialer {
     from: Option<IpAddr>,
     connect_timeout: Option<Duration>,
     server_name: Option<Arc<str>>,
+    proxy: Option<Arc<ForwardProxy>>,
     is_client: bool,
 }
 
@@ -56,6 +58,11 @@ impl Dialer {
     /// Verifies certificates against this name instead of the URL's host, unless it is `None`.
     pub fn with_server_name(self, server_name: Option<&str>) -> Self {
         Self { server_name: server_name.map(Into::into), ..self }
+    }
+
+    /// Tunnels through this proxy, to the hosts that it applies to.
+    pub fn with_proxy(self, proxy: Option<ForwardProxy>) -> Self {
+        Self { proxy: proxy.map(Arc::new), ..self }
     }
 
     /// Connects like a gRPC client: offers `h2` by ALPN, since etcd's client ports otherwise expect
@@ -100,9 +107,13 @@ impl Dialer {
     async fn connect(&self, Target { destination: place, tls }: Target) -> io::Result<Stream> {
         let (socket, address, host) = match place {
             Destination::Tcp(host, port) => {
-                let stream = match self.from {
-                    Some(from) => connect_from(from, &host, port).await?,
-                    None => TcpStream::connect(&dns::resolve(&host, port).await?[..]).await?,
+                let proxy = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&host, port));
+                let stream = match (proxy, self.from) {
+                    (Some(proxy), _) => proxy.tunnel(&host, port).await?,
+                    (None, Some(from)) => connect_from(from, &host, port).await?,
+                    (None, None) => {
+                        TcpStream::connect(&dns::resolve(&host, port).await?[..]).await?
+                    }
                 };
                 stream.set_nodelay(true)?;
                 let address = Address::Tcp(stream.peer_addr()?);
