@@ -30,9 +30,12 @@ fn set() -> Command {
              prefixes match a key, all limits apply.\n\nSize: the bytes of live keys and values, \
              without history; `rusd top` shows it as SIZE. A write that would exceed the\nlimit \
              is rejected with an out-of-space error. Deletes and other writes that reduce the \
-             size always pass. All members\nenforce it identically.\n\nWrites: puts and deletes \
+             size always pass. All members\nenforce it identically. Puts are also rejected, until the next compaction, \
+             while the history of the prefix exceeds\nboth the limit and the free space of the \
+             store.\n\nWrites: puts and deletes \
              per second, counted by each member for its own clients; deletes are never \
-             rejected.\n\nIn flight: concurrent key and lease requests on one member, per \
+             rejected,\nand count only if they delete a key.\n\nIn flight: \
+             concurrent key and lease requests on one member, per \
              authenticated user or per client address. Watches,\nkeep-alives, locks, elections \
              and authentication don't count. A request over the write rate or the in-flight \
              limit\nfails immediately with \"too many requests\".\n\nWithout PREFIX or --client, \

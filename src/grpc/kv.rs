@@ -189,7 +189,7 @@ impl Api {
                 return Err(Error::from(Rejection::from(rejection)).into());
             }
         }
-        self.server.limits.admit(&command).map_err(Error::from)?;
+        let deletes = crate::server::limits::admit(&self.server, &command)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
         let store = self.server.state.store();
         if let Command::Txn(txn) = &command
@@ -207,7 +207,9 @@ impl Api {
             .await?;
         }
         let reserved = self.reserve(bytes).await?;
-        Ok((self.server.propose.submit(command, &principal).await?, reserved))
+        let response = self.server.propose.submit(command, &principal).await?;
+        deletes.charge(&response);
+        Ok((response, reserved))
     }
 
     async fn serve_txn(

@@ -112,13 +112,14 @@ impl Api {
         let principal = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
         // A request that will be rejected must not consume the write rate limit.
-        if limits.has(Kind::Writes)
+        let is_limited = (limits.has(Kind::Writes) || limits.has(Kind::Size))
             && state.precheck_auth(principal.name(), principal.auth_revision(), &command)
-                == AuthPrecheck::Allowed
-        {
-            limits.admit(&command)?;
-        }
-        self.server.propose.submit(command, &principal).await
+                == AuthPrecheck::Allowed;
+        let deletes =
+            is_limited.then(|| crate::server::limits::admit(&self.server, &command)).transpose()?;
+        let response = self.server.propose.submit(command, &principal).await?;
+        deletes.unwrap_or_default().charge(&response);
+        Ok(response)
     }
 }
 

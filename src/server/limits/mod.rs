@@ -6,13 +6,19 @@
 //! | writes per second | `src/grpc/kv.rs` |
 //! | requests in flight | `src/grpc/middleware/in_flight.rs` |
 //! | size | all members, at apply time: `storage/src/apply/size.rs` |
+//! | history of a prefix with a size limit | `history.rs` |
 //!
 //! The limits are defined in the replicated state; this module tracks their current usage. Without
 //! limits a check costs one relaxed load.
 
+mod deletes;
+mod history;
 mod token_bucket;
 
+pub use deletes::PendingDeletes;
+
 use crate::client_stats::LimitExceeded;
+use crate::server::{Error, Server};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rusd_storage::apply::State;
@@ -24,7 +30,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
-use token_bucket::{TokenBucket, Writes};
+use token_bucket::TokenBucket;
+
+/// Admits a write. Its deletes are charged once the response shows which of them had an effect.
+///
+/// # Errors
+/// Its puts exceed a limit.
+pub fn admit(server: &Server, command: &Command) -> Result<PendingDeletes, Error> {
+    if !server.limits.has_any() {
+        return Ok(PendingDeletes::default());
+    }
+    let meters = server.limits.meters();
+    for index in puts(&meters.sizes, command).into_keys() {
+        let (prefix, max_bytes) = meters.sizes.at(index);
+        history::check(server, prefix, *max_bytes)?;
+    }
+    meters.take_tokens(command)?;
+    Ok(PendingDeletes::of(&meters.writes, command))
+}
 
 /// Tracks the usage of all limits.
 pub struct Limiter {
@@ -39,6 +62,24 @@ struct Meters {
     all: BTreeMap<LimitExceeded, Arc<Meter>>,
     /// The write-rate meters again, indexed by key prefix.
     writes: PrefixMap<Arc<Meter>>,
+    /// The size limits in bytes, by key prefix.
+    sizes: PrefixMap<u64>,
+}
+
+impl Meters {
+    /// Charges a command's puts to all write-rate limits that apply, or to none if one is exceeded.
+    fn take_tokens(&self, command: &Command) -> Result<(), LimitExceeded> {
+        let (mut passed, now) = (Vec::<(&Meter, u64)>::new(), Instant::now());
+        for (index, count) in puts(&self.writes, command) {
+            let (prefix, meter) = self.writes.at(index);
+            if !meter.writes.lock().take(meter.max.load(Ordering::Relaxed), count, now) {
+                passed.into_iter().for_each(|(meter, count)| meter.writes.lock().refund(count));
+                return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
+            }
+            passed.push((meter, count));
+        }
+        Ok(())
+    }
 }
 
 /// Usage of one limit.
@@ -119,33 +160,9 @@ impl Limiter {
         }
         let writes = meters.all.iter().filter(|(limit, _)| limit.kind == Kind::Writes);
         meters.writes = writes.map(|(limit, meter)| (limit.name.clone(), meter.clone())).collect();
+        meters.sizes = view.of(Kind::Size).map(|(prefix, max)| (prefix.clone(), max)).collect();
         *current = Arc::new(meters);
         current.clone()
-    }
-
-    /// Admits a command, unless its puts exceed a write-rate limit.
-    ///
-    /// # Errors
-    /// The limit that is exceeded.
-    pub fn admit(&self, command: &Command) -> Result<(), LimitExceeded> {
-        if !self.has_any() {
-            return Ok(());
-        }
-        let (meters, now) = (self.meters(), Instant::now());
-        let mut passed = Vec::new();
-        for (index, wanted) in writes(&meters.writes, command) {
-            let (prefix, meter) = meters.writes.at(index);
-            let Some(taken) =
-                meter.writes.lock().take(meter.max.load(Ordering::Relaxed), wanted, now)
-            else {
-                passed.into_iter().for_each(|(before, taken)| {
-                    meters.writes.at(before).1.writes.lock().refund(taken)
-                });
-                return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
-            };
-            passed.push((index, taken));
-        }
-        Ok(())
     }
 
     /// Admits a request of a user or client. Returns `None` if no limit applies.
@@ -177,67 +194,47 @@ impl Limiter {
     }
 }
 
-/// Counts a command's writes under each prefix. It is not known yet which branch of a transaction
-/// will run, so the one with more writes counts.
-fn writes<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, Writes> {
-    let mut writes = BTreeMap::new();
-    if !prefixes.is_empty() {
-        match command {
-            Command::Put(put) => add(&mut writes, prefixes.of(&put.key), true),
-            Command::DeleteRange(delete) => {
-                add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false)
+/// Counts a command's puts under each prefix. It is not known yet which branch of a transaction
+/// will run, so the one with more puts counts.
+fn puts<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, u64> {
+    match command {
+        _ if prefixes.is_empty() => BTreeMap::new(),
+        Command::Put(put) => prefixes.of(&put.key).map(|index| (index, 1)).collect(),
+        Command::Txn(txn) => of_txn(prefixes, txn),
+        _ => BTreeMap::new(),
+    }
+}
+
+fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, u64> {
+    let mut puts = of_branch(prefixes, &txn.success);
+    for (index, other) in of_branch(prefixes, &txn.failure) {
+        let count = puts.entry(index).or_default();
+        *count = other.max(*count);
+    }
+    puts
+}
+
+fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<usize, u64> {
+    let mut puts = BTreeMap::new();
+    let mut add = |(index, count): (usize, u64)| *puts.entry(index).or_default() += count;
+    for operation in operations {
+        match &operation.operation {
+            Some(operation::Operation::Put(put)) => {
+                prefixes.of(&put.key).for_each(|index| add((index, 1)))
             }
-            Command::Txn(txn) => writes = of_txn(prefixes, txn),
+            Some(operation::Operation::Txn(nested)) => {
+                of_txn(prefixes, &nested.0).into_iter().for_each(&mut add)
+            }
             _ => {}
         }
     }
-    writes
-}
-
-fn add(writes: &mut BTreeMap<usize, Writes>, indexes: impl Iterator<Item = usize>, is_put: bool) {
-    for index in indexes {
-        let entry = writes.entry(index).or_default();
-        *entry = Writes { count: entry.count + 1, has_puts: entry.has_puts | is_put };
-    }
-}
-
-fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, Writes> {
-    let mut writes = of_branch(prefixes, &txn.success);
-    for (index, more) in of_branch(prefixes, &txn.failure) {
-        let entry = writes.entry(index).or_default();
-        *entry =
-            Writes { count: entry.count.max(more.count), has_puts: entry.has_puts | more.has_puts };
-    }
-    writes
-}
-
-fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<usize, Writes> {
-    let mut writes = BTreeMap::new();
-    for operation in operations {
-        match &operation.operation {
-            Some(operation::Operation::Put(put)) => add(&mut writes, prefixes.of(&put.key), true),
-            Some(operation::Operation::DeleteRange(delete)) => {
-                add(&mut writes, prefixes.overlapping(&delete.key, &delete.range_end), false);
-            }
-            Some(operation::Operation::Txn(nested)) => {
-                for (index, more) in of_txn(prefixes, &nested.0) {
-                    let entry: &mut Writes = writes.entry(index).or_default();
-                    *entry = Writes {
-                        count: entry.count + more.count,
-                        has_puts: entry.has_puts | more.has_puts,
-                    };
-                }
-            }
-            Some(operation::Operation::Range(_)) | None => {}
-        }
-    }
-    writes
+    puts
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rusd_storage::command::{DeleteRange, Nested, Put};
+    use rusd_storage::command::{Nested, Put};
 
     fn put(key: &'static str) -> Operation {
         Operation {
@@ -256,22 +253,6 @@ mod tests {
             failure: vec![put("/c/1"), put("/x")],
             ..Txn::default()
         };
-        let expected = [(0, 3), (1, 2), (2, 1)]
-            .map(|(index, count)| (index, Writes { count, has_puts: true }));
-        assert_eq!(writes(&prefixes, &Command::Txn(txn)), BTreeMap::from(expected));
-        let delete = |key: &'static str, end: &'static str| {
-            let delete =
-                DeleteRange { key: key.into(), range_end: end.into(), ..DeleteRange::default() };
-            let writes = writes(&prefixes, &Command::DeleteRange(delete));
-            assert!(
-                writes.values().all(|entry| *entry == Writes { count: 1, has_puts: false }),
-                "{writes:?}"
-            );
-            writes.into_keys().collect::<Vec<_>>()
-        };
-        assert_eq!(
-            (delete("/a/b/1", ""), delete("/", "/b"), delete("/b", "\0")),
-            (vec![0, 1], vec![0, 1], vec![2])
-        );
+        assert_eq!(puts(&prefixes, &Command::Txn(txn)), BTreeMap::from([(0, 3), (1, 2), (2, 1)]));
     }
 }

@@ -4,15 +4,6 @@ use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The writes of one request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Writes {
-    /// Puts and deletions.
-    pub count: u64,
-    /// Whether any is a put.
-    pub has_puts: bool,
-}
-
 /// Holds one second's worth of writes and refills in one second. A larger transaction is admitted
 /// if the bucket is full, and leaves a debt that delays later writes. Deletions are always
 /// admitted, and take whatever tokens there are.
@@ -27,47 +18,41 @@ pub struct TokenBucket {
     began: Instant,
 }
 
-/// The cost of admitted writes.
-#[derive(Debug)]
-pub struct TakenTokens {
-    count: u64,
-    /// Tokens taken, which for deletions may be less than `count`.
-    spent: f64,
-}
-
 impl TokenBucket {
     /// A full bucket.
     pub fn new(now: Instant) -> Self {
         Self { tokens: f64::INFINITY, at: now, now: 0, before: 0, began: now }
     }
 
-    /// Takes tokens for these writes if they are admitted at a rate of `per_second`.
-    pub fn take(
-        &mut self,
-        per_second: u64,
-        Writes { count, has_puts }: Writes,
-        now: Instant,
-    ) -> Option<TakenTokens> {
-        let (per_second, wanted) = (per_second as f64, count as f64);
-        self.tokens = (self.tokens
-            + now.saturating_duration_since(self.at).as_secs_f64() * per_second)
-            .min(per_second);
-        self.at = now;
-        let spent = match has_puts {
-            true if per_second > 0.0 && self.tokens >= wanted.min(per_second) => wanted,
-            true => return None,
-            false => self.tokens.clamp(0.0, wanted),
-        };
-        self.tokens -= spent;
-        self.roll_window(now);
-        self.now += count;
-        Some(TakenTokens { count, spent })
+    /// Takes tokens for `count` puts. Returns whether they are admitted at a rate of `per_second`.
+    pub fn take(&mut self, per_second: u64, count: u64, now: Instant) -> bool {
+        self.refill(per_second, now);
+        let is_admitted = per_second > 0 && self.tokens >= count.min(per_second) as f64;
+        if is_admitted {
+            self.tokens -= count as f64;
+            self.now += count;
+        }
+        is_admitted
     }
 
-    /// Returns the tokens of writes that another limit rejected.
-    pub fn refund(&mut self, taken: TakenTokens) {
-        self.tokens += taken.spent;
-        self.now = self.now.saturating_sub(taken.count);
+    /// Takes a token for a deletion, as far as there is one.
+    pub fn charge_delete(&mut self, per_second: u64, now: Instant) {
+        self.refill(per_second, now);
+        self.tokens -= self.tokens.clamp(0.0, 1.0);
+        self.now += 1;
+    }
+
+    /// Returns the tokens of puts that another limit rejected.
+    pub fn refund(&mut self, count: u64) {
+        self.tokens += count as f64;
+        self.now = self.now.saturating_sub(count);
+    }
+
+    fn refill(&mut self, per_second: u64, now: Instant) {
+        let earned = now.saturating_duration_since(self.at).as_secs_f64() * per_second as f64;
+        self.tokens = (self.tokens + earned).min(per_second as f64);
+        self.at = self.at.max(now);
+        self.roll_window(now);
     }
 
     /// Number of writes in the last full second.
@@ -89,27 +74,14 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    fn puts(count: u64) -> Writes {
-        Writes { count, has_puts: true }
-    }
-
-    fn passes(bucket: &mut TokenBucket, per_second: u64, writes: Writes, now: Instant) -> bool {
-        bucket.take(per_second, writes, now).is_some()
-    }
-
     #[test]
-    fn deletions_leave_neither_debt_nor_credit() {
+    fn deletions_count_but_leave_no_debt() {
         let begin = Instant::now();
-        let (mut bucket, deletions) =
-            (TokenBucket::new(begin), Writes { count: 128, has_puts: false });
-        assert!(passes(&mut bucket, 2, deletions, begin));
-        let taken = bucket.take(2, deletions, begin).expect("deletions pass");
-        bucket.refund(taken);
-        assert!(
-            !passes(&mut bucket, 2, puts(1), begin),
-            "nothing was taken, so nothing comes back"
-        );
-        assert!(passes(&mut bucket, 2, puts(2), begin + SECOND));
+        let mut bucket = TokenBucket::new(begin);
+        (0..250).for_each(|_| bucket.charge_delete(100, begin));
+        assert!(!bucket.take(100, 1, begin), "they took all");
+        assert!(bucket.take(100, 1, begin + Duration::from_millis(20)));
+        assert_eq!(bucket.last_second(begin + SECOND), 251);
     }
 
     #[test]
@@ -118,9 +90,7 @@ mod tests {
         let mut bucket = TokenBucket::new(begin);
         let mut passed = |from: u64, to: u64| {
             (from..to)
-                .filter(|millis| {
-                    passes(&mut bucket, 200, puts(1), begin + Duration::from_millis(*millis))
-                })
+                .filter(|millis| bucket.take(200, 1, begin + Duration::from_millis(*millis)))
                 .count()
         };
         // The bucket starts full. Rounding may cost one write.
@@ -134,31 +104,13 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let mut bucket = TokenBucket::new(begin);
-        assert!(passes(&mut bucket, 100, puts(300), at(0)));
-        assert!(
-            !passes(&mut bucket, 100, puts(1), at(1900))
-                && passes(&mut bucket, 100, puts(1), at(2100))
-        );
-        assert!(
-            !passes(&mut bucket, 100, puts(300), at(2500)),
-            "it waits until the bucket is full"
-        );
-        let taken = bucket.take(100, puts(300), at(4000)).expect("the bucket is full");
-        bucket.refund(taken);
-        assert!(passes(&mut bucket, 100, puts(100), at(4000)));
+        assert!(bucket.take(100, 300, at(0)));
+        assert!(!bucket.take(100, 1, at(1900)) && bucket.take(100, 1, at(2100)));
+        assert!(!bucket.take(100, 300, at(2500)), "it waits until the bucket is full");
+        assert!(bucket.take(100, 300, at(4000)), "the bucket is full");
+        bucket.refund(300);
+        assert!(bucket.take(100, 100, at(4000)));
         assert_eq!((bucket.last_second(at(5000)), bucket.last_second(at(9000))), (100, 0));
-        assert!(!passes(&mut bucket, 0, puts(1), at(9000)), "a limit of 0 admits no puts");
-    }
-
-    #[test]
-    fn deletions_always_pass_and_count() {
-        let begin = Instant::now();
-        let at = |millis| begin + Duration::from_millis(millis);
-        let (mut bucket, deletion) =
-            (TokenBucket::new(begin), Writes { count: 1, has_puts: false });
-        assert!((0..250).all(|_| passes(&mut bucket, 100, deletion, at(0))));
-        assert!(!passes(&mut bucket, 100, puts(1), at(0)), "they took all");
-        assert!(passes(&mut bucket, 100, puts(1), at(20)), "deletions leave no debt");
-        assert!(passes(&mut bucket, 0, deletion, at(20)));
+        assert!(!bucket.take(0, 1, at(9000)), "a limit of 0 admits no puts");
     }
 }
