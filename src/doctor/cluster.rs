@@ -1,10 +1,10 @@
 //! Membership checks: whether the flags and the data directory match the cluster. For a new member
 //! this is a dry run of the real bootstrap code, which queries the peers but writes nothing.
 
-use super::Finding;
 use super::peers::{PeerProbe, responses};
 use super::probe::ProbeResponse;
 use super::target::Target;
+use super::{Finding, shell_quote};
 use crate::config::{Config, Discovery, urls};
 use crate::identity::StoredIdentity;
 use crate::identity::bootstrap::{self, BootstrapError};
@@ -34,8 +34,8 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
         let next = own.map_or_else(String::new, |own| {
             format!(
                 "; to start that member, --name={} --initial-advertise-peer-urls={}",
-                own.name,
-                own.peer_urls.join(",")
+                shell_quote(&own.name),
+                shell_quote(own.peer_urls.join(","))
             )
         });
         return vec![Finding::error(
@@ -65,11 +65,11 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
     match lists.iter().copied().flatten().find(|member| member.id == own) {
         None if !lists.is_empty() => {
-            let urls = config.advertise_peer_urls.join(",");
+            let urls = shell_quote(config.advertise_peer_urls.join(","));
             let text = format!("member {own:x} was removed from the cluster: no peer lists it");
             let next = format!(
                 "`rusd add {} --peer-urls={urls}`, then start it with an empty data directory",
-                config.name
+                shell_quote(&config.name)
             );
             findings.push(Finding::error(text, next));
         }
@@ -77,8 +77,10 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
             let differ = known.peer_urls != config.advertise_peer_urls
                 && flags.is_set("initial-advertise-peer-urls");
             if differ {
-                let (theirs, ours) =
-                    (known.peer_urls.join(","), config.advertise_peer_urls.join(","));
+                let (theirs, ours) = (
+                    shell_quote(known.peer_urls.join(",")),
+                    shell_quote(config.advertise_peer_urls.join(",")),
+                );
                 let text = format!(
                     "peer URL mismatch: the cluster has {theirs} for this member; \
                          --initial-advertise-peer-urls={ours} applies only to a first start"
@@ -97,7 +99,8 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
                      would rename it to {:?}",
                     known.name, config.name
                 );
-                findings.push(Finding::warning(text, format!("--name={}", known.name)));
+                findings
+                    .push(Finding::warning(text, format!("--name={}", shell_quote(&known.name))));
             }
         }
         None => {}
@@ -178,8 +181,10 @@ async fn dry_run_bootstrap(target: &Target) -> Result<StoredIdentity, BootstrapE
 /// Reports a peer that is bootstrapping with different flags, so that the two would never form a
 /// cluster.
 fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -> Finding {
-    let (theirs, ours) =
-        (as_initial_cluster(config, &reply.members), urls::cluster_text(&config.initial_cluster));
+    let (theirs, ours) = (
+        as_initial_cluster(config, &reply.members),
+        shell_quote(urls::cluster_text(&config.initial_cluster)),
+    );
     if theirs.is_empty() {
         let text = format!(
             "{:?} at {} is bootstrapping a different cluster: its --initial-cluster or \
@@ -214,7 +219,7 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
             ),
         );
     }
-    let theirs = urls::cluster_text(&theirs);
+    let theirs = shell_quote(urls::cluster_text(&theirs));
     let text = format!(
         "{:?} at {} has --initial-cluster={theirs}, but this member has {ours}",
         one.name, one.url
@@ -222,8 +227,8 @@ fn bootstrap_mismatch(config: &Config, one: &PeerProbe, reply: &ProbeResponse) -
     let next = match reply.members.iter().any(|member| !member.client_urls.is_empty()) {
         true => format!(
             "`rusd add {} --peer-urls={}` there, then --initial-cluster-state=existing",
-            config.name,
-            config.advertise_peer_urls.join(",")
+            shell_quote(&config.name),
+            shell_quote(config.advertise_peer_urls.join(","))
         ),
         false => format!("--initial-cluster={theirs} here, or this member's list there"),
     };
@@ -250,7 +255,11 @@ fn as_initial_cluster(config: &Config, members: &[RemoteMember]) -> urls::Cluste
 /// Returns the remedy for a bootstrap error.
 fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> String {
     let (name, advertised) = (&config.name, config.advertise_peer_urls.join(","));
-    let add = format!("`rusd add {name} --peer-urls={advertised}` on a running member");
+    let add = format!(
+        "`rusd add {} --peer-urls={}` on a running member",
+        shell_quote(name),
+        shell_quote(&advertised)
+    );
     match error {
         BootstrapError::NoLocalName(_) => {
             let mine = config
@@ -259,7 +268,10 @@ fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> Stri
                 .find(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             match mine {
                 Some((right, _)) => {
-                    format!("--name={right}, which has this member's URL in --initial-cluster")
+                    format!(
+                        "--name={}, which has this member's URL in --initial-cluster",
+                        shell_quote(right)
+                    )
                 }
                 None => {
                     let own = config
@@ -314,7 +326,7 @@ fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> Stri
                 .iter()
                 .any(|(_, urls)| urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
             if is_in {
-                format!("--initial-cluster={}", urls::cluster_text(&list))
+                format!("--initial-cluster={}", shell_quote(urls::cluster_text(&list)))
             } else {
                 format!("{add}, then use the --initial-cluster that it prints")
             }

@@ -63,24 +63,32 @@ fn describe_owner(target: &Target) -> String {
     }
 }
 
-/// Checks permissions and ownership.
-fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
+/// Checks that the directory can be written to or created. `existing` is the directory, or else its
+/// nearest ancestor that exists.
+pub fn check_writable(flag: &str, directory: &Path, existing: &Path) -> Option<Finding> {
     let (shown, above) = (shell_quote(directory.display()), shell_quote(existing.display()));
     let user = user_name(effective_user());
     if !existing.is_dir() {
         let text = format!("{above} is a file, but --{flag}={shown} needs a directory");
-        return vec![Finding::error(
+        return Some(Finding::error(
             text,
             format!("`mv {above} {above}.old`, or choose another --{flag}"),
-        )];
+        ));
     }
-    if let Err(error) = may_write(existing) {
-        let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
-        return vec![Finding::error(
-            text,
-            format!("`chown -R {user} {above}`, or run this as the member's user"),
-        )];
+    let error = may_write(existing).err()?;
+    let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
+    Some(Finding::error(
+        text,
+        format!("`chown -R {user} {above}`, or run this as the member's user"),
+    ))
+}
+
+/// Checks permissions and ownership.
+fn check_access(flag: &str, directory: &Path, existing: &Path) -> Vec<Finding> {
+    if let Some(unusable) = check_writable(flag, directory, existing) {
+        return vec![unusable];
     }
+    let shown = shell_quote(directory.display());
     let Ok(own) = fs::metadata(directory) else { return Vec::new() };
     let mut findings = Vec::new();
     if let Some((path, owner)) = find_foreign_file(directory, own.uid()) {

@@ -76,7 +76,9 @@ impl UrlSource {
     /// Returns the flag or command that changes the URL to `url`.
     fn remedy(self, url: &str) -> String {
         match self.member {
-            Some(id) => format!("`etcdctl member update {id:x} --peer-urls={url}`"),
+            Some(id) => {
+                format!("`etcdctl member update {id:x} --peer-urls={}`", super::shell_quote(url))
+            }
             None => format!("--{}={url}", self.flag),
         }
     }

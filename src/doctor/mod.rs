@@ -22,7 +22,10 @@
 //! | `certificates.rs`, `handshake.rs` | certificates, and a loopback TLS handshake |
 //! | `probe.rs`, `peers.rs` | peer reachability and clock skew |
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
+//! | `quorum.rs` | loss of quorum; members of `--initial-cluster` that form another cluster |
+//! | `backups.rs` | scheduled backups |
 
+mod backups;
 mod certificates;
 mod cluster;
 mod data_dir;
@@ -35,6 +38,7 @@ mod peers;
 mod ports;
 mod probe;
 mod processes;
+mod quorum;
 mod space;
 mod target;
 mod timing;
@@ -42,8 +46,8 @@ mod timing;
 use crate::config::{Config, Flags};
 pub use fsync_latency::clean_up;
 use futures::future::join_all;
+use rusd_gocompat::shell_quote;
 use serde::Serialize;
-use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,9 +158,13 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
         }
     };
     let peer_checks = async {
-        let probes = peers::probe_all(&target).await;
+        let ((probes, members), unknown) =
+            tokio::join!(peers::probe_all(&target), quorum::probe_unknown(&target));
+        let mut findings = quorum::check(&target, &probes, &members);
+        findings.extend(quorum::check_split(&target, &unknown, &members));
+        findings.extend(cluster::check(&target, &probes).await);
         vec![
-            Check { name: "cluster", findings: cluster::check(&target, &probes).await },
+            Check { name: "cluster", findings },
             Check { name: "others", findings: peers::check(&target, &probes) },
             Check { name: "clock", findings: peers::check_clocks(&probes) },
             Check { name: "timing", findings: timing::check(&target.config, &probes) },
@@ -178,11 +186,12 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
             [flags].into_iter().chain(host_checks.await).collect()
         }
         Scope::All => {
-            let (machine, ports, certificates, hosts, others) = tokio::join!(
+            let (machine, ports, certificates, hosts, backups, others) = tokio::join!(
                 host_checks,
                 blocking_check("ports", ports::check),
                 with_timeout("certificates", certificates::check(&target)),
                 with_timeout("names", hosts::check(&target)),
+                with_timeout("backups", backups::check(&target)),
                 async {
                     tokio::time::timeout(CHECK_TIMEOUT, peer_checks)
                         .await
@@ -192,7 +201,7 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
             [flags]
                 .into_iter()
                 .chain(machine)
-                .chain([ports, certificates, hosts])
+                .chain([ports, certificates, hosts, backups])
                 .chain(others)
                 .collect()
         }
@@ -229,16 +238,6 @@ async fn blocking<T: Send + 'static>(
     tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await.ok()?.ok()
 }
 
-/// Quotes a path for a command that may be pasted into a shell.
-fn shell_quote(path: impl Display) -> String {
-    let text = path.to_string();
-    let is_plain = !text.is_empty()
-        && text
-            .chars()
-            .all(|character| character.is_alphanumeric() || "/._-+=:,@%".contains(character));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}
-
 /// Formats a size in MiB or GiB.
 fn size(bytes: u64) -> String {
     let mib = bytes as f64 / 1_048_576.0;
@@ -258,14 +257,6 @@ fn millis(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn paths_are_shell_quoted() {
-        assert_eq!(
-            ["/var/lib/a.etcd", "a b", "it's", ""].map(shell_quote),
-            ["/var/lib/a.etcd", "'a b'", r"'it'\''s'", "''"]
-        );
-    }
 
     #[test]
     fn numbers_are_short() {

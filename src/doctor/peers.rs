@@ -1,9 +1,10 @@
 //! Peer checks: reachability, TLS or implementation mismatches, and clock skew.
 
-use super::Finding;
 use super::probe::{self, ProbeError, ProbeResponse};
 use super::target::{PeerInfo, Target};
+use super::{Finding, shell_quote};
 use crate::config::urls;
+use crate::identity::remote::RemoteMember;
 use futures::future::join_all;
 use rusd_transport::Dialer;
 use std::collections::BTreeSet;
@@ -25,12 +26,12 @@ pub struct PeerProbe {
 }
 
 /// Probes all peers concurrently. The local member list may be stale, so it is corrected by the
-/// first one that a probe returns.
-pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
+/// first one that a probe returns. Also returns that list; it is empty if there is none.
+pub async fn probe_all(target: &Target) -> (Vec<PeerProbe>, Vec<RemoteMember>) {
     // The certificate check reports unusable TLS files.
-    let Ok(dialer) = target.dialer() else { return Vec::new() };
+    let Ok(dialer) = target.dialer() else { return Default::default() };
     let mut probes = probe_peers(&dialer, &target.peers()).await;
-    let Some(stored) = target.stored() else { return probes };
+    let Some(stored) = target.stored() else { return (probes, Vec::new()) };
     // Prefer the member list of the member running on this host.
     let own = match (&target.running, target.own_peer_urls().first()) {
         (Some(_), Some(url)) => probe::probe(&dialer, url).await.ok(),
@@ -41,9 +42,10 @@ pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
     let lists =
         lists.filter(|reply| reply.cluster_id == stored.cluster_id && !reply.members.is_empty());
     let Some(now) = lists.map(|reply| reply.members.clone()).next() else {
-        return probes;
+        return (probes, Vec::new());
     };
-    let others: Vec<_> = now.into_iter().filter(|member| member.id != stored.member_id).collect();
+    let others: Vec<_> =
+        now.iter().filter(|member| member.id != stored.member_id).cloned().collect();
     probes.retain(|one| others.iter().any(|member| member.peer_urls.contains(&one.url)));
     let is_new = |url: &String| !probes.iter().any(|one| one.url == *url);
     let new = others.into_iter().map(|member| PeerInfo {
@@ -52,10 +54,11 @@ pub async fn probe_all(target: &Target) -> Vec<PeerProbe> {
     });
     let new: Vec<PeerInfo> = new.collect();
     probes.extend(probe_peers(&dialer, &new).await);
-    probes
+    (probes, now)
 }
 
-async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
+/// Probes every URL of these peers concurrently.
+pub async fn probe_peers(dialer: &Dialer, others: &[PeerInfo]) -> Vec<PeerProbe> {
     let urls = others
         .iter()
         .flat_map(|other| other.urls.iter().map(|url| (other.name.clone(), url.clone())));
@@ -100,11 +103,13 @@ fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
     };
     let message = format!("{name:?} at {url}: {failure}");
     let (host, port) = urls::host_and_port(url).unwrap_or_default();
+    let host = shell_quote(host);
     let scheme_remedy = |from: &str, to: &str| {
         let other = url.replacen(from, to, 1);
         match target.stored() {
             Some(_) => format!(
-                "`etcdctl member list`, then `etcdctl member update ID --peer-urls={other}`"
+                "`etcdctl member list`, then `etcdctl member update ID --peer-urls={}`",
+                shell_quote(other)
             ),
             None => format!("{name}={other} in --initial-cluster"),
         }
@@ -135,8 +140,9 @@ fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
         ProbeError::NotAMember(_) => Finding::error(
             message,
             format!(
-                "`curl {url}/version` identifies the server; the URL must reach the \
-                 --listen-peer-urls of {name}"
+                "`curl {}/version` identifies the server; the URL must reach the \
+                 --listen-peer-urls of {name}",
+                shell_quote(url)
             ),
         ),
     })

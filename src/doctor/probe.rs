@@ -17,8 +17,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the follow-up probe that tries the other scheme (http or https).
 const SCHEME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A larger response can't be a member list.
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// Far more than a member list or a page of metrics takes.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// What a member reports on its peer port.
 #[derive(Clone, Debug, Default)]
@@ -81,6 +81,17 @@ pub async fn probe(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeErr
     })
     .await;
     Err(other.ok().flatten().unwrap_or(failure))
+}
+
+/// Reads `/metrics` at a client or metrics URL.
+pub async fn metrics(dialer: &Dialer, url: &str) -> Option<String> {
+    let url = url.trim_end_matches('/');
+    let reading = async {
+        let mut sender = open(dialer.dial(&[url.to_owned()]).await.ok()?).await.ok()?;
+        let page = get(&mut sender, url, "/metrics").await.ok()?;
+        Some(String::from_utf8_lossy(page.body()).into_owned())
+    };
+    tokio::time::timeout(PROBE_TIMEOUT, reading).await.ok()?
 }
 
 async fn accepts_tls(url: &str) -> bool {

@@ -1,8 +1,8 @@
 //! The member under diagnosis, as described by its flags and the plain files in its data directory.
 //! The store itself is never opened.
 
-use super::Finding;
 use super::processes::{self, Process};
+use super::{Finding, shell_quote};
 use crate::access::Tokens;
 use crate::config::{Config, Flags, flags};
 use crate::identity::{self, IdentityError, StoredIdentity, bootstrap};
@@ -212,8 +212,8 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
         );
         let add = format!(
             "`rusd add {} --peer-urls={}`, {then}",
-            config.name,
-            config.advertise_peer_urls.join(",")
+            shell_quote(&config.name),
+            shell_quote(config.advertise_peer_urls.join(","))
         );
         return Some(Finding::error(text, add));
     }

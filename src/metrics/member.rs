@@ -78,6 +78,12 @@ fn backups(page: &mut Page, server: &Server) {
     outcomes.add(&[("outcome", "made")], server.backups.made.get());
     outcomes.add(&[("outcome", "failed")], server.backups.failed.get());
     drop(outcomes);
+    let is_writer = !server.config.backups.only_leader || server.consensus.is_leader();
+    page.gauge(
+        "rusd_backup_failing",
+        "1 if this member's latest backup has failed or is stuck, otherwise 0.",
+        f64::from(is_writer && server.backups.is_failing()),
+    );
     if let Some((time, bytes)) = server.backups.newest() {
         page.gauge(
             "rusd_backup_timestamp_seconds",

@@ -10,16 +10,20 @@ use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Delay after a failed backup, capped at the backup interval.
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+/// A backup that takes longer counts as failing: its disk may hang without an error.
+const STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// Backup metrics of this member.
 #[derive(Debug, Default)]
 pub struct BackupMetrics {
     /// The newest backup.
     newest: Mutex<Option<BackupFile>>,
+    /// From when on the pending backup counts as failing; `None` if none is pending.
+    failing_from: Mutex<Option<Instant>>,
     /// Backups written since startup.
     pub made: Counter,
     /// Backups failed since startup.
@@ -27,6 +31,11 @@ pub struct BackupMetrics {
 }
 
 impl BackupMetrics {
+    /// Whether the latest attempt has failed or is stuck.
+    pub fn is_failing(&self) -> bool {
+        self.failing_from.lock().is_some_and(|from| from <= Instant::now())
+    }
+
     /// Start time and size of the newest backup.
     pub fn newest(&self) -> Option<(DateTime<Utc>, u64)> {
         self.newest.lock().as_ref().map(|backup| (backup.time, backup.bytes))
@@ -59,12 +68,14 @@ pub async fn run(server: &Arc<Server>) {
         if config.only_leader {
             server.consensus.wait_until_leader().await;
         }
+        server.backups.failing_from.lock().get_or_insert(Instant::now() + STUCK_AFTER);
         let newest = newest(&backup_dir).await;
         let due = newest
             .as_ref()
             .map_or(Duration::ZERO, |backup| time_until_due(backup.time, config.interval));
         *server.backups.newest.lock() = newest;
         if !due.is_zero() {
+            *server.backups.failing_from.lock() = None;
             // The leader may have changed by then.
             tokio::time::sleep(due).await;
             continue;
@@ -72,11 +83,13 @@ pub async fn run(server: &Arc<Server>) {
         match back_up(server, &backup_dir).await {
             Ok(backup) => {
                 server.backups.made.inc();
+                *server.backups.failing_from.lock() = None;
                 tracing::info!(path = %backup.path.display(), bytes = backup.bytes, "wrote a backup and verified it");
                 *server.backups.newest.lock() = Some(backup);
             }
             Err(error) => {
                 server.backups.failed.inc();
+                *server.backups.failing_from.lock() = Some(Instant::now());
                 tracing::error!(%error, "backup failed");
                 tokio::time::sleep(RETRY_DELAY.min(config.interval)).await;
             }
