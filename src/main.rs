@@ -9,12 +9,10 @@ mod memcpy;
 fn main() -> std::process::ExitCode {
     let (hash, date, is_changed) = rusd_build_info::commit!();
     rusd::names::Commit::set(hash, date, is_changed);
-    match rusd_ctl::args(std::env::args_os()) {
-        Some(words) => rusd_ctl::main(words, std::env::vars_os()),
-        None => {
-            let code = rusd::cli::main();
-            rusd::logging::flush();
-            code
-        }
-    }
+    let code = match rusd_ctl::args(std::env::args_os()) {
+        Some(words) => rusd_ctl::main::<rusd::cli::LocalFiles>(words, std::env::vars_os()),
+        None => rusd::cli::main(),
+    };
+    rusd::logging::flush();
+    code
 }

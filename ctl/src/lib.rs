@@ -14,7 +14,7 @@
 //! | `endpoint`, `defrag` | `commands/endpoint.rs` |
 //! | `move-leader`, `alarm`, `downgrade` | `commands/cluster.rs` |
 //! | `member` | `commands/member.rs` |
-//! | `snapshot` | `commands/snapshot.rs` |
+//! | `snapshot` | `commands/snapshot.rs`, `utl/` |
 //! | `auth`, `user`, `role` | `commands/auth.rs`, `commands/role.rs` |
 //! | `lock`, `elect` | `commands/lock.rs`, `commands/elect.rs` |
 //! | `make-mirror` | `commands/mirror.rs` |
@@ -55,6 +55,7 @@ use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
 pub use native::FlagInfo;
 use print::stderr_line;
+use rusd_gocompat::escape_unprintable;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
@@ -88,12 +89,21 @@ pub fn args(
 }
 
 /// Entry point of etcdctl. `arguments` exclude the binary name.
+///
+/// `snapshot status` and `snapshot restore` run as in etcdctl 3.5. Later versions print their help
+/// and exit with 0, which scripts take for success.
 #[must_use]
-pub fn main(
+pub fn main<F: utl::DataFiles>(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
-    start(&tree::PROGRAM, arguments, environment)
+    let arguments: Vec<OsString> = arguments.collect();
+    let words: Vec<Arg> = arguments.iter().cloned().map(OsStringExt::into_vec).collect();
+    let found = |program| args::find(program, &words).ok().map(|(path, _)| path.command());
+    let old = utl::in_old_etcdctl::<F>();
+    let is_old = found(&tree::PROGRAM).is_some_and(|command| command.name() == "snapshot")
+        && found(old).is_some_and(|command| command.run.is_some());
+    start(if is_old { old } else { &tree::PROGRAM }, arguments.into_iter(), environment)
 }
 
 /// Resolves the command, parses its flags and runs it.
@@ -155,6 +165,13 @@ fn execute(
         Err(Exit::Usage(message)) => usage_error(&path, &message),
         Err(Exit::Reported(code)) => ExitCode::from(code),
         Err(Exit::Error(code, message)) => {
+            // Messages may hold names from the cluster. Those of etcdctl must match the original.
+            let message = match path.0[0].name() {
+                settings::RUSD => {
+                    message.lines().map(escape_unprintable).collect::<Vec<_>>().join("\n")
+                }
+                _ => message,
+            };
             stderr_line(format_args!("Error: {message}"));
             ExitCode::from(code)
         }

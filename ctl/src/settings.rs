@@ -5,7 +5,7 @@ use crate::args::text;
 use crate::exit::{self, BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
 use crate::print::{Format, Printer, stderr_line};
 use crate::{Invocation, log};
-use rusd_transport::dns;
+use rusd_transport::{ForwardProxy, dns};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
 use std::time::Duration;
@@ -28,6 +28,7 @@ pub struct Settings {
     /// Maximum request and response size in bytes.
     pub max_message_bytes: (usize, usize),
     pub secure: TlsSettings,
+    pub proxy: Option<ForwardProxy>,
     pub user: User,
     pub printer: Printer,
 }
@@ -83,7 +84,7 @@ impl Invocation {
         let user = self.user()?;
         let Some(format) = Format::named(&self.flags.text("write-out")) else {
             // etcdctl's message has no hint, and scripts may match on it.
-            let is_own = self.path.0[0].name() == RUSD;
+            let is_own = self.is_own();
             return fail(
                 BAD_VALUE,
                 format!(
@@ -100,9 +101,15 @@ impl Invocation {
             keep_alive: (flags.duration("keepalive-time"), flags.duration("keepalive-timeout")),
             max_message_bytes: (sizes.0.unwrap_or(2 << 20), sizes.1.unwrap_or(i32::MAX as usize)),
             secure,
+            proxy: ForwardProxy::from_environment(|name| text(&self.variable(name))),
             user,
             printer: Printer { format, hex: flags.bool("hex"), value_only: false },
         })
+    }
+
+    /// Whether this is one of rusd's own commands, as opposed to etcdctl's.
+    fn is_own(&self) -> bool {
+        self.path.0[0].name() == RUSD
     }
 
     fn read_environment(&mut self) -> Outcome {
@@ -158,7 +165,10 @@ impl Invocation {
             .flags
             .list("endpoints")
             .iter()
+            // A template may have put one pair of quotes around the whole list.
+            .flat_map(|item| item.split(|char| char == ',' && !item.starts_with("unix")))
             .map(|endpoint| endpoint.trim().to_owned())
+            .filter(|endpoint| !(endpoint.is_empty() && self.is_own()))
             .collect();
         if domain.is_empty() {
             return Ok(named);

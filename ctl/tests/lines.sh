@@ -528,6 +528,13 @@ etcdctl --endpoints=$DEAD,$E get a
 etcdctl --endpoints=$DEAD --endpoints=$E get a
 etcdctl --endpoints=http://$E get a
 etcdctl --endpoints=" $E " get a
+etcdctl --endpoints=":${E#*:}" get a
+etcdctl --endpoints="HTTP://ann:pw@[127.0.0.1]:${E#*:}/v3" get a
+etcdctl --endpoints=",$E," get a
+etcdctl --endpoints="\"$DEAD\",\"$E\"" get a
+etcdctl --endpoints='a"b' get a
+etcdctl --endpoints='"a"b' get a
+etcdctl --endpoints='"a' get a
 etcdctl --endpoints=$DEAD,$E --command-timeout=3s endpoint health -w json
 etcdctl --endpoints=$DEAD,$E --command-timeout=3s endpoint status | cut -d, -f1-11 | sed -E 's/[0-9.]+ k?B/SIZE/g; s/[0-9]+%/PART/'
 etcdctl --endpoints=$DEAD,$E --command-timeout=3s defrag

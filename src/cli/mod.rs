@@ -32,6 +32,8 @@ mod undo;
 mod utl;
 mod version;
 
+pub use utl::LocalFiles;
+
 use crate::config::{Flags, arguments, suggestions};
 use crate::logging::Logging;
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};

@@ -20,7 +20,8 @@ pub fn command() -> Command {
              unless --delete-new is given.\n\nLeases: a key is restored with its lease if that \
              is still alive. If the lease has expired, the key is skipped, because\nit would \
              never expire; --with-expired restores it without a lease. Keys now attached to \
-             another lease are skipped.\nVersions: a deleted key restarts at version 1. Every \
+             another lease are skipped.\nSo are the keys of locks and elections, which are named \
+             after their lease.\nVersions: a deleted key restarts at version 1. Every \
              write gets a new revision, never the old one, so that watchers\nand Kubernetes \
              notice it. In Kubernetes, restore owners together with their dependents.\n\nrusd \
              undo --prefix=/config/ --to-revision=1234\nrusd undo --prefix=/config/ --before=5m \

@@ -40,7 +40,8 @@ pub fn main(skipped: usize) -> ExitCode {
     utl::main::<LocalFiles>(arguments.into_iter(), std::env::vars_os())
 }
 
-struct LocalFiles;
+/// The file operations of etcdutl, and of `etcdctl snapshot`.
+pub struct LocalFiles;
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -48,6 +49,8 @@ fn text(error: impl std::fmt::Display) -> String {
 
 impl DataFiles for LocalFiles {
     fn restore(request: &utl::Restore) -> Result<(), String> {
+        // Run through etcdctl, nothing has set up logging yet.
+        log_at("info");
         let peers = urls::parse_list(&request.peer_urls).map_err(text)?;
         let restore = Restore {
             snapshot: request.file.clone(),

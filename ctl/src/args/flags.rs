@@ -309,7 +309,7 @@ impl FlagState {
             },
             FlagKind::Text => (Value::Text(arg.to_vec()), Ok(())),
             FlagKind::List => {
-                let new = string.lines().next().unwrap_or_default().split(',').map(str::to_owned);
+                let new = csv_fields(string.lines().next().unwrap_or_default())?.into_iter();
                 let known = if let (true, Value::List(known)) = (self.is_set, &self.value) {
                     known.clone()
                 } else {
@@ -329,6 +329,46 @@ impl FlagState {
         Ok(())
     }
 }
+
+/// Splits a list, which pflag reads as a line of CSV: an item may be in double quotes.
+fn csv_fields(line: &str) -> Result<Vec<String>, String> {
+    let error = |rest: &str, what: &str| {
+        format!("parse error on line 1, column {}: {what}", line.len() - rest.len() + 1)
+    };
+    let (mut fields, mut rest) = (Vec::new(), line);
+    loop {
+        if let Some(quoted) = rest.strip_prefix('"') {
+            // Doubled quotes stand for one.
+            let mut end = 0;
+            loop {
+                let Some(found) = quoted[end..].find('"') else {
+                    return Err(error("", MISPLACED_QUOTE));
+                };
+                end += found;
+                match quoted.as_bytes().get(end + 1) {
+                    Some(b'"') => end += 2,
+                    Some(b',') | None => break,
+                    Some(_) => return Err(error(&quoted[end..], MISPLACED_QUOTE)),
+                }
+            }
+            fields.push(quoted[..end].replace("\"\"", "\""));
+            rest = &quoted[end + 1..];
+        } else {
+            let end = rest.find(',').unwrap_or(rest.len());
+            if let Some(quote) = rest[..end].find('"') {
+                return Err(error(&rest[quote..], "bare \" in non-quoted-field"));
+            }
+            fields.push(rest[..end].to_owned());
+            rest = &rest[end..];
+        }
+        match rest.strip_prefix(',') {
+            Some(next) => rest = next,
+            None => return Ok(fields),
+        }
+    }
+}
+
+const MISPLACED_QUOTE: &str = "extraneous or missing \" in quoted-field";
 
 fn keep_partial<T>(
     read: Result<T, rusd_gocompat::NumError<T>>,

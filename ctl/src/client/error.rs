@@ -69,11 +69,14 @@ pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compac
 pub const TOO_LARGE: &str = "etcdserver: request is too large";
 pub const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";
 pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
+pub const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
 pub const NO_LEADER: &str = "etcdserver: no leader";
 pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 pub const ROOT_ROLE_NOT_GRANTED: &str = "etcdserver: root user does not have root role";
 /// Go's message for an expired deadline.
 pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
+/// The same in the output of rusd's own commands.
+pub const NO_RESPONSE: &str = "no response in time";
 
 /// Why an RPC failed.
 #[derive(Clone, Debug)]
@@ -88,6 +91,17 @@ impl RpcError {
     /// The full gRPC status, as logged.
     pub fn status(&self) -> String {
         format!("rpc error: code = {} desc = {}", code(self.code), self.text)
+    }
+
+    /// The cause in a few words, without gRPC's wrapping, for rusd's own commands.
+    pub fn reason(&self) -> String {
+        let Some((_, cause)) = self.text.split_once("connection error: desc = \"") else {
+            return if self.is_timeout { NO_RESPONSE.into() } else { self.text.clone() };
+        };
+        let cause = cause.strip_suffix('"').unwrap_or(cause);
+        let wrappers = ["connect: ", "Error while dialing: ", "server preface: ", "transport: "];
+        let inner = wrappers.iter().find_map(|wrapper| cause.split_once(wrapper));
+        inner.map_or(cause, |(_, inner)| inner).to_owned()
     }
 
     pub fn is(&self, text: &str) -> bool {
@@ -106,7 +120,7 @@ impl From<Status> for RpcError {
         let was_dropped = status.code() == Code::Cancelled
             && status.message().starts_with("operation was canceled");
         let is_broken = std::error::Error::source(&status).is_some()
-            && (status.code() == Code::Unknown || was_dropped);
+            && (matches!(status.code(), Code::Unknown | Code::Internal) || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };
         Self { code, text: status.message().to_owned(), is_timeout: false }
     }
@@ -144,4 +158,13 @@ fn only_known_errors_are_shown_without_a_code() {
         "rpc error: code = Canceled desc = x"
     );
     assert_eq!(RpcError::timed_out("x".into()).to_string(), DEADLINE_EXCEEDED);
+}
+
+#[test]
+fn reasons_omit_grpcs_wrapping() {
+    let refused = super::connect::dial_error("dial tcp a:1: connect: connection refused");
+    let reason = |text: &str| RpcError::timed_out(text.into()).reason();
+    assert_eq!(reason(&format!("latest balancer error: {refused}")), "connection refused");
+    assert_eq!(reason(DEADLINE_EXCEEDED), NO_RESPONSE);
+    assert_eq!(RpcError::from(Status::unavailable(NO_LEADER)).reason(), NO_LEADER);
 }

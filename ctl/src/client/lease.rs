@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Delay before a broken stream is reopened.
-const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Responses buffered for the reader. Further ones are dropped.
 const CHANNEL_CAPACITY: usize = 16;
 
@@ -50,16 +50,29 @@ pub fn keep_alive(client: &Client, id: i64) -> Receiver<LeaseKeepAliveResponse> 
 async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveResponse>) {
     // The TTL is unknown until the first response.
     let mut deadline = Instant::now() + client.dial_timeout + Duration::from_secs(1);
+    let mut is_renewed = false;
     while Instant::now() < deadline && !out.is_closed() {
         let (requests, sent) = mpsc::channel(1);
         let _ = requests.send(LeaseKeepAliveRequest { id }).await;
+        // A member that hangs is given up while another can still renew the lease.
+        let patience = |deadline: Instant| match client.endpoints().len() {
+            1 => deadline,
+            _ => deadline - deadline.saturating_duration_since(Instant::now()) / 2,
+        };
         let opening = client.stream::<_, LeaseKeepAliveResponse>(
             method::LEASE_KEEP_ALIVE,
             ReceiverStream::new(sent),
             true,
+            Some(if is_renewed { patience(deadline) } else { deadline }),
         );
-        if let Ok(Ok(mut responses)) = timeout_at(deadline, opening).await {
-            while let Ok(Ok(Some(response))) = timeout_at(deadline, responses.message()).await {
+        if let Ok(mut responses) = opening.await {
+            loop {
+                let response = match timeout_at(patience(deadline), responses.message()).await {
+                    Ok(Ok(Some(response))) => response,
+                    Ok(_) => break,
+                    Err(_) => break responses.abandon(),
+                };
+                is_renewed = true;
                 let Some(ttl_secs) = u64::try_from(response.ttl).ok().filter(|ttl| *ttl > 0) else {
                     return;
                 };

@@ -143,12 +143,14 @@ fn open(
 ) -> Receiver<Result<WatchResponse, RpcError>> {
     let (responses, received) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut stream =
-            match client.stream(method::WATCH, ReceiverStream::new(requests), needs_leader).await {
-                Ok(stream) => stream,
-                Err(failure) => return responses.send(Err(failure)).await.unwrap_or_default(),
-            };
-        while let Some(response) = stream.message().await.map_err(RpcError::from).transpose() {
+        let mut stream = match client
+            .stream(method::WATCH, ReceiverStream::new(requests), needs_leader, None)
+            .await
+        {
+            Ok(stream) => stream,
+            Err(failure) => return responses.send(Err(failure)).await.unwrap_or_default(),
+        };
+        while let Some(response) = stream.message().await.transpose() {
             let is_last = response.is_err();
             if responses.send(response).await.is_err() || is_last {
                 return;

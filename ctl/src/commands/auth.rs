@@ -14,7 +14,7 @@ use crate::pb::{
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse,
 };
-use crate::print::{OutputBuffer, stdout};
+use crate::print::{OutputBuffer, shown_name, stdout};
 use crate::settings::prompt_password;
 use std::io::BufRead;
 
@@ -131,7 +131,8 @@ pub async fn get_user(mut call: Invocation) -> Outcome {
     let response: AuthUserGetResponse =
         client.call(method::USER_GET, AuthUserGetRequest { name: name.clone() }, None).await?;
     if !call.flags.bool("detail") {
-        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        let roles: String =
+            response.roles.iter().map(|role| format!(" {}", shown_name(role))).collect();
         return printer.show_without_fields(&response, |text| {
             text.line(format!("User: {name}\nRoles:{roles}"))
         });
@@ -150,7 +151,7 @@ pub async fn users(mut call: Invocation) -> Outcome {
     let response: AuthUserListResponse =
         client.call(method::USER_LIST, AuthUserListRequest {}, None).await?;
     printer.show_without_fields(&response, |text| {
-        response.users.iter().for_each(|user| text.line(user))
+        response.users.iter().for_each(|user| text.line(shown_name(user)))
     })
 }
 

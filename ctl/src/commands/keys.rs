@@ -42,13 +42,8 @@ pub async fn get(mut call: Invocation) -> Outcome {
 
 /// Fetches a range in chunks, so that neither side has to hold it in a single message.
 async fn stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, RpcError> {
-    let mut chunks = client
-        .stream::<_, RangeStreamResponse>(
-            method::RANGE_STREAM,
-            futures::stream::iter([request]),
-            false,
-        )
-        .await?;
+    let mut chunks =
+        client.server_stream::<_, RangeStreamResponse>(method::RANGE_STREAM, request).await?;
     let mut merged = RangeResponse::default();
     while let Some(chunk) = chunks.message().await?.and_then(|chunk| chunk.range_response) {
         merged.kvs.extend(chunk.kvs);
@@ -229,19 +224,11 @@ pub async fn compaction(mut call: Invocation) -> Outcome {
     let requested = requested.map_err(|error| Exit::Error(FAILED, error.to_string()))?;
     let (client, _, deadline) = call.connect().await?;
     let revision = match is_now {
+        // In-flight limits would reject a read, but not these two. The first makes the member
+        // catch up.
         true => {
-            client
-                .range(
-                    RangeRequest {
-                        key: vec![0],
-                        limit: 1,
-                        count_only: true,
-                        ..RangeRequest::default()
-                    },
-                    deadline,
-                )
-                .await?
-                .header
+            client.members(true, deadline).await?;
+            client.status(deadline).await?.header
         }
         false => None,
     };

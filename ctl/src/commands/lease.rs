@@ -212,12 +212,12 @@ pub async fn keep(mut call: Invocation) -> Outcome {
         return Ok(());
     }
     loop {
-        let once = futures::stream::iter([LeaseKeepAliveRequest { id }]);
+        let request = LeaseKeepAliveRequest { id };
         let response = match client
-            .stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, once, false)
+            .server_stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, request)
             .await
         {
-            Ok(mut responses) => responses.message().await.map_err(RpcError::from),
+            Ok(mut responses) => responses.message().await,
             Err(failure) => Err(failure),
         };
         match response {

@@ -11,7 +11,7 @@ use crate::pb::{
     MemberUpdateResponse, ResponseHeader,
 };
 use crate::print::json::HexMembers;
-use crate::print::{Fields, Format, OutputBuffer, Printer, json, stdout, table};
+use crate::print::{Fields, Format, OutputBuffer, Printer, json, shown_name, stdout, table};
 use prost::Message;
 use rusd_gocompat::{parse_uint, quote};
 use serde::Serialize;
@@ -24,9 +24,9 @@ fn row(member: &Member) -> Vec<String> {
     vec![
         format!("{:x}", member.id),
         status.into(),
-        member.name.clone(),
-        peers,
-        clients,
+        shown_name(&member.name),
+        shown_name(&peers),
+        shown_name(&clients),
         member.is_learner.to_string(),
     ]
 }
@@ -161,22 +161,30 @@ pub async fn add(mut call: Invocation) -> Outcome {
     }
     let mut text = OutputBuffer::default();
     text.line("");
-    settings(&name, &urls, member.id, &response.members).iter().for_each(|line| text.line(line));
+    settings(&name, &urls, member.id, &response.members, quote)
+        .iter()
+        .for_each(|line| text.line(line));
     text.print();
     Ok(())
 }
 
 /// The environment variables with which the member added under `id` must start.
-pub fn settings(name: &str, urls: &str, id: u64, members: &[Member]) -> [String; 4] {
+pub fn settings(
+    name: &str,
+    urls: &str,
+    id: u64,
+    members: &[Member],
+    quote: fn(&str) -> String,
+) -> [String; 4] {
     let named = |one: &Member| {
         let name = if one.id == id { name } else { &one.name };
         one.peer_ur_ls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
     };
     let cluster: Vec<String> = members.iter().flat_map(named).collect();
     [
-        format!("ETCD_NAME={}", quote(name.as_bytes())),
-        format!("ETCD_INITIAL_CLUSTER={}", quote(cluster.join(",").as_bytes())),
-        format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quote(urls.as_bytes())),
+        format!("ETCD_NAME={}", quote(name)),
+        format!("ETCD_INITIAL_CLUSTER={}", quote(&cluster.join(","))),
+        format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quote(urls)),
         "ETCD_INITIAL_CLUSTER_STATE=\"existing\"".to_owned(),
     ]
 }

@@ -11,7 +11,7 @@ use crate::pb::{
     AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
     AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse,
 };
-use crate::print::{Fields, OutputBuffer, Printer};
+use crate::print::{Fields, OutputBuffer, Printer, shown_name};
 use rusd_gocompat::quote;
 
 /// The `range_end` that extends to the last key.
@@ -108,7 +108,11 @@ pub async fn list(mut call: Invocation) -> Outcome {
             response.roles.iter().map(|role| format!(" {}", quote(role.as_bytes()))).collect();
         fields.text.line(format!("\"Roles\" :{roles}"));
     };
-    printer.show(&response, |text| response.roles.iter().for_each(|role| text.line(role)), fields)
+    printer.show(
+        &response,
+        |text| response.roles.iter().for_each(|role| text.line(shown_name(role))),
+        fields,
+    )
 }
 
 pub async fn grant(mut call: Invocation) -> Outcome {

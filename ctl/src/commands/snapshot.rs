@@ -86,12 +86,12 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         );
         Exit::Error(INTERRUPTED, failure.status())
     });
-    let request = futures::stream::iter([SnapshotRequest {}]);
-    let opened = client.stream::<_, SnapshotResponse>(method::SNAPSHOT, request, false).await;
+    let opened =
+        client.server_stream::<_, SnapshotResponse>(method::SNAPSHOT, SnapshotRequest {}).await;
     log::info(log::ENDPOINT_CLIENT, "opened snapshot stream; downloading", &[]);
     let mut chunks = opened.map_err(stream_failed)?;
     let (mut version, mut size) = (None, 0);
-    while let Some(chunk) = chunks.message().await.map_err(|status| stream_failed(status.into()))? {
+    while let Some(chunk) = chunks.message().await.map_err(stream_failed)? {
         if version.is_none() {
             log::info(None, "fetching snapshot", &[("endpoint", endpoint.as_str().into())]);
         }
@@ -114,13 +114,15 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     log::info(None, "fetched snapshot", &fields);
     std::fs::rename(part, path)
         .map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
-    // Sync the directory, so that the rename survives a power loss.
+    // Sync the directory, so that the rename survives a power loss. If it may not be read, or its
+    // file system cannot do that, sync the file again: journaling file systems then commit the rename.
     let directory = path
         .parent()
         .filter(|directory| !directory.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     File::open(directory)
         .and_then(|directory| directory.sync_all())
+        .or_else(|_| file.sync_all())
         .map_err(|error| failed("could not fsync snapshot", &error))?;
     log::info(None, "saved", &[("path", shown.into())]);
     Ok(version)

@@ -6,7 +6,7 @@ mod values;
 
 use crate::Invocation;
 use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind};
-use crate::client::{RpcError, client, method};
+use crate::client::{RpcError, method, quiet_client};
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
@@ -199,7 +199,7 @@ async fn run_set(mut call: Invocation) -> Outcome {
         }
     };
     let settings = call.settings().await?;
-    let client = client(&settings).await?;
+    let client = quiet_client(&settings).await?;
     client
         .call::<_, SetResponse>(method::LIMITS_SET, SetRequest { limits }, settings.deadline())
         .await
@@ -228,7 +228,7 @@ async fn run_remove(mut call: Invocation) -> Outcome {
         }
     };
     let settings = call.settings().await?;
-    let client = client(&settings).await?;
+    let client = quiet_client(&settings).await?;
     client
         .call::<_, RemoveResponse>(
             method::LIMITS_REMOVE,
@@ -258,7 +258,7 @@ fn describe(failure: RpcError) -> String {
     if is_unknown {
         "limits are not supported by etcd members or by the first releases of rusd".into()
     } else {
-        failure.text
+        failure.reason()
     }
 }
 

@@ -2,10 +2,9 @@
 
 use super::{apply_login, describe};
 use crate::Invocation;
-use crate::client::{client_of, method};
+use crate::client::{member_client, method};
 use crate::commands::endpoint;
-use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::log;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
 use crate::print::{Format, OutputBuffer, iec_bytes, json, stderr_line, table};
@@ -59,18 +58,15 @@ pub async fn list(mut call: Invocation) -> Outcome {
     if responses.is_empty() {
         return fail(FAILED, failures.join("; "));
     }
-    failures.iter().for_each(|failure| stderr_line(format_args!("Skipped {failure}")));
+    failures
+        .iter()
+        .for_each(|failure| stderr_line(format_args!("Skipped {}", escape_unprintable(failure))));
     show(rows(responses), format);
     Ok(())
 }
 
 async fn fetch(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
-    let client = client_of(settings, &[endpoint.to_owned()], log::SILENT).await.map_err(
-        |exit| match exit {
-            Exit::Error(_, why) | Exit::Usage(why) => why,
-            Exit::Reported(_) => "unreachable".into(),
-        },
-    )?;
+    let client = member_client(settings, &[endpoint.to_owned()]).await?;
     client.call(method::LIMITS_LIST, ListRequest {}, settings.deadline()).await.map_err(describe)
 }
 

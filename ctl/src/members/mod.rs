@@ -16,15 +16,15 @@ mod wait;
 
 use crate::Invocation;
 use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
-use crate::client::{Client, client_of};
+use crate::client::{Client, quiet_client};
 use crate::commands::member::{peer_urls, settings};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::log::SILENT;
 use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
-use crate::print::{Format, OutputBuffer, stderr_line};
+use crate::print::{Format, OutputBuffer, stderr_escaped};
 use crate::status::{Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args};
 use change::Added;
 use preflight::{MemberSpec, Preflight};
+use rusd_gocompat::{escape_unprintable, quote, shell_quote};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -116,7 +116,7 @@ async fn run_add(mut call: Invocation) -> Outcome {
     let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner };
     let waits = call.flags.bool("wait");
     if let Some(existing) = preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
-        stderr_line(format_args!(
+        stderr_escaped(format_args!(
             "{} has already been added as member {:x}.",
             wanted.name, existing.id
         ));
@@ -155,9 +155,13 @@ async fn run_replace(mut call: Invocation) -> Outcome {
     let learner = if wanted.is_learner { " --learner" } else { "" };
     let add_command = admin
         .connection
-        .rusd(&format!("add {} --peer-urls={}{learner}", wanted.name, wanted.peer_urls.join(",")))
+        .rusd(&format!(
+            "add {} --peer-urls={}{learner}",
+            shell_quote(&wanted.name),
+            shell_quote(wanted.peer_urls.join(","))
+        ))
         .command;
-    stderr_line(format_args!(
+    stderr_escaped(format_args!(
         "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: \
          `{add_command}`",
         former.name,
@@ -167,7 +171,7 @@ async fn run_replace(mut call: Invocation) -> Outcome {
     let added = match admin.add(&cluster, &wanted).await {
         Ok(added) => added,
         Err(exit) => {
-            stderr_line(format_args!(
+            stderr_escaped(format_args!(
                 "{} was removed but not added again. Fix the error below, then run: \
                  `{add_command}`",
                 wanted.name
@@ -182,6 +186,12 @@ async fn run_replace(mut call: Invocation) -> Outcome {
         preflight.is_all_rusd(),
     );
     admin.wait_if_requested(&wanted, added.id, waits).await
+}
+
+/// Quotes a variable's value as etcdctl does, unless a shell would expand something in it.
+fn quote_setting(value: &str) -> String {
+    let quoted = quote(value);
+    if quoted.contains(['$', '`', '!', '\\']) { shell_quote(value) } else { quoted }
 }
 
 /// Returns the single positional argument.
@@ -210,8 +220,7 @@ impl ClusterAdmin {
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
-        // The dead member is probably among the endpoints; do not log every failed attempt.
-        let client = client_of(&settings, &settings.endpoints, SILENT).await?;
+        let client = quiet_client(&settings).await?;
         Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, client, connection })
     }
 
@@ -225,7 +234,7 @@ impl ClusterAdmin {
             if cluster.has_quorum || !may_elect || began.elapsed() > FAILURE_DETECTION_TIMEOUT {
                 return Ok(cluster);
             }
-            stderr_line("waiting for a leader");
+            stderr_escaped("waiting for a leader");
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -253,7 +262,7 @@ impl ClusterAdmin {
                     );
                     return fail(FAILED, message);
                 }
-                peers => stderr_line(format_args!(
+                peers => stderr_escaped(format_args!(
                     "{} is unreachable; waiting for {} to detect it too",
                     former.name,
                     peers.join(" and ")
@@ -280,14 +289,15 @@ impl ClusterAdmin {
             (false, false) => "as a learner until it has caught up",
         };
         let mut text = OutputBuffer::default();
-        text.line(format!("{done} {name} as member {:x}, {kind}.\n", added.id));
-        text.line(format!("On the host of {name}, move any old data dir aside and start it"));
+        let shown = escape_unprintable(name);
+        text.line(format!("{done} {shown} as member {:x}, {kind}.\n", added.id));
+        text.line(format!("On the host of {shown}, move any old data dir aside and start it"));
         if is_all_rusd {
             text.line("with its usual flags. A new member needs these:\n");
         } else {
             text.line("with these settings:\n");
         }
-        settings(name, &peer_urls.join(","), added.id, &added.members)
+        settings(name, &peer_urls.join(","), added.id, &added.members, quote_setting)
             .iter()
             .for_each(|line| text.line(format!("    {line}")));
         text.line("");
@@ -308,7 +318,7 @@ impl ClusterAdmin {
         }
         if !wanted.is_learner && waiter.is_learner_now().await {
             let promote = self.connection.ctl(&format!("member promote {id:x}")).command;
-            stderr_line(format_args!(
+            stderr_escaped(format_args!(
                 "When {} has caught up, promote it: `{promote}`",
                 wanted.name
             ));

@@ -8,6 +8,7 @@
 use super::change::{are_same, overlap};
 use super::member_spec;
 use crate::status::{Cluster, ConnectionArgs, Member, Role};
+use rusd_gocompat::shell_quote;
 
 /// A member's identity and configuration, current or desired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,7 +101,8 @@ impl Preflight<'_> {
         if let Some(existing) =
             self.cluster.members.iter().find(|member| member.name == wanted.name)
         {
-            let replace = self.connection.rusd(&format!("replace {}", wanted.name)).command;
+            let replace =
+                self.connection.rusd(&format!("replace {}", shell_quote(&wanted.name))).command;
             return Err(format!(
                 "member {} already exists at {}. Choose another name, or if that member is \
                  dead: `{replace}`",
@@ -169,6 +171,13 @@ impl Preflight<'_> {
 
     fn check_quorum(&self) -> Result<(), String> {
         let status = self.connection.rusd("status").command;
+        // The change could reach either cluster.
+        if let Some(foreign) = self.cluster.foreign.first() {
+            return Err(format!(
+                "the endpoints belong to different clusters: {} {}; run `{status}` for details",
+                foreign.endpoint, foreign.why
+            ));
+        }
         if !self.cluster.is_listed {
             return Err(format!(
                 "no endpoint returned the member list; run `{status}` for details"
@@ -211,7 +220,11 @@ impl Preflight<'_> {
         let are = if others.len() == 1 { "is" } else { "are" };
         let replace = self
             .connection
-            .rusd(&format!("replace {dead} --also-down={}", others.join(",")))
+            .rusd(&format!(
+                "replace {} --also-down={}",
+                shell_quote(dead),
+                shell_quote(others.join(","))
+            ))
             .command;
         Err(format!(
             "{names} {are} also down, so the cause may be the network or power rather than \
@@ -286,7 +299,7 @@ mod tests {
             has_quorum: (count - down.len()) > count / 2,
             is_listed: true,
             members,
-            notes: Vec::new(),
+            ..Cluster::default()
         }
     }
 

@@ -4,8 +4,9 @@ use super::POLL_INTERVAL;
 use crate::client::{Client, http_get, method};
 use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
-use crate::print::{stderr_line, stdout};
+use crate::print::{stderr_escaped, stdout};
 use crate::status::Inspector;
+use rusd_gocompat::escape_unprintable;
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::pin::pin;
@@ -67,7 +68,7 @@ impl CatchUpWaiter<'_> {
                     tokio::select! {
                         result = &mut poll => break result?,
                         () = sleep_until(next) => {
-                            stderr_line(format_args!("waiting for {}: {waits_for}", self.name));
+                            stderr_escaped(format_args!("waiting for {}: {waits_for}", self.name));
                             next = Instant::now() + REPORT_INTERVAL;
                         }
                     }
@@ -84,7 +85,7 @@ impl CatchUpWaiter<'_> {
         } else {
             "has caught up and is a voter"
         };
-        stdout(format!("{} {end}.\n", self.name).as_bytes());
+        stdout(format!("{} {end}.\n", escape_unprintable(self.name)).as_bytes());
         Ok(())
     }
 

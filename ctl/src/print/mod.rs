@@ -22,9 +22,10 @@ pub use table::table;
 use crate::exit::{BAD_VALUE, Outcome, fail};
 use crate::pb::ResponseHeader;
 use prost::Message;
+use rusd_gocompat::escape_unprintable;
 use serde::Serialize;
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -161,6 +162,16 @@ impl Printer {
 /// Writes a line to stderr. `eprintln!` panics on a closed pipe, which would change the exit code.
 pub fn stderr_line(line: impl Display) {
     stderr(format_args!("{line}\n"));
+}
+
+/// Writes a line that holds names from the cluster to stderr.
+pub fn stderr_escaped(line: impl Display) {
+    stderr_line(escape_unprintable(&line.to_string()));
+}
+
+/// Prepares a name for etcdctl's output: escaped for a terminal, and unchanged for scripts.
+pub fn shown_name(name: &str) -> String {
+    if std::io::stdout().is_terminal() { escape_unprintable(name) } else { name.to_owned() }
 }
 
 /// Writes to stderr without a newline.

@@ -1,9 +1,10 @@
 //! Collects cluster state: lists the members through the endpoints, probes all of them
 //! concurrently, and compares their progress and KV hashes.
 
+use super::foreign::{self, ForeignEndpoint};
 use super::inspector::{Inspector, ProbeResult, Unreachable};
 use super::member::{Member, Recheck};
-use crate::client::{Client, DEADLINE_EXCEEDED, method};
+use crate::client::{Client, NO_RESPONSE, NOT_FOR_LEARNERS, method};
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
@@ -18,7 +19,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// HashKV scans the whole history, which would slow down members with a larger database.
 const MAX_HASHED_BYTES: i64 = 256 << 20;
-const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
 /// Errors for failed authentication or authorization.
 const AUTH_ERRORS: [&str; 4] = [
     "etcdserver: user name is empty",
@@ -35,6 +35,8 @@ pub struct Cluster {
     pub has_quorum: bool,
     /// Whether the member list is known, rather than only the endpoints.
     pub is_listed: bool,
+    /// Endpoints that lead to another cluster.
+    pub foreign: Vec<ForeignEndpoint>,
     /// Checks that were skipped, and why. Informational only.
     pub notes: Vec<String>,
 }
@@ -43,19 +45,20 @@ impl Cluster {
     pub async fn inspect(inspector: &Inspector) -> Outcome<Self> {
         let listed = list(inspector).await?;
         let is_listed = listed.is_some();
+        let cluster_id = listed.as_ref().and_then(|list| Some(list.header?.cluster_id));
         // Without a member list, treat each endpoint as an unnamed member.
-        let mut members = listed.unwrap_or_else(|| {
+        let mut members = listed.map(|list| list.members).unwrap_or_else(|| {
             let unnamed = |endpoint: &String| pb::Member {
                 client_ur_ls: vec![endpoint.clone()],
                 ..pb::Member::default()
             };
             inspector.endpoints().iter().map(unnamed).collect()
         });
-        let (mut cluster, agreed) = Self::of(inspector, &members).await;
+        let (mut cluster, agreed) = Self::of(inspector, cluster_id, &members).await;
         // The first endpoint to respond may have had a stale member list.
         if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != members) {
             members = agreed;
-            (cluster, _) = Self::of(inspector, &members).await;
+            (cluster, _) = Self::of(inspector, cluster_id, &members).await;
         }
         cluster.is_listed = is_listed;
         // Members that cannot serve the list, such as learners, may still know a leader.
@@ -64,7 +67,11 @@ impl Cluster {
     }
 
     /// Probes `members`. Also returns the linearizable member list, if there is a quorum.
-    async fn of(inspector: &Inspector, members: &[pb::Member]) -> (Self, Option<Vec<pb::Member>>) {
+    async fn of(
+        inspector: &Inspector,
+        cluster_id: Option<u64>,
+        members: &[pb::Member],
+    ) -> (Self, Option<Vec<pb::Member>>) {
         let urls: Vec<String> =
             members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
         let inspected =
@@ -73,8 +80,11 @@ impl Cluster {
         let mut cluster = Self::default();
         let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
         for (member, result) in members.iter().zip(inspected) {
-            let place =
-                others.iter().position(|other| result.is_err() && other.id() == Some(member.id));
+            let is_it = |other: &ProbeResult| {
+                other.id() == Some(member.id)
+                    && other.cluster_id().is_none_or(|id| Some(id) == cluster_id)
+            };
+            let place = others.iter().position(|other| result.is_err() && is_it(other));
             seen.push(match (place, result) {
                 (Some(place), Err(silent)) => {
                     let other = others.swap_remove(place);
@@ -91,9 +101,13 @@ impl Cluster {
                 (_, result) => result,
             });
         }
-        let (rechecks, agreed) =
-            futures::join!(compare(&seen, &mut cluster.notes), linearizable_members(&seen));
+        let (rechecks, agreed) = futures::join!(
+            compare(&seen, &mut cluster.notes),
+            linearizable_members(&seen, cluster_id)
+        );
         cluster.has_quorum = agreed.is_some();
+        let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
+        cluster.foreign = foreign::find(&probes, cluster_id, agreed.as_deref());
         cluster.members = members
             .iter()
             .zip(&seen)
@@ -106,23 +120,22 @@ impl Cluster {
 }
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.
-async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
+async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> {
     let requests = inspector.endpoints().iter().map(|endpoint| async move {
         let request = async {
-            inspector.dial(endpoint).await.map_err(|silent| silent.why)?;
             let client = inspector.client(endpoint).await?;
             client
                 .members(false, Some(Instant::now() + REQUEST_TIMEOUT))
                 .await
-                .map_err(|failure| failure.to_string())
+                .map_err(|failure| failure.reason())
         };
-        timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.into()))
+        timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| Err(NO_RESPONSE.into()))
     });
     let mut responses: FuturesUnordered<_> = requests.collect();
     let mut error = None;
     while let Some(response) = responses.next().await {
         match response {
-            Ok(response) => return Ok(Some(response.members)),
+            Ok(response) => return Ok(Some(response)),
             Err(why) if AUTH_ERRORS.contains(&&why[..]) => error = Some(why),
             Err(_) => {}
         }
@@ -140,10 +153,12 @@ async fn list(inspector: &Inspector) -> Outcome<Option<Vec<pb::Member>>> {
 /// out.
 async fn linearizable_members(
     seen: &[Result<ProbeResult, Unreachable>],
+    cluster_id: Option<u64>,
 ) -> Option<Vec<pb::Member>> {
     let with_leader = seen
         .iter()
         .flatten()
+        .filter(|seen| cluster_id.is_none() || seen.cluster_id() == cluster_id)
         .filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let requests = with_leader.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
         let response =
@@ -207,7 +222,7 @@ async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> 
     client
         .call(method::HASH_KV, HashKvRequest { revision }, until)
         .await
-        .map_err(|failure| failure.to_string())
+        .map_err(|failure| failure.reason())
 }
 
 /// Polls a member until it has applied `committed` or `CATCH_UP_TIMEOUT` has passed.

@@ -19,6 +19,7 @@ impl CheckContext<'_> {
     /// Runs all checks. The most urgent findings come first.
     pub fn findings(&self) -> Vec<Finding> {
         [
+            self.foreign(),
             self.quorum_loss(),
             self.down(),
             member_checks::alarms(self),
@@ -26,6 +27,7 @@ impl CheckContext<'_> {
             self.lagging(),
             member_checks::space(self),
             member_checks::certificates(self),
+            member_checks::backups(self),
             member_checks::complaints(self),
             self.unstarted(),
             self.versions(),
@@ -45,6 +47,24 @@ impl CheckContext<'_> {
             voters().filter(|member| member.is_reachable()).count(),
             voters().count() / 2 + 1,
         )
+    }
+
+    fn foreign(&self) -> Vec<Finding> {
+        let foreign = &self.cluster.foreign;
+        if foreign.is_empty() {
+            return Vec::new();
+        }
+        let each: Vec<String> =
+            foreign.iter().map(|one| format!("{} {}", one.endpoint, one.why)).collect();
+        let text = format!(
+            "The endpoints belong to different clusters, which share no data: {}. A member \
+             ignores --initial-cluster after its first start. To join one to this cluster, add it, \
+             move its data dir aside and restart it.",
+            each.join("; ")
+        );
+        let members = foreign.iter().map(|one| one.endpoint.clone()).collect();
+        let next = vec![self.connection.ctl("endpoint status -w table")];
+        vec![Finding { name: "clusters_differ", members, text, next }]
     }
 
     fn quorum_loss(&self) -> Vec<Finding> {

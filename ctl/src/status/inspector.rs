@@ -2,10 +2,9 @@
 //! offset.
 
 use crate::client::{
-    Client, DEADLINE_EXCEEDED, EndpointConnector, HttpResponse, client_of, http_get,
+    Client, EndpointConnector, HttpResponse, NO_RESPONSE, http_get, member_client,
 };
-use crate::exit::{Exit, Outcome};
-use crate::log;
+use crate::exit::Outcome;
 use crate::pb::StatusResponse;
 use crate::settings::{Settings, TlsSettings};
 use futures::future::{join, join_all, select_ok};
@@ -57,12 +56,10 @@ pub struct Unreachable {
 impl Inspector {
     /// Loads the TLS files named by the flags.
     pub fn new(settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
-        let insecure = EndpointConnector::new(&TlsSettings {
-            skips_verification: true,
-            ..settings.secure.clone()
-        })?;
+        let secure = TlsSettings { skips_verification: true, ..settings.secure.clone() };
+        let insecure = EndpointConnector::new(&Settings { secure, ..settings.clone() })?;
         Ok(Self {
-            connector: EndpointConnector::new(&settings.secure)?,
+            connector: EndpointConnector::new(&settings)?,
             insecure,
             settings,
             timeout_per_member,
@@ -121,7 +118,7 @@ impl Inspector {
         {
             return format!("the server uses TLS, so its URL is {https_url}");
         }
-        if why.contains(DEADLINE_EXCEEDED) { self.no_response_message() } else { why }
+        if why.contains(NO_RESPONSE) { self.no_response_message() } else { why }
     }
 
     fn no_response_message(&self) -> String {
@@ -163,27 +160,19 @@ impl Inspector {
             let client = self.client(endpoint).await?;
             match client.status(Some(Instant::now() + self.timeout_per_member)).await {
                 Ok(status) => Ok((client, status)),
-                // The text names what the RPC was waiting for.
-                Err(failure) => {
-                    Err(if failure.is_timeout { failure.text } else { failure.to_string() })
-                }
+                Err(failure) => Err(failure.reason()),
             }
         };
         match timeout(self.timeout_per_member, request).await {
             Ok(Ok((client, status))) => (Some(client), Ok(status)),
             Ok(Err(why)) => (None, Err(why)),
-            Err(_) => (None, Err(DEADLINE_EXCEEDED.into())),
+            Err(_) => (None, Err(NO_RESPONSE.into())),
         }
     }
 
     /// Connects to an endpoint and authenticates.
     pub async fn client(&self, endpoint: &str) -> Result<Client, String> {
-        client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.map_err(|exit| {
-            match exit {
-                Exit::Error(_, why) | Exit::Usage(why) => why,
-                Exit::Reported(_) => DEADLINE_EXCEEDED.into(),
-            }
-        })
+        member_client(&self.settings, &[endpoint.to_owned()]).await
     }
 
     /// Probes the endpoints that are not among `urls`: a member's advertised URLs may not be
@@ -202,6 +191,11 @@ impl Inspector {
 }
 
 impl ProbeResult {
+    /// The cluster ID that it reports.
+    pub fn cluster_id(&self) -> Option<u64> {
+        Some(self.status.as_ref().ok()?.header?.cluster_id)
+    }
+
     /// The member ID that it reports.
     pub fn id(&self) -> Option<u64> {
         let reported = self

@@ -1,7 +1,7 @@
 //! Per-member status. The field names are the schema of `-w json` and must not change.
 
 use super::inspector::{ProbeResult, Unreachable};
-use crate::client::DEADLINE_EXCEEDED;
+use crate::client::{NO_RESPONSE, NOT_FOR_LEARNERS};
 use crate::pb::{self, HashKvResponse, StatusResponse};
 use chrono::{DateTime, Utc};
 use serde::{Serialize, Serializer};
@@ -86,6 +86,8 @@ pub struct Member {
     /// KV hash from the last compaction up to a revision that all members have.
     pub hash: Option<Hash>,
     pub alarms: Vec<Alarm>,
+    /// Whether its scheduled backups fail; `None` if it has none.
+    pub is_backup_failing: Option<bool>,
     /// Other errors that it reports.
     pub complaints: Vec<String>,
     #[serde(skip)]
@@ -183,6 +185,7 @@ impl Member {
             () if is("etcd_server_is_leader") => Role::Leader,
             () => Role::Follower,
         };
+        self.is_voter &= self.role != Role::Learner;
         self.has_leader = is("etcd_server_has_leader");
         self.connected =
             page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
@@ -196,6 +199,7 @@ impl Member {
         self.disk_size_bytes = size("rusd_disk_size_bytes");
         self.disk_free_bytes = size("rusd_disk_free_bytes");
         self.disk_low_bytes = size("rusd_disk_low_bytes");
+        self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.certificate_ends = seen.certificate_ends;
         let left = page.metric("rusd_certificate_expiry_seconds{side=\"peer\"}");
         self.peer_certificate_ends =
@@ -206,8 +210,10 @@ impl Member {
             seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
         match &seen.status {
             Ok(status) => self.read_status(status, recheck),
+            // A learner issues no tokens, and no other endpoint was given.
+            Err(why) if why == NOT_FOR_LEARNERS => {}
             // Authentication needs a leader.
-            Err(why) if why.contains(DEADLINE_EXCEEDED) && !self.has_leader => {}
+            Err(why) if why.contains(NO_RESPONSE) && !self.has_leader => {}
             Err(why) => self.complaints.push(why.clone()),
         }
     }

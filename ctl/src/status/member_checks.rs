@@ -1,5 +1,5 @@
-//! Health checks of individual members: alarms, quota, disk space, certificate expiry and
-//! fragmentation.
+//! Health checks of individual members: alarms, quota, disk space, certificate expiry, backups
+//! and fragmentation.
 
 use super::member::Member;
 use super::report::{CheckContext, Finding, Step, names};
@@ -192,6 +192,18 @@ pub fn days(secs: i64) -> String {
         3600..172_800 => format!("{} h", secs / 3600),
         _ => format!("{} days", secs / DAY_SECS),
     }
+}
+
+pub fn backups(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let of = |member: &Member| {
+        let text = format!(
+            "Scheduled backups fail on {}. Its log has the cause; check that --rusd-backup-dir is \
+             writable and has space.",
+            member.name
+        );
+        finding("backup", member, text, vec![scene.log_of(member)])
+    };
+    scene.reachable().filter(|member| member.is_backup_failing == Some(true)).map(of).collect()
 }
 
 /// Reports errors from members that no other check covers.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
-//!   -> member.rs: per-member status
+//!   -> member.rs: per-member status; foreign.rs: endpoints of other clusters
 //!   -> findings.rs, member_checks.rs: health checks
 //!   -> show.rs: text, or JSON
 //! ```
@@ -13,6 +13,7 @@
 
 mod cluster;
 mod findings;
+mod foreign;
 mod inspector;
 mod member;
 mod member_checks;
@@ -31,6 +32,7 @@ pub(crate) use inspector::Inspector;
 pub(crate) use member::{Member, Role};
 pub(crate) use report::ConnectionArgs;
 use report::{CheckContext, Finding};
+use rusd_gocompat::shell_quote;
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -175,7 +177,7 @@ pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
     let others = CONNECTION_FLAGS
         .iter()
         .filter(|name| flags.is_set(name))
-        .map(|name| format!(" --{name}={}", shell_quote(&value(name))));
+        .map(|name| format!(" --{name}={}", shell_quote(value(name))));
     ConnectionArgs {
         endpoints: if flags.is_set("endpoints") {
             format!(" --endpoints={}", shell_quote(&endpoints))
@@ -184,16 +186,6 @@ pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
         },
         others: others.collect(),
         has_variable: !call.variable("ETCDCTL_ENDPOINTS").is_empty(),
-    }
-}
-
-/// Quotes an argument for a POSIX shell.
-fn shell_quote(word: &str) -> String {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:,@%+=".contains(char);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
@@ -217,6 +209,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     certificate_ends, peer_certificate_ends, clock_offset_secs
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
+    is_backup_failing null without scheduled backups
     complaints[]
   findings[]
     name, members[], text
@@ -227,5 +220,5 @@ Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,
 revisions_differ, member_lags, quota, disk, certificate, complaint,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
-store_loose.
+store_loose, clusters_differ, backup.
 ";

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::member::Member;
-use super::shell_quote;
+use rusd_gocompat::shell_quote;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ impl ConnectionArgs {
     pub fn ctl_at(&self, members: &[&Member], args: &str) -> Step {
         let urls: Vec<&str> =
             members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
-        let urls = shell_quote(&urls.join(","));
+        let urls = shell_quote(urls.join(","));
         // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
             true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {args}", self.others),

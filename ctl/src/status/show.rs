@@ -6,7 +6,9 @@ use super::member::{Member, Role};
 use super::member_checks::days;
 use super::report::Finding;
 use crate::print::{OutputBuffer, iec_bytes};
+use rusd_gocompat::escape_unprintable;
 use rustix::termios::tcgetwinsize;
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 
 const HEADER: [&str; 8] = ["NAME", "ROLE", "VERSION", "BEHIND", "SIZE", "FREE", "CERT", "ALARMS"];
@@ -37,9 +39,12 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         text.line("");
         wrapped(&mut text, &finding.text, width);
         for step in &finding.next {
-            let on =
-                step.on.as_ref().map(|on| format!("on {}: ", sanitize(on))).unwrap_or_default();
-            text.line(format!("    {on}{}", sanitize(&step.command)));
+            let on = step
+                .on
+                .as_ref()
+                .map(|on| format!("on {}: ", escape_unprintable(on)))
+                .unwrap_or_default();
+            text.line(format!("    {on}{}", escape_unprintable(&step.command)));
         }
     }
     for note in &cluster.notes {
@@ -66,9 +71,14 @@ fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usiz
     let others: usize =
         widths[1..7].iter().sum::<usize>() + HEADER[7].len() + 2 * (HEADER.len() - 1);
     widths[0] = widths[0].min(width.saturating_sub(others).max(MIN_NAME_WIDTH));
+    // Rows must stay distinct, even if the line gets too long for it.
+    let names: Vec<String> = rows.iter().map(|(_, row)| row[0].clone()).collect();
+    let names = shorten(&names, widths[0]).unwrap_or(names);
+    widths[0] = names.iter().map(|name| name.chars().count()).fold(widths[0], usize::max);
     let head = HEADER.iter().zip(widths).map(|(name, width)| format!("{name:width$}"));
     text.line(head.collect::<Vec<_>>().join("  ").trim_end());
-    for (member, mut row) in rows {
+    for ((member, mut row), name) in rows.into_iter().zip(names) {
+        row[0] = name;
         if member.is_reachable() {
             // The last column needs no padding or truncation.
             let last = std::mem::take(&mut row[7]);
@@ -80,7 +90,8 @@ fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usiz
             text.line(format!("{}  {last}", padded.collect::<Vec<_>>().join("  ")));
         } else {
             let left = width.saturating_sub(widths[0] + widths[1] + 4);
-            let why = truncate(&sanitize(member.error.as_deref().unwrap_or_default()), left);
+            let why =
+                truncate(&escape_unprintable(member.error.as_deref().unwrap_or_default()), left);
             text.line(format!(
                 "{:name$}  {:role$}  {why}",
                 truncate(&row[0], widths[0]),
@@ -106,12 +117,12 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         .alarms
         .iter()
         .filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
-    let alarms: Vec<String> = own.map(|alarm| sanitize(&alarm.name)).collect();
+    let alarms: Vec<String> = own.map(|alarm| escape_unprintable(&alarm.name)).collect();
     let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };
     [
-        sanitize(&member.name),
+        escape_unprintable(&member.name),
         role.to_owned(),
-        or_unknown(member.own_version().map(sanitize)),
+        or_unknown(member.own_version().map(escape_unprintable)),
         or_unknown(member.behind_entries.map(|behind| behind.to_string())),
         or_unknown(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
         or_unknown(member.disk_free_bytes.map(iec_bytes)),
@@ -120,9 +131,14 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
     ]
 }
 
-/// Replaces control characters, to prevent terminal escape injection.
-fn sanitize(text: &str) -> String {
-    text.chars().map(|char| if char.is_control() { '?' } else { char }).collect()
+/// Shortens names at their end, or else at their start, as the URLs that stand in for unknown names
+/// need. `None` if either way would make different names equal.
+fn shorten(names: &[String], width: usize) -> Option<Vec<String>> {
+    let reversed = |text: &str| text.chars().rev().collect::<String>();
+    let count = |names: &[String]| names.iter().collect::<BTreeSet<_>>().len();
+    let starts = names.iter().map(|name| truncate(name, width)).collect();
+    let ends = names.iter().map(|name| reversed(&truncate(&reversed(name), width))).collect();
+    [starts, ends].into_iter().find(|short: &Vec<String>| count(short) == count(names))
 }
 
 fn truncate(text: &str, width: usize) -> String {
@@ -133,7 +149,7 @@ fn truncate(text: &str, width: usize) -> String {
 }
 
 fn wrapped(text: &mut OutputBuffer, message: &str, width: usize) {
-    let message = sanitize(message);
+    let message = escape_unprintable(message);
     let mut line = String::new();
     for word in message.split(' ') {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {

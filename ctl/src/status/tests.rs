@@ -34,7 +34,7 @@ fn member(name: &str, role: Role) -> Member {
 fn three() -> Cluster {
     let members =
         vec![member("a", Role::Leader), member("b", Role::Follower), member("c", Role::Follower)];
-    Cluster { members, has_quorum: true, is_listed: true, notes: Vec::new() }
+    Cluster { members, has_quorum: true, is_listed: true, ..Cluster::default() }
 }
 
 fn findings(cluster: &Cluster) -> Vec<Finding> {
@@ -65,7 +65,8 @@ fn healthy_cluster_has_no_findings() {
 fn each_fault_has_a_named_finding() {
     let alarm = |name: &str, of: &str| Alarm { name: name.into(), member_id: of.into() };
     type Change<'a> = &'a dyn Fn(&mut Cluster);
-    let cases: [(&str, &str, Change<'_>); 21] = [
+    let cases: [(&str, &str, Change<'_>); 22] = [
+        ("backup", "a", &|cluster| cluster.members[0].is_backup_failing = Some(true)),
         ("member_lags", "b", &|cluster| cluster.members[1].behind_entries = Some(3)),
         ("histories_differ", "a,b,c", &|cluster| {
             cluster.members[2].hash = Some(Hash { hash: 2, revision: 7, compact_revision: -1 })
@@ -205,4 +206,21 @@ fn a_line_has_eighty_columns() {
          c     follower  3.7.4    0       20 KiB 0%  -     -     -\n\
          \nAll is well.\n"
     );
+}
+
+#[test]
+fn shortened_names_stay_distinct() {
+    for pattern in ["https://127.0.0.1:2379#", "https://etcd-#.etcd.default.svc.cluster.local:2379"]
+    {
+        let mut cluster = three();
+        for (number, member) in cluster.members.iter_mut().enumerate() {
+            member.name = pattern.replace('#', &number.to_string());
+            member.disk_free_bytes = Some(999_000_000_000);
+            member.certificate_ends = Some(NOW + 3650 * DAY);
+        }
+        let text = String::from_utf8(show::show(&cluster, &[], NOW, 80).into_bytes());
+        let text = text.expect("valid UTF-8");
+        let names = text.lines().skip(1).take(3).map(|line| line.split(' ').next());
+        assert_eq!(names.collect::<std::collections::BTreeSet<_>>().len(), 3, "{text}");
+    }
 }

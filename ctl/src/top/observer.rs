@@ -1,10 +1,10 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
 use crate::client::{
-    Client, Deadline, HttpResponse, PERMISSION_DENIED, RpcError, client_of, http_get, method,
+    Client, Deadline, HttpResponse, PERMISSION_DENIED, RpcError, http_get, member_client, method,
+    quiet_client, unreachable,
 };
-use crate::exit::{Exit, Outcome};
-use crate::log;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::inspect::{ClientsRequest, ClientsResponse, PrefixesRequest, PrefixesResponse};
 use crate::pb::{Member, StatusResponse};
 use crate::settings::Settings;
@@ -51,7 +51,7 @@ pub struct Observer {
 
 impl Observer {
     pub async fn new(settings: Settings, has_timeout_flag: bool) -> Outcome<Self> {
-        let any = client_of(&settings, &settings.endpoints, log::SILENT).await?;
+        let any = quiet_client(&settings).await?;
         let request_timeout =
             if has_timeout_flag { settings.command_timeout } else { REQUEST_TIMEOUT };
         let mut observer =
@@ -70,7 +70,7 @@ impl Observer {
 
     /// Identifies the member behind an endpoint.
     async fn known(&self, endpoint: &str) -> Option<(u64, Client)> {
-        let client = client_of(&self.settings, &[endpoint.to_owned()], log::SILENT).await.ok()?;
+        let client = member_client(&self.settings, &[endpoint.to_owned()]).await.ok()?;
         let id = client.status(self.deadline()).await.ok()?.header?.member_id;
         Some((id, client))
     }
@@ -83,6 +83,9 @@ impl Observer {
         match self.any.members(false, self.deadline()).await {
             Ok(response) => self.members = response.members,
             // Keep using the last known member list.
+            Err(failure) if self.members.is_empty() && failure.is_timeout => {
+                return fail(FAILED, unreachable("list the members", &self.settings, &failure));
+            }
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
@@ -119,7 +122,7 @@ impl Observer {
         member: &Member,
         prefix: &[u8],
     ) -> (MemberSample, Option<Client>, Option<String>) {
-        let unreachable = |why| MemberSample {
+        let down = |why| MemberSample {
             member: member.clone(),
             status: None,
             error: Some(why),
@@ -129,12 +132,12 @@ impl Observer {
         };
         let client = match self.client(member).await {
             Ok(client) => client,
-            Err(why) => return (unreachable(why), None, None),
+            Err(why) => return (down(why), None, None),
         };
         let begun = Instant::now();
         let status = match client.status(self.deadline()).await {
             Ok(status) => status,
-            Err(failure) => return (unreachable(failure.text), None, None),
+            Err(failure) => return (down(failure.reason()), None, None),
         };
         let latency = begun.elapsed();
         let reading = async { http_get(&mut client.dial_http().await?, "/metrics").await };
@@ -170,12 +173,7 @@ impl Observer {
         if member.client_ur_ls.is_empty() {
             return Err("added but never started".into());
         }
-        client_of(&self.settings, &member.client_ur_ls, log::SILENT).await.map_err(
-            |exit| match exit {
-                Exit::Error(_, why) | Exit::Usage(why) => why,
-                Exit::Reported(_) => "unreachable".into(),
-            },
-        )
+        member_client(&self.settings, &member.client_ur_ls).await
     }
 }
 
@@ -185,7 +183,7 @@ fn describe(failure: &RpcError) -> String {
         text if failure.code == Code::Unimplemented || text.contains("unknown service") => {
             "not supported by etcd members".into()
         }
-        text => text.clone(),
+        _ => failure.reason(),
     }
 }
 

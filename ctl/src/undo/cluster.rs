@@ -52,12 +52,12 @@ impl Cluster {
             // This is the first RPC, so a wrong endpoint is more likely than a slow one.
             Err(failure) if failure.is_timeout => {
                 let (endpoints, waited) = (
-                    self.client.endpoints.join(", "),
+                    self.client.endpoints().join(", "),
                     format_duration(self.settings.command_timeout),
                 );
                 fail(
                     FAILED,
-                    format!("no response from {endpoints} within {waited}: {}", failure.text),
+                    format!("no response from {endpoints} within {waited}: {}", failure.reason()),
                 )
             }
             Err(failure) => Err(failure.into()),

@@ -19,6 +19,7 @@
 //! | `plan.rs`, `spool.rs` | the changes to make, spooled to disk until they are written |
 //! | `show.rs` | output of the plan and the result |
 //! | `write.rs` | compare-and-swap transactions that skip concurrently modified keys |
+//! | `limits.rs` | names the limit that has stopped a restore |
 //! | `replay.rs` | history replay, also to resolve a transaction with a lost response |
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
 
@@ -27,6 +28,7 @@ mod cli;
 mod cluster;
 mod diff;
 mod key_history;
+mod limits;
 mod pairs;
 mod plan;
 mod progress;
@@ -43,7 +45,7 @@ pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
 pub use cli::{diff_flags, get_flags, history_flags, undo_flags};
 
 use crate::Invocation;
-use crate::client::client;
+use crate::client::quiet_client;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::{Environment, USAGE_ERROR, start};
 use crate::print::Format;
@@ -101,14 +103,17 @@ async fn run_undo(mut call: Invocation) -> Outcome {
     let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
     let cluster = connect(&settings).await?;
-    let Some(target) =
-        target::find("to-revision", &call.flags, &cluster, &keys, options.confirmation).await?
-    else {
-        return recent::show(&cluster, &keys).await;
+    let undoing = async {
+        let Some(target) =
+            target::find("to-revision", &call.flags, &cluster, &keys, options.confirmation).await?
+        else {
+            return recent::show(&cluster, &keys).await;
+        };
+        let plan = Plan::make(&cluster, &keys, Source::Revision(target), options).await?;
+        let resume_hint = format!("Run `rusd undo` with --to-revision={target} to resume");
+        confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &resume_hint).await
     };
-    let plan = Plan::make(&cluster, &keys, Source::Revision(target), options).await?;
-    let resume_hint = format!("Run `rusd undo` with --to-revision={target} to resume");
-    confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &resume_hint).await
+    limits::explain(&cluster, &keys, undoing.await).await
 }
 
 async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
@@ -140,13 +145,17 @@ async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
     }
     let cluster = connect(&settings).await?;
     let source = format!("revision {} of the backup", found.revision);
-    let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), options).await?;
-    confirm_and_apply(&cluster, &keys, plan, &source, "Run the same command again to resume").await
+    let restoring = async {
+        let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), options).await?;
+        confirm_and_apply(&cluster, &keys, plan, &source, "Run the same command again to resume")
+            .await
+    };
+    limits::explain(&cluster, &keys, restoring.await).await
 }
 
 async fn connect(settings: &Settings) -> Outcome<Cluster> {
     match settings.printer.format {
-        Format::Simple | Format::Json => Ok(Cluster::new(client(settings).await?, settings)),
+        Format::Simple | Format::Json => Ok(Cluster::new(quiet_client(settings).await?, settings)),
         other => other.unsupported(),
     }
 }

@@ -8,7 +8,7 @@ use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
 use super::txn_size::TxnSize;
-use crate::args::{Arg, Flags};
+use crate::args::{Arg, Flags, text};
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
@@ -97,6 +97,8 @@ pub struct Plan {
     pub skipped: u64,
     /// Keys left unchanged because they are attached to a lease that they did not have then.
     pub held: u64,
+    /// Keys of locks and elections, which are left unchanged.
+    pub locks: u64,
     pub transactions: u64,
     /// The first keys with their sizes; those left unchanged come last.
     pub first: Vec<(ChangeKind, Arg, u64)>,
@@ -135,6 +137,7 @@ impl Plan {
             expired: 0,
             skipped: 0,
             held: 0,
+            locks: 0,
             transactions: 0,
             first: Vec::new(),
             changes: Spool::new(),
@@ -169,6 +172,13 @@ impl Plan {
     pub fn differing(&self) -> u64 {
         self.deleted.keys + self.changed.keys + self.created
     }
+}
+
+/// Whether a key stands for the holder of a lock, a leader, or one who waits to be either. etcd and
+/// its client libraries name these after their lease: `NAME/LEASE`.
+fn is_lock(kv: &KeyValue) -> bool {
+    let last = text(kv.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+    kv.lease != 0 && [16, 10].iter().any(|radix| i64::from_str_radix(&last, *radix) == Ok(kv.lease))
 }
 
 /// Builds a plan.
@@ -235,6 +245,11 @@ impl Planner<'_> {
             && (current_lease == was.lease || self.cluster.is_lease_alive(was.lease).await?);
         let lease = if is_alive { was.lease } else { 0 };
         if is.as_ref().is_some_and(|is| is.value == was.value && is.lease == lease) {
+            return Ok(());
+        }
+        // Its holder has released it, or has been told that it is lost, and will not do so again.
+        if is_lock(&was) {
+            self.plan.locks += 1;
             return Ok(());
         }
         // Without its lease the key would never expire, although its lock holder or leader is gone.

@@ -24,9 +24,18 @@ struct Deletion {
     first: Arg,
 }
 
+/// The most recent deletions, and a summary of the others.
+#[derive(Default)]
+struct Deletions {
+    /// Newest last.
+    listed: VecDeque<Deletion>,
+    /// The number of earlier ones, and the revision of the first.
+    earlier: Option<(u64, i64)>,
+}
+
 /// Prints the list, then fails, because nothing was restored.
 pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
-    let (deletions, oldest) = find(cluster, keys).await?;
+    let (Deletions { listed: deletions, earlier }, oldest) = find(cluster, keys).await?;
     let mut text = OutputBuffer::default();
     if oldest > 1 {
         text.line(format!("History before revision {oldest} is compacted; only backups have it."));
@@ -52,6 +61,9 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
             quote(first)
         ));
     }
+    if let Some((count, first)) = earlier {
+        text.line(format!("  --to-revision={} also undoes the {count} earlier ones", first - 1));
+    }
     text.print();
     Err(Exit::Error(
         USAGE_ERROR,
@@ -59,10 +71,10 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     ))
 }
 
-/// Returns the most recent deletions, newest last, and the oldest retained revision.
-async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(VecDeque<Deletion>, i64)> {
+/// Returns the deletions that can be undone, and the oldest retained revision.
+async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
     let newest = cluster.current_revision(keys).await?;
-    let (mut deletions, mut oldest) = (VecDeque::new(), 1);
+    let (mut deletions, mut oldest) = (Deletions::default(), 1);
     loop {
         let request = WatchCreateRequest {
             key: keys.key.clone(),
@@ -71,11 +83,13 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(VecDeque<Deletion>
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        match replay::read(cluster, request, newest, |event| add(&mut deletions, event)).await {
+        match replay::read(cluster, request, newest, |event| add(&mut deletions, event, oldest))
+            .await
+        {
             ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
             // The next watch delivers the retained events again.
             ReplayEnd::Compacted(revision) if revision > oldest => {
-                deletions.clear();
+                deletions = Deletions::default();
                 oldest = revision;
             }
             ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
@@ -84,8 +98,9 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(VecDeque<Deletion>
     }
 }
 
-fn add(deletions: &mut VecDeque<Deletion>, event: &Event) {
-    let Some(kv) = &event.kv else { return };
+fn add(Deletions { listed: deletions, earlier }: &mut Deletions, event: &Event, oldest: i64) {
+    // The state before the oldest revision is gone.
+    let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > oldest) else { return };
     match deletions.back_mut().filter(|last| last.revision == kv.mod_revision) {
         Some(last) => last.count += 1,
         None => deletions.push_back(Deletion {
@@ -94,7 +109,9 @@ fn add(deletions: &mut VecDeque<Deletion>, event: &Event) {
             first: kv.key.clone(),
         }),
     }
-    if deletions.len() > MAX_LISTED {
-        deletions.pop_front();
+    if deletions.len() > MAX_LISTED
+        && let Some(dropped) = deletions.pop_front()
+    {
+        earlier.get_or_insert((0, dropped.revision)).0 += 1;
     }
 }

@@ -24,6 +24,7 @@ struct PlanJson<'a> {
     without_expired_lease: u64,
     skipped_expired: u64,
     held_by_other_leases: u64,
+    skipped_locks: u64,
     transactions: u64,
     first: Vec<LineJson<'a>>,
 }
@@ -64,6 +65,7 @@ pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
             without_expired_lease: plan.expired,
             skipped_expired: plan.skipped,
             held_by_other_leases: plan.held,
+            skipped_locks: plan.locks,
             transactions: plan.transactions,
             first: plan
                 .first
@@ -83,7 +85,7 @@ fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
         plan.now, keys.described
     ));
     if plan.differing() == 0 {
-        let is_same = plan.skipped + plan.held == 0;
+        let is_same = plan.skipped + plan.held + plan.locks == 0;
         text.line(if is_same {
             "Nothing to do: the keys are unchanged."
         } else {
@@ -129,6 +131,12 @@ fn notes(plan: &Plan, text: &mut OutputBuffer) {
         text.line(format!(
             "Skipped because they are attached to leases that they did not have then: {}.",
             plan.held
+        ));
+    }
+    if plan.locks > 0 {
+        text.line(format!(
+            "Skipped because they are locks or election keys, which nobody would release: {}.",
+            plan.locks
         ));
     }
     if plan.is_empty() {

@@ -7,6 +7,7 @@ use super::plan::Confirmation;
 use crate::args::Flags;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
+use futures::stream::{FuturesUnordered, StreamExt};
 use rusd_gocompat::format_duration;
 use serde::Deserialize;
 use std::cmp::Reverse;
@@ -142,6 +143,9 @@ fn is_too_old(age: Duration, ago: Duration) -> bool {
     age.saturating_sub(ago) > MAX_SAMPLE_GAP.max(ago / 10)
 }
 
+/// Once one member has sent its samples, another that hangs delays the command only this long.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Fetches the samples of every endpoint that has them.
 pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
     let fetch = |endpoint| async move {
@@ -150,11 +154,16 @@ pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
             .ok()?
             .ok()?
     };
-    futures::future::join_all(cluster.client.endpoints.iter().map(String::as_str).map(fetch))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    let mut pending: FuturesUnordered<_> =
+        cluster.client.endpoints().iter().map(String::as_str).map(fetch).collect();
+    let mut found = Vec::new();
+    loop {
+        let patience = if found.is_empty() { Duration::MAX } else { STRAGGLER_TIMEOUT };
+        match timeout(patience, pending.next()).await {
+            Ok(Some(times)) => found.extend(times),
+            Ok(None) | Err(_) => return found,
+        }
+    }
 }
 
 async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {

@@ -4,6 +4,7 @@
 //! before, so history is checked too.
 
 use super::cluster::Cluster;
+use super::limits::{BUSY, NO_SPACE};
 use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
 use super::replay;
@@ -24,6 +25,11 @@ use tonic::Code;
 /// Gives up after this long without a successful request. Elections take less.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// A write limit refills within a second. If a transaction is rejected for longer, other clients
+/// use up the limit, and only single keys have a chance.
+const SPLIT_AFTER: Duration = Duration::from_millis(1500);
+/// These compete with the other clients, so they are retried more often.
+const SINGLE_KEY_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Maximum number of skipped keys listed in JSON output.
 const MAX_SKIPPED_KEYS: usize = 1000;
 
@@ -44,12 +50,13 @@ pub async fn all(
     format: Format,
     resume_hint: &str,
 ) -> Outcome<WriteSummary> {
-    let Plan { changes, options, now: planned, .. } = plan;
+    let Plan { changes, options, now: planned, transactions, .. } = plan;
     let total = changes.count;
     let mut writer = Writer {
         cluster,
         planned,
         with_expired: options.with_expired,
+        is_atomic: transactions == 1,
         done: WriteSummary::default(),
         last_success_at: Instant::now(),
         format,
@@ -65,7 +72,7 @@ pub async fn all(
             let count = group.len() as u64;
             if let Err(failure) = writer.write(std::mem::take(&mut group)).await {
                 let advice = if failure.is(NO_SPACE) {
-                    " Free space first: `etcdctl alarm list` names the affected members."
+                    " Free space first: `etcdctl alarm list` names any member that is full."
                 } else {
                     ""
                 };
@@ -87,15 +94,13 @@ pub async fn all(
     }
 }
 
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// A request rejected with this error was not applied.
-const BUSY: &str = "etcdserver: too many requests";
-
 struct Writer<'a> {
     cluster: &'a Cluster,
     /// The revision that the plan was computed against.
     planned: i64,
     with_expired: bool,
+    /// Whether the plan was shown as a single transaction, which a write limit must not split.
+    is_atomic: bool,
     done: WriteSummary,
     /// When a request last succeeded.
     last_success_at: Instant,
@@ -144,6 +149,17 @@ impl Writer<'_> {
                 }
                 Some(failure) if self.last_success_at.elapsed() > RETRY_TIMEOUT => {
                     return Err(failure);
+                }
+                Some(failure) if failure.is(BUSY) && !is_indeterminate => {
+                    let is_starved = self.last_success_at.elapsed() > SPLIT_AFTER;
+                    if is_starved && !self.is_atomic && group.len() > 1 {
+                        groups.extend(group.into_iter().rev().map(|change| vec![change]));
+                    } else {
+                        sleep(if group.len() == 1 { SINGLE_KEY_RETRY_DELAY } else { RETRY_DELAY })
+                            .await;
+                        groups.push(group);
+                    }
+                    continue;
                 }
                 Some(failure) if failure.is(LEASE_NOT_FOUND) => {
                     sleep(RETRY_DELAY).await;

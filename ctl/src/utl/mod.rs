@@ -123,6 +123,11 @@ pub fn main<F: DataFiles>(
     start(Tree::<F>::PROGRAM, arguments, environment)
 }
 
+/// The part of etcdctl 3.5 that has since moved to etcdutl.
+pub(crate) fn in_old_etcdctl<F: DataFiles>() -> &'static Command {
+    Tree::<F>::OLD_ETCDCTL
+}
+
 /// The command tree, generic over the file operations.
 struct Tree<F>(PhantomData<F>);
 
@@ -157,12 +162,7 @@ impl<F: DataFiles> Tree<F> {
                 run: Some(|call| Box::pin(defragment::<F>(call))),
                 ..DEFAULT_COMMAND
             },
-            Command {
-                usage: "snapshot <subcommand>",
-                about: "Restore or inspect a snapshot",
-                subcommands: &[Self::RESTORE, Self::STATUS],
-                ..DEFAULT_COMMAND
-            },
+            Self::SNAPSHOT,
             Command {
                 usage: "hashkv <filename>",
                 about: "Print the KV history hash of a file",
@@ -208,6 +208,20 @@ impl<F: DataFiles> Tree<F> {
                 ..DEFAULT_COMMAND
             },
         ],
+        ..DEFAULT_COMMAND
+    };
+
+    const OLD_ETCDCTL: &'static Command = &Command {
+        usage: "etcdctl",
+        persistent_flags: crate::tree::GLOBAL,
+        subcommands: &[Self::SNAPSHOT],
+        ..DEFAULT_COMMAND
+    };
+
+    const SNAPSHOT: Command = Command {
+        usage: "snapshot <subcommand>",
+        about: "Restore or inspect a snapshot",
+        subcommands: &[Self::RESTORE, Self::STATUS],
         ..DEFAULT_COMMAND
     };
 
