@@ -6,6 +6,8 @@ mod alerts;
 mod alone;
 mod bridge;
 mod changes;
+mod command_matrix;
+mod commands;
 mod conditions;
 mod corruption;
 mod crashes;
