@@ -1,5 +1,5 @@
 //! Escaping of text that users or other hosts control, with one function for each kind of output.
-//! What counts as printable is Go's definition, which excludes control and bidirectional characters.
+//! As in Go, control and bidirectional characters count as unprintable.
 //!
 //! | output | function |
 //! |---|---|

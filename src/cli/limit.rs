@@ -30,8 +30,8 @@ fn set() -> Command {
              prefixes match a key, all limits apply.\n\nSize: the bytes of live keys and values, \
              without history; `rusd top` shows it as SIZE. A write that would exceed the\nlimit \
              is rejected with an out-of-space error. Deletes and other writes that reduce the \
-             size always pass. All members\nenforce it identically. Puts are also rejected, until the next compaction, \
-             while the history of the prefix exceeds\nboth the limit and the free space of the \
+             size always pass. All members\nenforce it identically. Puts are also rejected, \
+             until the next compaction, while the history of the prefix exceeds\nboth the limit and the free space of the \
              store.\n\nWrites: puts and deletes \
              per second, counted by each member for its own clients; deletes are never \
              rejected,\nand count only if they delete a key.\n\nIn flight: \

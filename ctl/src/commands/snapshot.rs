@@ -115,7 +115,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     std::fs::rename(part, path)
         .map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
     // Sync the directory, so that the rename survives a power loss. If it may not be read, or its
-    // file system cannot do that, sync the file again: journaling file systems then commit the rename.
+    // file system cannot do that, sync the file again, which commits the rename in a journal.
     let directory = path
         .parent()
         .filter(|directory| !directory.as_os_str().is_empty())
