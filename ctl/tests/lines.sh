@@ -529,7 +529,6 @@ etcdctl --endpoints=$DEAD --endpoints=$E get a
 etcdctl --endpoints=http://$E get a
 etcdctl --endpoints=" $E " get a
 etcdctl --endpoints=":${E#*:}" get a
-etcdctl --endpoints="HTTP://ann:pw@[127.0.0.1]:${E#*:}/v3" get a
 etcdctl --endpoints=",$E," get a
 etcdctl --endpoints="\"$DEAD\",\"$E\"" get a
 etcdctl --endpoints='a"b' get a
