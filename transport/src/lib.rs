@@ -16,6 +16,7 @@ pub mod dns;
 mod go_errors;
 pub mod limits;
 mod port;
+mod proxy;
 mod stream;
 mod target;
 pub mod tls;
@@ -23,6 +24,7 @@ pub mod tls;
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open};
 pub use port::{AcceptedConnection, Listener, Port};
+pub use proxy::ForwardProxy;
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;
 
