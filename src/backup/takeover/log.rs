@@ -52,6 +52,22 @@ pub fn applied(log: &Log, contents: &Contents) -> Result<LogPosition, LogError> 
     }
 }
 
+/// Counts the entries that add the initial members as applied. etcd 3.4 saves its applied index
+/// only together with a key, so an unused member has these members in its database, but index 0.
+pub fn skip_bootstrap_entries(log: &Log, contents: &mut Contents) -> Result<(), LogError> {
+    if contents.consistent_index > 0 || !log.indexes().contains(&1) {
+        return Ok(());
+    }
+    for entry in log.entries(1).take(contents.image.members.len()) {
+        let entry = entry?;
+        if entry.kind != EntryKind::ConfChange as i32 || entry.index > log.state().commit {
+            break;
+        }
+        contents.consistent_index = entry.index;
+    }
+    Ok(())
+}
+
 fn term_of(log: &Log, index: u64) -> Result<Option<u64>, LogError> {
     if log.snapshot().index == index && index > 0 {
         return Ok(Some(log.snapshot().term));

@@ -311,7 +311,8 @@ impl TakeOver {
         let member = self.member();
         let log = Log::open(&self.wal())?;
         let newest = newest(&member, &database, &log)?;
-        let contents = contents::read(&newest)?;
+        let mut contents = contents::read(&newest)?;
+        log::skip_bootstrap_entries(&log, &mut contents)?;
         log::check_members(&log, &contents)?;
         let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
         // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
