@@ -38,7 +38,7 @@ use crate::backup::takeover::{PreparedTakeover, TakeOverError};
 use crate::config::Config;
 use crate::grpc::Api;
 use crate::identity::bootstrap::{self, BootstrapError};
-use crate::identity::fenced;
+use crate::identity::{fenced, ignored_flags};
 use crate::names::ETCD_VERSION;
 use crate::names::HUMAN_LOG_TARGET;
 use crate::server::Server;
@@ -373,6 +373,7 @@ async fn serve_clients(
         failed = without_quorum => failed,
     };
     if is_ready? {
+        ignored_flags::warn(&server.config, server.identity.member_id, &server.state.members());
         open_ports()?;
         tracing::info!("ready to serve client requests");
         log_summary(&server.config);

@@ -54,7 +54,8 @@ use url::Url;
 use urls::Address;
 
 const DEFAULT_NAME: &str = "default";
-const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+/// The peer URL of a member without URL flags.
+pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// etcd's maxElectionMs.
 const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;

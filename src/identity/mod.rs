@@ -12,6 +12,7 @@ pub mod discovery;
 mod errors;
 mod etcd_markers;
 pub mod fenced;
+pub mod ignored_flags;
 mod initial_cluster;
 pub mod remote;
 

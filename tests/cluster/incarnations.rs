@@ -148,6 +148,22 @@ async fn a_log_that_has_forked_does_not_merge() {
     must_have(&cluster, &[1, 2], &["kept", "second"]).await;
 }
 
+/// As on hosts where the Debian package has started a member before it was configured.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_warns_of_bootstrap_flags_that_it_ignores() {
+    let mut cluster = Cluster::running(1, &QUICK).await;
+    assert!(!cluster.log(0).contains(" is ignored: the "), "{}", cluster.log(0));
+    cluster.kill(0);
+    cluster.add(&QUICK);
+    cluster.members[0].peer_port = crate::harness::ports::free();
+    cluster.initial_cluster = cluster.peers();
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let log = cluster.log(0);
+    assert!(log.contains(r#""not-members":"m1""#), "{log}");
+    assert!(log.contains("--initial-advertise-peer-urls is ignored"), "{log}");
+}
+
 /// Starts a member like a Helm chart pod before the chart knows that the cluster has run. It looks
 /// for its cluster at the client URL of `asks`; at its own URL that fails immediately.
 fn as_pod(cluster: &mut Cluster, member: usize, asks: usize) {
