@@ -17,8 +17,8 @@ create_hosts "$bin"
 
 pages=()
 for page in docs/*.md; do
-    # These are for developers: their blocks are make targets.
-    case $page in docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
+    # These are for developers: their blocks are make targets. package-test.sh runs those of bundles.md.
+    case $page in docs/bundles.md | docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"
 

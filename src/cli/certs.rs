@@ -24,7 +24,7 @@ use std::process::ExitCode;
 
 const CA_NAME: &str = "ca";
 /// Prefix of members' file names and common names, so that no member is mistaken for a user.
-const MEMBER_PREFIX: &str = "member-";
+pub(super) const MEMBER_PREFIX: &str = "member-";
 /// A CA must outlive the certificates that it signs.
 const DEFAULT_CA_DAYS: &str = "3650";
 const DEFAULT_DAYS: &str = "365";
@@ -83,7 +83,7 @@ pub fn command() -> Command {
 
 /// Why a certificate can't be issued.
 #[derive(Debug, thiserror::Error)]
-enum CertsError {
+pub(super) enum CertsError {
     #[error(transparent)]
     Issue(#[from] IssueError),
     #[error("{}: {error}", path.display())]
@@ -165,6 +165,12 @@ fn owners(matches: &ArgMatches) -> Result<Vec<Subject>, String> {
     Ok(owners)
 }
 
+/// Issues the certificates that `owners` lack, as `rusd certs DIR` does without other flags.
+pub(super) fn issue_missing(directory: &Path, owners: &[Subject]) -> Result<(), CertsError> {
+    let arguments = ["certs".as_ref(), "--".as_ref(), directory.as_os_str()];
+    issue_all(&command().get_matches_from(arguments), owners).map(drop)
+}
+
 fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsError> {
     let directory = matches.get_one::<PathBuf>("directory").cloned().expect("clap requires it");
     let days = |name: &str| matches.get_one::<u32>(name).copied().expect("it has a default");
@@ -185,7 +191,7 @@ fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsEr
             return Err(CertsError::NoCertificate { certificate: files.certificate, found });
         }
         let key = load_or_create_key(&files.key)?;
-        write(&files.certificate, &CertificateAuthority::create(&key, days("ca-days"))?)?;
+        write(&files.certificate, &CertificateAuthority::create(&key, days("ca-days"))?, 0o644)?;
         // Writing to a String can't fail.
         let _ = writeln!(
             output,
@@ -244,6 +250,7 @@ impl Issuer {
         write(
             &certificate,
             &self.authority.issue(wanted, &load_or_create_key(&key_file)?, self.days)?,
+            0o644,
         )?;
         let expiry = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
         let _ = writeln!(
@@ -338,16 +345,14 @@ fn write_key(path: &Path, text: &str) -> io::Result<()> {
     placed
 }
 
-/// Writes a certificate atomically, since a member may reload it at any time.
-fn write(path: &Path, text: &str) -> Result<(), CertsError> {
+/// Writes a file atomically, since a member may reload a certificate at any time.
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
     let new = path.with_extension("new");
+    // A leftover of an interrupted run would keep its mode.
+    let _ = std::fs::remove_file(&new);
     let write = || {
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o644)
-            .open(&new)?;
+        let mut file =
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all())?;
         std::fs::rename(&new, path)
     };

@@ -5,6 +5,7 @@
 //! | command | has data | the cluster | action |
 //! |---|---|---|---|
 //! | `join FLAGS` | yes | isn't queried | starts as without `join` |
+//! | | and a staged snapshot | | restores it first (`pod_snapshots.rs`) |
 //! | | of a removed member | | moves it aside, continues without data |
 //! | | no | appears never to have run | bootstraps once all initial members are up, empty |
 //! | | no | is unreachable | waits, and logs why |
@@ -16,12 +17,13 @@
 //! listens at its URLs and the chart allows it.
 //!
 //! Requests go through the built-in `etcdctl`, so `ETCDCTL_*` variables locate the cluster.
+//! `RUSD_JOIN_ENDPOINTS` overrides the endpoints, since a pod's `etcdctl` uses only its own member.
 
-use super::{EXIT_FAILURE, member, print};
+use super::{EXIT_FAILURE, member, pod_snapshots, print, subprocess};
 use crate::config::{Config, Flags};
 use crate::identity;
 use crate::identity::bootstrap::member_dir;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
 use rusd_storage::{engine, raft};
@@ -58,6 +60,8 @@ const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 /// Set to `true` by the chart once the cluster has run. After that, not even losing all volumes
 /// bootstraps a new one.
 const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
+/// The client URLs of all members. The chart sets it.
+const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
 /// Marker file in the data directory of a member that started without finding a cluster. If a
 /// cluster does exist, it rejects the member, whose data is then worthless.
 const BOOTSTRAP_MARKER: &str = "FOUNDING";
@@ -95,6 +99,12 @@ pub fn keep_command() -> Command {
         )
         .hide(true)
         .arg(
+            Arg::new("if-deployed")
+                .long("if-deployed")
+                .action(ArgAction::SetTrue)
+                .help("Do nothing if no variable names the endpoints, as before a first install."),
+        )
+        .arg(
             Arg::new("names")
                 .value_name("NAME")
                 .num_args(1..)
@@ -117,7 +127,7 @@ pub fn join(matches: &ArgMatches) -> ExitCode {
     // Invalid flags are reported by `member::run`.
     if let Some(config) =
         Flags::read(&flags, &environment).ok().and_then(|flags| Config::new(&flags).ok())
-        && let Err(message) = prepare_unless_stopped(config)
+        && let Err(message) = prepare_unless_stopped(config, flags.clone())
     {
         super::print_stderr(&format!("rusd join: {message}\n"));
         return ExitCode::from(EXIT_FAILURE);
@@ -126,6 +136,9 @@ pub fn join(matches: &ArgMatches) -> ExitCode {
 }
 
 pub fn keep(matches: &ArgMatches) -> ExitCode {
+    if matches.get_flag("if-deployed") && endpoints().is_none() {
+        return print("the cluster is not deployed yet, so there is no member to remove\n");
+    }
     let names: BTreeSet<String> = arguments(matches, "names").into_iter().collect();
     match keep_only(&names) {
         Ok(()) => ExitCode::SUCCESS,
@@ -157,13 +170,13 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
 
 /// One entry of `member list`.
 #[derive(Clone, Debug, Deserialize)]
-struct ListedMember {
+pub(super) struct ListedMember {
     #[serde(rename = "ID")]
-    id: u64,
+    pub id: u64,
     #[serde(default)]
-    name: String,
+    pub name: String,
     #[serde(rename = "peerURLs", default)]
-    peer_urls: BTreeSet<String>,
+    pub peer_urls: BTreeSet<String>,
     #[serde(rename = "clientURLs", default)]
     client_urls: Vec<String>,
 }
@@ -202,26 +215,32 @@ fn leaving<'m>(
 
 /// Prepares a member, which may take long. PID 1 of a container receives SIGTERM only if it
 /// installs a handler.
-fn prepare_unless_stopped(config: Config) -> Result<(), String> {
+fn prepare_unless_stopped(config: Config, flags: Vec<String>) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| error.to_string())?;
-    runtime.block_on(prepared_or_stopped(config))
+    runtime.block_on(prepared_or_stopped(config, flags))
 }
 
-async fn prepared_or_stopped(config: Config) -> Result<(), String> {
+async fn prepared_or_stopped(config: Config, flags: Vec<String>) -> Result<(), String> {
     let mut stop = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
-    let preparing = tokio::task::spawn_blocking(move || prepare(&config));
+    let preparing = tokio::task::spawn_blocking(move || prepare(&config, &flags));
     tokio::select! {
         prepared = preparing => prepared.unwrap_or_else(|error| Err(error.to_string())),
         _ = stop.recv() => std::process::exit(0),
     }
 }
 
-fn prepare(config: &Config) -> Result<(), String> {
+fn prepare(config: &Config, flags: &[String]) -> Result<(), String> {
+    pod_snapshots::restore_staged(&config.data_dir, flags)
+        .map_err(|error| format!("failed to delete the staged snapshot: {error}"))?;
     set_aside_removed(config)?;
     if has_data(config) { Ok(()) } else { ensure_membership(config) }
+}
+
+fn endpoints() -> Option<String> {
+    [ENDPOINTS_VARIABLE, "ETCDCTL_ENDPOINTS"].iter().find_map(|name| std::env::var(name).ok())
 }
 
 fn is_true(variable: &str) -> bool {
@@ -390,7 +409,7 @@ fn mark_bootstrapping(data_dir: &Path) {
 fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
     let own: Vec<&str> =
         config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
-    let endpoints = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:2379".into());
+    let endpoints = endpoints().unwrap_or_else(|| "127.0.0.1:2379".into());
     let others: Vec<&str> =
         endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
     if others.is_empty() {
@@ -471,11 +490,16 @@ fn host_and_port(url: &str) -> &str {
 
 /// Returns the member list, which requires a quorum.
 fn members() -> Result<Vec<ListedMember>, String> {
+    list_members(&[])
+}
+
+/// Returns the member list of the cluster that these extra environment variables name.
+pub(super) fn list_members(variables: &[(&str, &str)]) -> Result<Vec<ListedMember>, String> {
     #[derive(Deserialize)]
     struct MemberListResponse {
         members: Vec<ListedMember>,
     }
-    let response = etcdctl(&["member", "list", "--write-out=json"], &[])?;
+    let response = etcdctl(&["member", "list", "--write-out=json"], variables)?;
     serde_json::from_str::<MemberListResponse>(&response)
         .map(|response| response.members)
         .map_err(|error| error.to_string())
@@ -497,19 +521,11 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
     }
 }
 
-/// Runs this binary as `etcdctl` with extra environment variables. Returns its stdout, or the
-/// error.
+/// Runs `etcdctl` on the whole cluster, unless `variables` name other endpoints.
 fn etcdctl(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
-    let run = std::env::current_exe().and_then(|binary| {
-        std::process::Command::new(binary)
-            .arg("ctl")
-            .args(arguments)
-            .envs(variables.iter().copied())
-            .output()
-    });
-    let output = run.map_err(|error| format!("can't run etcdctl: {error}"))?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    let urls = endpoints();
+    let all = urls.as_deref().map(|urls| ("ETCDCTL_ENDPOINTS", urls));
+    subprocess::rusd(&[&["ctl"], arguments].concat(), &[all.as_slice(), variables].concat())
 }
 
 #[cfg(test)]

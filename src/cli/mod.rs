@@ -12,6 +12,7 @@
 //! | a subcommand | its result | errors | 0, 1, or 2 for invalid arguments |
 //! | `gateway`, `grpc-proxy` | | log lines and errors | 1, also for invalid arguments |
 
+mod bundle;
 mod certs;
 mod completion;
 mod doctor;
@@ -22,11 +23,13 @@ mod join;
 mod limit;
 mod member;
 mod membership;
+mod pod_snapshots;
 mod proxy;
 mod restore;
 mod signals;
 mod snapshot;
 mod status;
+mod subprocess;
 mod top;
 mod undo;
 mod utl;
@@ -60,11 +63,14 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (membership::add_command, membership::run_add),
     (membership::replace_command, membership::run_replace),
     (restore::command, restore::run),
+    (bundle::command, bundle::run),
     (certs::command, certs::run),
     (gateway::command, gateway::run),
     (proxy::command, proxy::run),
     (join::join_command, join::join),
     (join::keep_command, join::keep),
+    (pod_snapshots::send_command, pod_snapshots::send),
+    (pod_snapshots::stage_command, pod_snapshots::stage),
     (version::command, version::run),
     (completion::command, completion::run),
 ];

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// More revisions than a cluster will have used since any backup worth restoring.
-const DEFAULT_REVISION_BUMP: &str = "1000000000";
+pub(super) const DEFAULT_REVISION_BUMP: &str = "1000000000";
 
 pub fn command() -> Command {
     Command::new("restore")

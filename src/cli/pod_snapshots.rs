@@ -1,0 +1,150 @@
+//! `rusd send-snapshot` and `rusd stage-restore`: move snapshots out of and into a pod through
+//! `kubectl exec`. The image has no `tar`, which `kubectl cp` needs, and a pod's member can't be
+//! stopped for a restore, so `rusd join` restores a staged snapshot at the next start.
+
+use super::restore::DEFAULT_REVISION_BUMP;
+use super::subprocess::rusd;
+use super::{EXIT_FAILURE, print, print_stderr};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Subdirectory of the data directory with a staged restore: the two files below.
+const STAGED_DIR: &str = "restore.staged";
+const SNAPSHOT_FILE: &str = "snapshot.db";
+/// Holds `--bump-revision`. It is written last, so it also marks the snapshot as complete.
+const BUMP_FILE: &str = "bump-revision";
+/// A forgotten restore must not discard the writes of weeks when the pod is rescheduled.
+const STAGED_TTL: Duration = Duration::from_secs(3600);
+
+fn data_dir_arg() -> Arg {
+    Arg::new("data-dir")
+        .long("data-dir")
+        .value_name("DIR")
+        .value_parser(value_parser!(PathBuf))
+        .default_value("/var/lib/etcd/data")
+        .help("The member's data directory")
+}
+
+fn data_dir(matches: &ArgMatches) -> &Path {
+    matches.get_one::<PathBuf>("data-dir").expect("it has a default")
+}
+
+pub fn send_command() -> Command {
+    Command::new("send-snapshot")
+        .about("Write a snapshot of the member at ETCDCTL_ENDPOINTS to stdout; for pods")
+        .hide(true)
+        .arg(data_dir_arg())
+}
+
+pub fn stage_command() -> Command {
+    Command::new("stage-restore")
+        .about("Read a snapshot from stdin, which rusd join restores at its next start; for pods")
+        .hide(true)
+        .arg(data_dir_arg())
+        .arg(
+            Arg::new("bump-revision")
+                .long("bump-revision")
+                .value_name("N")
+                .value_parser(value_parser!(i64).range(0..))
+                .default_value(DEFAULT_REVISION_BUMP)
+                .help("As for rusd restore"),
+        )
+        .arg(
+            Arg::new("cancel")
+                .long("cancel")
+                .action(ArgAction::SetTrue)
+                .help("Delete the staged snapshot"),
+        )
+}
+
+fn failure(error: &io::Error) -> ExitCode {
+    print_stderr(&format!("Error: {error}\n"));
+    ExitCode::from(EXIT_FAILURE)
+}
+
+pub fn send(matches: &ArgMatches) -> ExitCode {
+    // The volume is the only writable place in a pod.
+    let path = data_dir(matches).join(format!("snapshot.{}", std::process::id()));
+    let opened = rusd(&["ctl", "snapshot", "save", &path.to_string_lossy()], &[])
+        .map_err(io::Error::other)
+        .and_then(|_| File::open(&path));
+    // Unlinked before the transfer, so that an interrupted one leaves nothing behind.
+    let _ = fs::remove_file(&path);
+    let mut stdout = io::stdout().lock();
+    match opened.and_then(|mut file| io::copy(&mut file, &mut stdout)).and_then(|_| stdout.flush())
+    {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => failure(&error),
+    }
+}
+
+pub fn stage(matches: &ArgMatches) -> ExitCode {
+    let staged = data_dir(matches).join(STAGED_DIR);
+    if let Err(error) = discard(&staged) {
+        return failure(&error);
+    }
+    if matches.get_flag("cancel") {
+        return print("No restore is staged.\n");
+    }
+    match receive(&staged, *matches.get_one("bump-revision").expect("it has a default")) {
+        Ok(()) => print(
+            "Staged. Do the same in every other pod, then delete all pods within an hour: they \
+             restore the snapshot when they start.\n",
+        ),
+        Err(error) => {
+            // A leftover without its last file is never restored.
+            let _ = discard(&staged);
+            failure(&error)
+        }
+    }
+}
+
+fn receive(staged: &Path, bump: i64) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(staged)?;
+    let path = staged.join(SNAPSHOT_FILE);
+    let mut file = File::create(&path)?;
+    if io::copy(&mut io::stdin().lock(), &mut file)? == 0 {
+        return Err(io::Error::other("no snapshot on stdin; kubectl exec needs -i"));
+    }
+    file.sync_all()?;
+    rusd(&["snapshot", "check", &path.to_string_lossy()], &[]).map_err(io::Error::other)?;
+    fs::write(staged.join(BUMP_FILE), bump.to_string())
+}
+
+fn discard(staged: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(staged) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Restores a staged snapshot, if any, for the member with these flags. If that is refused, the
+/// member starts with its old data: nothing can be staged in a pod that keeps exiting.
+///
+/// # Errors
+/// The staged files can't be deleted, so that a later start would restore them again.
+pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
+    let staged = data_dir.join(STAGED_DIR);
+    let Ok(bump) = fs::read_to_string(staged.join(BUMP_FILE)) else { return Ok(()) };
+    let age = fs::metadata(staged.join(BUMP_FILE))?.modified()?.elapsed().unwrap_or_default();
+    let file = staged.join(SNAPSHOT_FILE).to_string_lossy().into_owned();
+    // All pods read one member list, so it may differ from the snapshot's.
+    let mut arguments = vec!["restore", "--other-members", "--bump-revision", &bump, &file];
+    arguments.extend(flags.iter().map(String::as_str));
+    let result = if age > STAGED_TTL {
+        Err("it was staged more than an hour ago".into())
+    } else {
+        rusd(&arguments, &[])
+    };
+    print_stderr(&match result {
+        Ok(output) => format!("rusd join: {output}\n"),
+        Err(reason) => format!("rusd join: the staged snapshot was not restored: {reason}\n"),
+    });
+    discard(&staged)?;
+    rusd_storage::engine::sync_directory(data_dir)
+}
