@@ -8,6 +8,8 @@ image:
   # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
+# Such as [{name: registry-login}].
+imagePullSecrets: []
 
 storage:
   size: 8Gi
@@ -27,6 +29,11 @@ tls:
   # each time.
   secret: ""
 
+auth:
+  # With authentication enabled, the pods act as the user root: the members' certificate has that
+  # common name. If yours cannot have it, name a secret with root's password in the key `password`.
+  rootPasswordSecret: ""
+
 # Extra server flags, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
 flags: []
 
@@ -39,6 +46,34 @@ monitoring:
 # Extra pod settings.
 nodeSelector: {}
 tolerations: []
+affinity: {}
 podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+
+# On OpenShift, which assigns the IDs, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+# The job that removes members before an upgrade.
+job:
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+  # Both default to those of the members.
+  nodeSelector: {}
+  tolerations: []
 
 clusterDomain: cluster.local

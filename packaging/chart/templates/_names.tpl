@@ -35,21 +35,68 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   value: /etc/rusd/tls/tls.crt
 - name: ETCDCTL_KEY
   value: /etc/rusd/tls/tls.key
+{{- with (.Values.auth).rootPasswordSecret }}
+- name: ETCDCTL_USER
+  value: root
+- name: ETCDCTL_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      name: {{ . }}
+      key: password
+{{- end }}
 {{- end }}
 
-{{- define "rusd.security" -}}
-runAsNonRoot: true
-runAsUser: 65532
-runAsGroup: 65532
-fsGroup: 65532
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile:
-  type: RuntimeDefault
+{{- /* Pod settings shared by the members and the hook job. */}}
+{{- define "rusd.pod" -}}
+automountServiceAccountToken: false
+# A service named etcd would inject ETCD_* variables that look like flags.
+enableServiceLinks: false
+{{- with .Values.podSecurityContext }}
+securityContext:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
 {{- end }}
 
-{{- define "rusd.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities:
-  drop: [ALL]
+{{- /*
+The pods that are not ready while a later one is. A rolling update starts at the last pod, and before
+Kubernetes 1.37 it does not check the earlier ones, so it would take down another member.
+*/}}
+{{- define "rusd.podsBlockingUpdate" -}}
+{{- $name := include "rusd.name" . }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $down := list }}
+{{- $blocking := list }}
+{{- range $i := until (int (min .Values.members (dig "spec" "replicas" 0 $running))) }}
+{{- $pod := printf "%s-%d" $name $i }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $pod) }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if $isReady }}{{ $blocking = $down }}{{ else }}{{ $down = append $down $pod }}{{ end }}
+{{- end }}
+{{- join ", " $blocking }}
+{{- end }}
+
+{{- /*
+The running number of pods, if Helm cannot change it to `members`: after `kubectl scale` the field has
+another owner, and server-side apply (Helm 4) would fail after the job has removed members.
+*/}}
+{{- define "rusd.foreignReplicas" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rusd.name" .) }}
+{{- $isApplied := false }}
+{{- $isScaled := false }}
+{{- range dig "metadata" "managedFields" list $running }}
+{{- $isApplied = or $isApplied (eq .operation "Apply") }}
+{{- $isScaled = or $isScaled (eq (dig "subresource" "" .) "scale") }}
+{{- end }}
+{{- $replicas := int (dig "spec" "replicas" 0 $running) }}
+{{- /* An autoscaler does not scale up from 0. */}}
+{{- if and $isApplied $isScaled (gt $replicas 0) (ne $replicas (int .Values.members)) }}{{ $replicas }}{{ end }}
 {{- end }}

@@ -22,5 +22,5 @@ metadata:
     {{- include "rusd.labels" . | nindent 4 }}
 data:
   ETCD_INITIAL_CLUSTER: {{ join "," $peers }}
-  ETCDCTL_ENDPOINTS: {{ join "," $clients }}
+  RUSD_JOIN_ENDPOINTS: {{ join "," $clients }}
   RUSD_FOUNDED: {{ $founded | quote }}

@@ -17,29 +17,41 @@ spec:
       labels:
         app.kubernetes.io/name: rusd-keep
         app.kubernetes.io/instance: {{ .Release.Name }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       restartPolicy: Never
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext:
-        {{- include "rusd.security" . | nindent 8 }}
+      {{- include "rusd.pod" . | nindent 6 }}
+      {{- with (.Values.job).nodeSelector | default .Values.nodeSelector }}
+      nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with (.Values.job).tolerations | default .Values.tolerations }}
+      tolerations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: keep
           image: {{ include "rusd.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [rusd, keep]
+          command: [rusd, keep, --if-deployed]
           args:
             {{- range $i := until (int .Values.members) }}
             - {{ $name }}-{{ $i }}
             {{- end }}
-          # Still holds the previous member list.
+          # Still holds the previous member list. Argo CD also runs this job before the first sync,
+          # when neither this nor the secret exists.
           envFrom:
             - configMapRef:
                 name: {{ $name }}
+                optional: true
           env:
             {{- include "rusd.environment" . | nindent 12 }}
+          resources:
+            {{- toYaml (.Values.job).resources | nindent 12 }}
           securityContext:
-            {{- include "rusd.containerSecurity" . | nindent 12 }}
+            {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
             - name: tls
               mountPath: /etc/rusd/tls
@@ -49,3 +61,4 @@ spec:
           secret:
             secretName: {{ include "rusd.secret" . }}
             defaultMode: 0440
+            optional: true

@@ -1,5 +1,6 @@
 {{- $name := include "rusd.name" . }}
 {{- $domain := include "rusd.domain" . }}
+{{- $foreignReplicas := include "rusd.foreignReplicas" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -7,11 +8,20 @@ metadata:
   labels:
     {{- include "rusd.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.members }}
+  replicas: {{ $foreignReplicas | default .Values.members }}
   serviceName: {{ $name }}-peers
   # The first member cannot become ready until the second is running (quorum).
   podManagementPolicy: Parallel
   minReadySeconds: 5
+  updateStrategy:
+    {{- if include "rusd.podsBlockingUpdate" . }}
+    type: OnDelete
+    rollingUpdate: null
+    {{- else }}
+    type: RollingUpdate
+    rollingUpdate:
+      partition: 0
+    {{- end }}
   selector:
     matchLabels:
       {{- include "rusd.selector" . | nindent 6 }}
@@ -25,17 +35,16 @@ spec:
       labels:
         {{- include "rusd.labels" . | nindent 8 }}
         app.kubernetes.io/component: etcd
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      # A service named etcd would inject ETCD_* variables that look like flags.
-      enableServiceLinks: false
+      {{- include "rusd.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 60
-      securityContext:
-        {{- include "rusd.security" . | nindent 8 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -67,6 +76,10 @@ spec:
             - --peer-key-file=/etc/rusd/tls/tls.key
             - --peer-trusted-ca-file=/etc/rusd/tls/ca.crt
             - --peer-client-cert-auth
+            {{- if not (contains "peer-cert-allowed-" (join " " .Values.flags)) }}
+            # Clients have the same CA, but only the members' certificate has the pods' names.
+            - --peer-cert-allowed-hostname=$(POD_NAME).{{ $domain }}
+            {{- end }}
             {{- range .Values.flags }}
             - {{ . | quote }}
             {{- end }}
@@ -82,6 +95,9 @@ spec:
             # replaced. Do not set this elsewhere.
             - name: RUSD_JOIN_REPLACES
               value: "true"
+            # A single endpoint, as `etcdctl snapshot save` requires.
+            - name: ETCDCTL_ENDPOINTS
+              value: https://$(POD_NAME).{{ $domain }}:2379
             {{- include "rusd.environment" . | nindent 12 }}
           ports:
             - name: client
@@ -116,7 +132,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            {{- include "rusd.containerSecurity" . | nindent 12 }}
+            {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/etcd
@@ -125,6 +141,10 @@ spec:
               readOnly: true
       {{- with .Values.nodeSelector }}
       nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.affinity }}
+      affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
@@ -147,6 +167,23 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- if $foreignReplicas }}
+---
+# Sets the number of pods in Helm's place, and needs no metrics for that. The next upgrade deletes it.
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "rusd.labels" . | nindent 4 }}
+spec:
+  scaleTargetRef:
+    apiVersion: apps/v1
+    kind: StatefulSet
+    name: {{ $name }}
+  minReplicas: {{ .Values.members }}
+  maxReplicas: {{ .Values.members }}
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
