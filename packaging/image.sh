@@ -3,6 +3,9 @@
 #
 # image.sh OUT ARCH=PROGRAM...     OUT is a directory that doesn't exist yet
 #
+# IMAGE is its name, by default the one in the chart. ROOTS is a directory from roots/pem.sh; without
+# it the image trusts no CA.
+#
 # The image is a drop-in replacement for etcd's official one: /usr/local/bin/{etcd,etcdctl,etcdutl},
 # ports 2379 and 2380, working directory /var/lib/etcd, command etcd with no entrypoint, user root,
 # no shell.
@@ -10,6 +13,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 out=$(realpath -m "$1"); shift
 version=$(scripts/package-version.sh) time=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)
+name=${IMAGE:-$(sed -n 's/^ *repository: //p' packaging/chart/values.yaml)}
+name=${name,,}:$version
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
@@ -22,7 +27,7 @@ keep() { # keep FILE MEDIA_TYPE: moves it to the blobs, and prints its descripto
     jq -n --arg type "$2" --arg digest "sha256:$sum" --argjson size "$size" '{ mediaType: $type, digest: $digest, size: $size }'
 }
 
-manifests=()
+manifests=() legacy=()
 for each in "$@"; do
     arch=${each%%=*} root=$work/$arch
     mkdir -p "$root"/{etc/ssl/certs,root,tmp,usr/local/bin,var/lib/etcd,var/etcd}
@@ -35,10 +40,13 @@ for each in "$@"; do
     # would not resolve.
     printf '127.0.0.1 localhost\n::1 localhost\n' >"$root/etc/hosts"
     # For etcdctl, which uses the system's trust store.
-    if [ -e /etc/ssl/certs/ca-certificates.crt ]; then cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"; fi
+    if [ -n "${ROOTS:-}" ]; then
+        install -m 644 "$ROOTS/ca-certificates.crt" "$root/etc/ssl/certs/"
+        install -D -m 644 "$ROOTS/LICENSE" "$root/usr/share/doc/ca-certificates/copyright"
+    fi
     install -m 755 "${each#*=}" "$root/usr/local/bin/rusd"
     # One file under four names, so that each can be copied out of the image alone.
-    for name in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/local/bin/$name"; done
+    for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/local/bin/$link"; done
     tar -C "$root" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$work/layer.tar" .
     inside=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
     gzip -n "$work/layer.tar"
@@ -61,9 +69,14 @@ for each in "$@"; do
         '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.manifest.v1+json", config: $config, layers: [$layer] }' >"$work/manifest"
     manifest=$(keep "$work/manifest" application/vnd.oci.image.manifest.v1+json)
     manifests+=("$(jq --arg arch "$arch" '. + { platform: { architecture: $arch, os: "linux" } }' <<<"$manifest")")
+    legacy+=("$(jq -n --argjson config "$config" --argjson layer "$layer" --arg tag "$name-$arch" '
+        def path: "blobs/" + (.digest | sub(":"; "/"));
+        { Config: ($config | path), RepoTags: [$tag], Layers: [$layer | path] }')")
 done
+# Docker's classic store reads only this file. It has one architecture per tag, and the first gets the plain one.
+printf '%s\n' "${legacy[@]}" | jq -s --arg name "$name" '.[0].RepoTags += [$name]' >"$out/manifest.json"
 printf '%s\n' "${manifests[@]}" | jq -s '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json", manifests: . }' >"$work/index"
 index=$(keep "$work/index" application/vnd.oci.image.index.v1+json)
-jq --arg version "$version" '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
-    manifests: [. + { annotations: { "org.opencontainers.image.ref.name": $version } }] }' <<<"$index" >"$out/index.json"
+jq --arg name "$name" '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
+    manifests: [. + { annotations: { "org.opencontainers.image.ref.name": $name, "io.containerd.image.name": $name } }] }' <<<"$index" >"$out/index.json"
 echo '{"imageLayoutVersion":"1.0.0"}' >"$out/oci-layout"

@@ -65,7 +65,8 @@ for arch in "${archs[@]}"; do
     images+=("$arch=$program")
 done
 
-packaging/image.sh "$work/image" "${images[@]}"
+packaging/roots/pem.sh "$work/roots"
+ROOTS=$work/roots packaging/image.sh "$work/image" "${images[@]}"
 tar -C "$work/image" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$out/rusd-$version-image.tar" .
 
 # The version and the image's name are written into the chart and kubeadm's settings only here.
