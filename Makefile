@@ -183,8 +183,8 @@ package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
 
-package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,image,kubeadm,chart
-	tools/build.sh etcd grpcurl
+package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,hosts,image,kubeadm,chart
+	tools/build.sh etcd grpcurl $(if $(filter chart,$(subst $(comma), ,$(or $(PART),chart))),kube-apiserver kube-controller-manager kubectl)
 	scripts/package-test.sh $(subst $(comma), ,$(PART))
 
 clean: ## remove build output

@@ -43,6 +43,9 @@ for arch in "${archs[@]}"; do
         fi
         # This replaces the flags of .cargo/config.toml, because zig can't pack relocations.
         build=(env RUSTFLAGS="-C link-arg=-Wl,--build-id=sha1" "${CARGO:-cargo}" zigbuild)
+    elif [ "$arch" = arm64 ]; then
+        # GCC's helper functions for atomics call into glibc, so they don't link with musl.
+        build=(env CFLAGS_aarch64_unknown_linux_musl=-mno-outline-atomics "${build[@]}")
     fi
     if sha=$(git rev-parse --short=9 HEAD 2>/dev/null); then export RUSD_GIT_SHA=$sha; fi
     "${build[@]}" --profile shipped --locked --bin rusd --target "$target"

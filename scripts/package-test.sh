@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
 # Installs the packages that `make package` wrote to dist/, as a user would, and smoke-tests them.
 #
-# package-test.sh [archive] [deb] [image] [kubeadm] [chart]     without arguments, all of them
+# package-test.sh [archive] [deb] [hosts] [image] [kubeadm] [chart]     without arguments, all of them
 #
 #   archive   in an empty directory: every name of the binary, a member, name resolution through
 #             /etc/hosts and DNS; other architectures under qemu
 #   deb       a fresh Debian (debootstrap) with its own etcd and systemd: install, upgrade (also to
 #             a version that doesn't start), purge that etcd, restore, and remove; lintian
+#   hosts     the commands of docs/bundles.md on four such systems, each in its own network
+#             namespace, also with users and a member down (packaging/test/hosts.sh)
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
 #             binaries pass multi-node-test.sh
 #   kubeadm   the static pod's command takes over from a real etcd, and what `kubeadm upgrade`
 #             does to the data dir
 #   chart     rendered by helm, checked against Kubernetes' schemas, and its pods run as
-#             processes (packaging/test/pods.py)
+#             processes (packaging/test/pods.py); upgraded against a real apiserver (upgrades.sh)
 #
 # Needs root: each test has its own network and mount namespaces, so it uses no host port. `chart`
 # needs Python with PyYAML, helm (or HELM=PATH) and Go, to fetch the schemas. Skipped tests are
@@ -26,8 +28,8 @@ if [ "${RUSD_ALONE:-}" != yes ]; then
     # All downloads happen here, because the tests' namespaces have no outside network.
     export RUSD_ALONE=yes WORK=$work DEBIAN=${DEBIAN:-${XDG_CACHE_HOME:-$HOME/.cache}/rusd-debian}
     words=("$@")
-    [ $# -gt 0 ] || words=(archive deb image kubeadm chart)
-    if [[ " ${words[*]} " == *" deb "* ]] && [ ! -e "$DEBIAN/ready" ] && command -v debootstrap >/dev/null; then
+    [ $# -gt 0 ] || words=(archive deb hosts image kubeadm chart)
+    if [[ " ${words[*]} " =~ \ (deb|hosts)\  ]] && [ ! -e "$DEBIAN/ready" ] && command -v debootstrap >/dev/null; then
         rm -rf "$DEBIAN"
         debootstrap --variant=minbase --include=adduser,dbus,systemd bookworm "$DEBIAN" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}" >"$work/debootstrap.log" ||
             { tail "$work/debootstrap.log"; exit 1; }
@@ -123,13 +125,17 @@ other_archives() { # those for other processors, in an emulator
     done
 }
 
-boot() { # boot ROOT: starts its systemd; `inside` runs commands there
-    mkdir -p "$WORK/cgroup"
-    mount -t cgroup2 none "$WORK/cgroup"
-    cgroup=$WORK/cgroup/rusd-test-$RANDOM
-    mkdir "$cgroup"
+boot() { # boot ROOT [NETNS]: starts a fresh Debian there; `inside` runs commands in it
+    local network=()
+    [ $# = 1 ] || network=(nsenter "--net=/run/netns/$2")
+    mkdir -p "$1" "$1.upper" "$1.work" "$WORK/cgroup"
+    mount -t overlay overlay -o "lowerdir=$DEBIAN,upperdir=$1.upper,workdir=$1.work" "$1"
+    echo '127.0.0.1 localhost' >"$1/etc/hosts"
+    mountpoint -q "$WORK/cgroup" || mount -t cgroup2 none "$WORK/cgroup"
+    cgroup=$(mktemp -d "$WORK/cgroup/rusd-test-XXXXXX")
+    chmod 755 "$cgroup"
     # shellcheck disable=SC2016
-    bash -c 'echo $$ >"$0/cgroup.procs"; exec unshare --cgroup --pid --uts --ipc --mount --fork --kill-child bash -c "$1" "$2"' "$cgroup" '
+    "${network[@]}" bash -c 'echo $$ >"$0/cgroup.procs"; exec unshare --cgroup --pid --uts --ipc --mount --fork --kill-child bash -c "$1" "$2"' "$cgroup" '
         hostname debian
         mount -t proc proc "$0/proc"
         mount -t sysfs -o ro sysfs "$0/sys"
@@ -144,12 +150,22 @@ boot() { # boot ROOT: starts its systemd; `inside` runs commands there
     local end=$((SECONDS + 60)) first=""
     until [ $SECONDS -gt $end ]; do
         first=$(pgrep -P "$booted" || true)
-        inside=(nsenter -t "${first:-0}" -m -p -u -i -C -r -w env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8)
+        inside=(nsenter -t "${first:-0}" -m -n -p -u -i -C -r -w env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8)
         if [ -n "$first" ] && "${inside[@]}" systemctl is-system-running 2>/dev/null | grep -E 'running|degraded' >/dev/null; then return; fi
         sleep 0.5
     done
     return 1
 }
+
+shut_down() { # shut_down ROOT BOOTED CGROUP
+    kill -9 "$(pgrep -P "$2")"
+    wait "$2" 2>/dev/null || true
+    until find "$3" -depth -type d -exec rmdir {} + 2>/dev/null; do sleep 0.2; done
+    umount "$1"
+}
+
+# shellcheck source=packaging/test/hosts.sh
+. packaging/test/hosts.sh
 
 test_deb() {
     local package=dist/rusd_${version}_$machine.deb root=$WORK/debian later=$WORK/later cgroup booted inside code before
@@ -163,9 +179,11 @@ test_deb() {
         skipped+=("lintian isn't installed")
     fi
     if [ ! -e "$DEBIAN/ready" ]; then skipped+=("deb: no debootstrap"); return; fi
-    mkdir "$root" "$WORK/upper" "$WORK/overlay"
-    mount -t overlay overlay -o "lowerdir=$DEBIAN,upperdir=$WORK/upper,workdir=$WORK/overlay" "$root"
-    echo '127.0.0.1 localhost' >"$root/etc/hosts"
+    if ! boot "$root"; then
+        tail -n 20 "$WORK/systemd.log"
+        skipped+=("deb: systemd can't run here")
+        return
+    fi
     cp "$package" "$root/root/rusd.deb"
     dpkg-deb -R "$package" "$later"
     sed -i "s/^Version: .*/Version: $version+later/" "$later/DEBIAN/control"
@@ -173,14 +191,20 @@ test_deb() {
     sed -i "s/^Version: .*/Version: $version+worse/" "$later/DEBIAN/control"
     printf '#!/bin/sh\nexit 1\n' >"$later/usr/bin/rusd"
     dpkg-deb --root-owner-group -Znone -b "$later" "$root/root/worse.deb" >/dev/null
-    if ! boot "$root"; then
-        tail -n 20 "$WORK/systemd.log"
-        skipped+=("deb: systemd can't run here")
-        return
-    fi
     install_deb() { "${inside[@]}" apt-get -qq -y -o Dpkg::Use-Pty=0 --allow-downgrades "$@" >"$WORK/apt.log" 2>&1; }
 
-    # Debian's own etcd runs here, with data and a setting.
+    install_deb install --no-download etcd-server etcd-client
+    until "${inside[@]}" etcdctl get greeting >/dev/null 2>&1; do sleep 0.5; done
+    install_deb install /root/rusd.deb
+    serves "rusd takes over from an etcd without keys" "${inside[@]}" etcdctl
+    install_deb remove rusd
+    install_deb install /root/rusd.deb
+    has "it serves again after a reinstall" '^hello$' "$("${inside[@]}" etcdctl get greeting --print-value-only 2>&1)"
+    has "and starts at boot" '^enabled$' "$("${inside[@]}" systemctl is-enabled rusd)"
+    install_deb remove rusd
+    rm -r "$root/var/lib/etcd/default"
+
+    # Debian's own etcd runs here again, with data and a setting.
     install_deb install --no-download etcd-server etcd-client
     echo 'ETCD_NAME=named-before' >>"$root/etc/default/etcd"
     "${inside[@]}" systemctl restart etcd
@@ -222,10 +246,7 @@ test_deb() {
     has "no diversion is left" '^$' "$("${inside[@]}" dpkg-divert --list /etc/default/etcd)"
     has "data outlive a purge" 'member' "$(ls "$root/var/lib/etcd/default")"
     has "the rest is gone" '^$' "$(ls "$root/usr/bin/rusd" "$root/usr/bin/etcd" "$root/etc/default/rusd" 2>/dev/null || true)"
-    kill -9 "$(pgrep -P "$booted")"
-    wait "$booted" 2>/dev/null || true
-    until find "$cgroup" -depth -type d -exec rmdir {} + 2>/dev/null; do sleep 0.2; done
-    umount "$root" "$WORK/cgroup"
+    shut_down "$root" "$booted" "$cgroup"
 }
 
 unpack_image() { # unpack_image BUNDLE: of this machine's processor
@@ -242,14 +263,19 @@ unpack_image() { # unpack_image BUNDLE: of this machine's processor
 }
 
 test_image() {
-    local bundle=$WORK/bundle root=$WORK/bundle/rootfs config runtime command
+    local bundle=$WORK/bundle root=$WORK/bundle/rootfs config runtime command name
     unpack_image "$bundle"
+    name=$(tar -xOf "dist/rusd-chart-$version.tgz" rusd/values.yaml | sed -n 's/^ *repository: //p'):$version
+    has "it has the name that the chart uses" "^$name\$" "$(jq -r '.manifests[0].annotations["org.opencontainers.image.ref.name"]' "$WORK/layout/index.json")"
     has "its ports, directory and command are those of etcd's image" \
         '^2379/tcp 2380/tcp /var/lib/etcd/ /usr/local/bin/etcd null$' \
         "$(jq -r '[(.config.ExposedPorts | keys[]), .config.WorkingDir, .config.Cmd[], (.config.User | tostring)] | join(" ")' "$config")"
     if command -v skopeo >/dev/null; then
         has "other tools read it" '"Architecture": "'"$machine"'"' "$(skopeo inspect "oci-archive:dist/rusd-$version-image.tar" 2>&1)"
+        has "also in Docker's classic format" '"Architecture": "'"$machine"'"' \
+            "$(skopeo inspect "docker-archive:dist/rusd-$version-image.tar:$name-$machine" 2>&1)"
     fi
+    has "it trusts public CAs" 'ISRG Root' "$(openssl crl2pkcs7 -nocrl -certfile "$root/etc/ssl/certs/ca-certificates.crt" | openssl pkcs7 -print_certs -noout)"
     mapfile -t command < <(jq -r '.config.Cmd[]' "$config")
     runtime=(runc)
     if command -v crun >/dev/null; then
@@ -380,6 +406,11 @@ test_chart() {
     fi
     unpack_image "$WORK/chart"
     unshare --net --mount python3 packaging/test/pods.py "$helm" "$chart" "$WORK/chart/rootfs"
+    if [ -x "${KUBE:=tools/bin}/kube-controller-manager" ]; then
+        unshare --net --pid --fork --kill-child packaging/test/upgrades.sh "$helm" "$chart" "$WORK/chart/rootfs/usr/local/bin/rusd" "$KUBE"
+    else
+        skipped+=("the chart's upgrades: tools/build.sh kube-apiserver kube-controller-manager kubectl")
+    fi
 }
 
 for name in "$@"; do

@@ -52,7 +52,7 @@ jobs:
   package:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
 
@@ -81,8 +81,9 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install -y crun debootstrap lintian python3-yaml qemu-user-static skopeo
-          tools/build.sh etcd
-          sudo --preserve-env=PATH,CI scripts/package-test.sh
+          tools/build.sh etcd grpcurl kube-apiserver kube-controller-manager kubectl
+          # sudo resets PATH, even if asked to preserve it.
+          sudo env "PATH=$PATH" CI=true scripts/package-test.sh
 
       - uses: actions/upload-artifact@v4
         with:
@@ -94,18 +95,23 @@ jobs:
   arm64:
     needs: package
     runs-on: ubuntu-24.04-arm
-    timeout-minutes: 20
+    timeout-minutes: 40
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
           name: dist
           path: dist
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tools/go.mod
+          cache: false
       - name: Test
         run: |
           sudo apt-get update
           sudo apt-get install -y crun debootstrap lintian qemu-user-static skopeo
-          sudo --preserve-env=PATH,CI scripts/package-test.sh archive deb image
+          tools/build.sh grpcurl
+          sudo env "PATH=$PATH" CI=true scripts/package-test.sh archive deb hosts image
 
   publish:
     needs: [package, arm64]

@@ -95,7 +95,7 @@ class Pod:
     def variables(self, container):
         found = dict(cluster.objects["ConfigMap", container["envFrom"][0]["configMapRef"]["name"]]["data"])
         for each in container["env"]:
-            found[each["name"]] = each.get("value", self.name)
+            found[each["name"]] = each.get("value", self.name).replace("$(POD_NAME)", self.name)
         return found
 
     def command(self, container, words=None):
@@ -132,10 +132,10 @@ class Pod:
         except (urllib.error.URLError, OSError):
             return False
 
-    def execute(self, *words):
+    def execute(self, *words, **streams):
         """kubectl exec"""
         command, variables = self.command(cluster.template["spec"]["containers"][0], list(words))
-        return subprocess.run(command, env=variables, capture_output=True, text=True)
+        return subprocess.run(command, env=variables, text=True, **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams})
 
     def lose_volume(self):
         shutil.rmtree(self.volume)
@@ -201,6 +201,14 @@ class Cluster:
         return sorted(line.split(", ")[2] for line in listed if ", started," in line)
 
 
+def peer_port_accepts(secret: str) -> bool:
+    """Whether the first pod answers a peer request with this secret's certificate, sent from the second pod."""
+    with open(f"{work}/pair.pem", "wb") as file:
+        file.writelines(base64.b64decode(cluster.objects["Secret", secret]["data"][name]) for name in ("tls.crt", "tls.key"))
+    curl = ["curl", "--noproxy", "*", "-fsk", "--cert", f"{work}/pair.pem", f"https://{cluster.pods['rusd-0'].address}:2380/members"]
+    return subprocess.run(["ip", "netns", "exec", "rusd-1", *curl], capture_output=True).returncode == 0
+
+
 def greeting_is_there():
     return all(pod.execute("etcdctl", "get", "greeting", "--print-value-only").stdout == "hello\n" for pod in cluster.pods.values())
 
@@ -221,10 +229,37 @@ try:
         hosts.write("127.0.0.1 localhost\n")
         hosts.writelines(f"10.77.0.{10 + number} {RELEASE}-{number}.{domain} {RELEASE}-{number}\n" for number in range(9))
 
-    first.pop(("Job", f"{RELEASE}-keep"))
+    # Argo CD runs the job before the first sync, when the ConfigMap that sets its endpoints is missing.
+    job = first.pop(("Job", f"{RELEASE}-keep"))["spec"]["template"]["spec"]["containers"][0]
+    assert job["envFrom"][0]["configMapRef"]["optional"]
+    run("chroot", cluster.image, *job["command"], *job["args"], env={"PATH": "/usr/local/bin:/usr/sbin:/usr/bin"})
     cluster.apply(first)
     until("three members are ready", cluster.is_ready)
     until("etcdctl works in a pod", lambda: cluster.pods["rusd-0"].execute("etcdctl", "put", "greeting", "hello").stdout == "OK\n")
+
+    run("mount", "--bind", f"{work}/hosts", "/etc/hosts")
+    assert peer_port_accepts("rusd-tls") and not peer_port_accepts("rusd-client")
+    say("the peer port accepts members, but not clients")
+
+    # Everything below runs with authentication.
+    for words in ("user add root:secret", "user grant-role root root", "auth enable"):
+        done = cluster.pods["rusd-0"].execute("etcdctl", *words.split())
+        assert done.returncode == 0, done
+
+    with open(f"{work}/backup.db", "wb") as backup:
+        done = cluster.pods["rusd-0"].execute("rusd", "send-snapshot", stdout=backup)
+    assert done.returncode == 0, done
+    assert cluster.pods["rusd-0"].execute("etcdctl", "put", "greeting", "later").returncode == 0
+    assert cluster.pods["rusd-0"].execute("rusd", "stage-restore", input="no snapshot").returncode == 1
+    for pod in cluster.pods.values():
+        with open(f"{work}/backup.db", "rb") as backup:
+            done = pod.execute("rusd", "stage-restore", stdin=backup)
+        assert done.returncode == 0, done
+    for pod in cluster.pods.values():
+        pod.stop()
+    for pod in cluster.pods.values():
+        pod.start()
+    until("a snapshot from one pod is restored in all", lambda: cluster.is_ready() and greeting_is_there())
 
     lost = cluster.pods["rusd-1"]
     lost.stop(signal.SIGKILL)
