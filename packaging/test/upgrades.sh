@@ -25,7 +25,7 @@ eventually() {
 spec_is() { [ "$(kubectl get statefulset rusd -o "jsonpath={.spec.$1}")" = "$2" ]; }
 set_ready() { # set_ready POD True|False
     eventually kubectl patch pod "$1" --subresource status --type merge \
-        -p "{\"status\":{\"phase\":\"Running\",\"conditions\":[{\"type\":\"Ready\",\"status\":\"$2\"}]}}"
+        -p "{\"status\":{\"phase\":\"Running\",\"conditions\":[{\"type\":\"Ready\",\"status\":\"$2\",\"lastTransitionTime\":\"2020-01-01T00:00:00Z\"}]}}"
 }
 secret() { kubectl get secret "$1" -o "jsonpath={.data.$2\\.crt}" | base64 -d; }
 
@@ -50,11 +50,14 @@ eventually kubectl get namespace default
 for n in 0 1 2 3 4; do set_ready "rusd-$n" True; done
 
 set_ready rusd-1 False
-upgrade || fail "upgrade with a pod down"
-if ! spec_is updateStrategy.type OnDelete || ! grep -q 'not ready: rusd-1$' "$work/helm.log"; then fail "the update is not on hold"; fi
+before=$(kubectl get pod rusd-4 -o 'jsonpath={.metadata.uid}')
+upgrade --set podAnnotations.changed=yes || fail "upgrade with a pod down"
+eventually kubectl wait statefulset rusd --for 'jsonpath={.status.observedGeneration}=2'
+[ "$(kubectl get pod rusd-4 -o 'jsonpath={.metadata.uid}')" = "$before" ] || fail "a second pod was taken down"
+if spec_is updateStrategy.type OnDelete; then grep -q 'not ready: rusd-1$' "$work/helm.log" || fail "no warning of the hold"; fi
 set_ready rusd-1 True
 set_ready rusd-4 False
-upgrade || fail "upgrade with the last pod down"
+upgrade --set podAnnotations.changed=null || fail "upgrade with the last pod down"
 spec_is updateStrategy.type RollingUpdate || fail "the last pod is replaced first, so it must not hold the update"
 echo "  an update is on hold only if it would take down a second pod"
 

@@ -67,6 +67,7 @@ priorityClassName: {{ . }}
 {{- /*
 The pods that are not ready while a later one is. A rolling update starts at the last pod, and before
 Kubernetes 1.37 it does not check the earlier ones, so it would take down another member.
+A controller that does check them has set maxUnavailable.
 */}}
 {{- define "rusd.podsBlockingUpdate" -}}
 {{- $name := include "rusd.name" . }}
@@ -81,14 +82,14 @@ Kubernetes 1.37 it does not check the earlier ones, so it would take down anothe
 {{- end }}
 {{- if $isReady }}{{ $blocking = $down }}{{ else }}{{ $down = append $down $pod }}{{ end }}
 {{- end }}
-{{- join ", " $blocking }}
+{{- if not (dig "spec" "updateStrategy" "rollingUpdate" "maxUnavailable" "" $running) }}{{ join ", " $blocking }}{{ end }}
 {{- end }}
 
 {{- /*
-The running number of pods, if Helm cannot change it to `members`: after `kubectl scale` the field has
+Whether Helm cannot change the number of pods to `members`: after `kubectl scale` the field has
 another owner, and server-side apply (Helm 4) would fail after the job has removed members.
 */}}
-{{- define "rusd.foreignReplicas" -}}
+{{- define "rusd.needsScaler" -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rusd.name" .) }}
 {{- $isApplied := false }}
 {{- $isScaled := false }}
@@ -98,5 +99,5 @@ another owner, and server-side apply (Helm 4) would fail after the job has remov
 {{- end }}
 {{- $replicas := int (dig "spec" "replicas" 0 $running) }}
 {{- /* An autoscaler does not scale up from 0. */}}
-{{- if and $isApplied $isScaled (gt $replicas 0) (ne $replicas (int .Values.members)) }}{{ $replicas }}{{ end }}
+{{- if and $isApplied $isScaled (gt $replicas 0) (ne $replicas (int .Values.members)) }}true{{ end }}
 {{- end }}

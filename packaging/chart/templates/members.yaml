@@ -1,6 +1,6 @@
 {{- $name := include "rusd.name" . }}
 {{- $domain := include "rusd.domain" . }}
-{{- $foreignReplicas := include "rusd.foreignReplicas" . }}
+{{- $needsScaler := include "rusd.needsScaler" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +8,9 @@ metadata:
   labels:
     {{- include "rusd.labels" . | nindent 4 }}
 spec:
-  replicas: {{ $foreignReplicas | default .Values.members }}
+  {{- if not $needsScaler }}
+  replicas: {{ .Values.members }}
+  {{- end }}
   serviceName: {{ $name }}-peers
   # The first member cannot become ready until the second is running (quorum).
   podManagementPolicy: Parallel
@@ -167,7 +169,7 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
-{{- if $foreignReplicas }}
+{{- if $needsScaler }}
 ---
 # Sets the number of pods in Helm's place, and needs no metrics for that. The next upgrade deletes it.
 apiVersion: autoscaling/v2
