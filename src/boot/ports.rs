@@ -107,6 +107,8 @@ fn bind(
             addresses.push((address, url));
         }
     }
+    // `0.0.0.0` comes last, so that it leaves IPv6 to a URL that names such an address.
+    addresses.sort_by_key(|(_, url)| url.host_str() == Some("0.0.0.0"));
     let port = |(address, url): (String, &Url)| {
         let port = Port::bind(url, reuse_port).map_err(|error| PortError {
             flag,

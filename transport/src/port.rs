@@ -12,7 +12,7 @@ use crate::tls::Acceptor;
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -86,6 +86,18 @@ impl Port {
         Self { plain, acceptor: Some(acceptor), ..self }
     }
 
+    /// Returns a second handle, so that the port can be served for a while and stay bound.
+    ///
+    /// # Errors
+    /// The process has no file descriptor left.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        let listener = match &self.listener {
+            BoundSocket::Tcp(port) => BoundSocket::Tcp(port.try_clone()?),
+            BoundSocket::Unix(port) => BoundSocket::Unix(port.try_clone()?),
+        };
+        Ok(Self { listener, plain: self.plain, acceptor: self.acceptor.clone() })
+    }
+
     /// Whether it accepts connections without TLS.
     pub fn accepts_plaintext(&self) -> bool {
         self.plain
@@ -141,8 +153,23 @@ fn bind_unix(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     Ok(listener)
 }
 
+/// As in Go, `0.0.0.0` and `::` both mean all addresses of both families. If IPv6 is unavailable,
+/// or its port is taken, `0.0.0.0` means IPv4 only.
 fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::TcpListener> {
+    if address.is_ipv4()
+        && address.ip().is_unspecified()
+        && let Ok(both) = bind_address((Ipv6Addr::UNSPECIFIED, address.port()).into(), reuse_port)
+    {
+        return Ok(both);
+    }
+    bind_address(address, reuse_port)
+}
+
+fn bind_address(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::TcpListener> {
     let socket = RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        socket.set_only_v6(false)?;
+    }
     // Connections of an earlier process in TIME_WAIT must not keep this one from starting.
     socket.set_reuse_address(true)?;
     if reuse_port {
@@ -194,6 +221,8 @@ impl Listener {
         loop {
             let accepted = match &self.listener {
                 AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| {
+                    // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
+                    let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                     (configure_socket(stream, self.user_timeout), Address::Tcp(from))
                 }),
                 AsyncSocket::Unix(port) => {
@@ -322,6 +351,21 @@ mod tests {
         assert!(directory.path().join("a b").exists());
         std::fs::write(directory.path().join("f"), b"x").expect("it writes");
         assert!(bind("f").is_err());
+    }
+
+    #[tokio::test]
+    async fn the_unspecified_address_serves_both_families() {
+        let port = Port::bind(&Url::parse("http://0.0.0.0:0").expect("a URL"), false);
+        let port = port.expect("it binds");
+        let number = port.to_string().parse::<SocketAddr>().expect("an address").port();
+        let listening = port.listen().expect("a runtime");
+        // Only the families that this host has.
+        let hosts = ["127.0.0.1", "::1"].into_iter();
+        for host in hosts.filter(|host| std::net::TcpListener::bind((*host, 0)).is_ok()) {
+            let client = TcpStream::connect((host, number)).await.expect(host);
+            let from = client.local_addr().expect("it is connected");
+            assert!(matches!(listening.accept().await.address, Address::Tcp(seen) if seen == from));
+        }
     }
 
     #[tokio::test]
