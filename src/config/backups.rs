@@ -1,11 +1,14 @@
 //! Configuration of scheduled backups.
 
-use super::Flags;
+use super::{ConfigError, Flags};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Backup file names have a resolution of one second.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The flag's default. As with etcd's intervals, 0 selects it.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The `--rusd-backup-*` flags.
 #[derive(Clone, Debug)]
@@ -21,14 +24,22 @@ pub struct BackupConfig {
 }
 
 impl BackupConfig {
-    pub(super) fn new(flags: &Flags) -> Self {
-        Self {
-            directory: Some(flags.text("rusd-backup-dir"))
-                .filter(|text| !text.is_empty())
-                .map(PathBuf::from),
-            interval: flags.duration("rusd-backup-interval").max(MIN_INTERVAL),
-            keep: usize::try_from(flags.uint("rusd-backup-keep")).unwrap_or(usize::MAX).max(1),
-            only_leader: flags.text("rusd-backup-by") == "leader",
+    pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
+        let directory = flags.text("rusd-backup-dir");
+        if directory.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
+            return Err(ConfigError::BackupUrl);
         }
+        Ok(Self {
+            directory: (!directory.is_empty()).then(|| directory.into()),
+            interval: match flags.duration("rusd-backup-interval") {
+                Duration::ZERO => DEFAULT_INTERVAL,
+                interval => interval.max(MIN_INTERVAL),
+            },
+            keep: match flags.uint("rusd-backup-keep") {
+                0 => usize::MAX,
+                keep => usize::try_from(keep).unwrap_or(usize::MAX),
+            },
+            only_leader: flags.text("rusd-backup-by") == "leader",
+        })
     }
 }

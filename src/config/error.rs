@@ -154,6 +154,12 @@ pub enum ConfigError {
     SamplingRate(&'static str),
     #[error("membership: too many learner members in cluster")]
     MaxLearners,
+    // The URL is not shown, because it may hold a password.
+    #[error(
+        "--rusd-backup-dir must be a directory, not a URL; mount the remote storage, or upload \
+         the files from a local directory"
+    )]
+    BackupUrl,
 }
 
 impl ConfigError {

@@ -344,7 +344,7 @@ impl Config {
                 DEFAULT_TOKEN_TTL_SECS,
             )),
             bcrypt_cost: flags.uint("bcrypt-cost"),
-            backups: BackupConfig::new(flags),
+            backups: BackupConfig::new(flags)?,
             take_over: flags.boolean("rusd-take-over"),
             take_over_user: flags
                 .text("rusd-take-over-user")

@@ -6,6 +6,9 @@ use serde_json::Value;
 /// Converts a value to a flag string; `None` if it is empty. The error is Go's name for the
 /// unexpected type.
 pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
+    if let Some(text) = own_flag_text(flag, value) {
+        return Ok(Some(text));
+    }
     let wrong = || found(value).to_owned();
     let text = match (flag.kind, value) {
         (_, Value::Null) => return Ok(None),
@@ -39,6 +42,28 @@ pub fn text(flag: &Flag, value: &Value) -> Result<Option<String>, String> {
             && flag.name != "host-whitelist"
             && !is_list(flag);
     Ok(Some(text).filter(|text| is_text || !text.is_empty()))
+}
+
+/// rusd's own flags are not bound to Go's types, and take a value as the command line spells it.
+fn own_flag_text(flag: &Flag, value: &Value) -> Option<String> {
+    if !flag.name.starts_with("rusd-") {
+        return None;
+    }
+    match (flag.kind, value) {
+        (FlagKind::Duration, Value::String(text)) => Some(text.clone()),
+        // Numbers are nanoseconds, but none of these durations can be below a second.
+        (FlagKind::Duration, Value::Number(number)) => {
+            number.as_u64().filter(|secs| *secs < 1_000_000_000).map(|secs| format!("{secs}s"))
+        }
+        // YAML reads `on` and `off` as booleans.
+        (FlagKind::OneOf(words), Value::Bool(on)) if words.contains(&"off") => {
+            Some(if *on { "on" } else { "off" }.into())
+        }
+        (FlagKind::Switch(&[first, last]), Value::Bool(on)) => {
+            Some(if *on { first } else { last }.into())
+        }
+        _ => None,
+    }
 }
 
 /// Go writes a plus sign before a positive exponent.

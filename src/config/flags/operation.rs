@@ -276,7 +276,7 @@ pub const RUSD_ONLY: &[Flag] = &[
         Uint,
         "24",
         Implemented,
-        "Number of backups to keep; older ones are deleted.",
+        "Number of backups to keep; older ones are deleted. 0 keeps all.",
     ),
     flag(
         "rusd-backup-by",
