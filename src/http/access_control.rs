@@ -4,6 +4,7 @@
 
 use super::plain_text;
 use super::serve::ConnInfo;
+use crate::config::UiAccess;
 use crate::server::Server;
 use axum::extract::Request;
 use axum::response::Response;
@@ -47,7 +48,10 @@ impl AccessControl {
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not \
              used as expected\n";
-        (self.has_cert_user(conn) && request.uri().path().starts_with(GATEWAY))
+        // A browser cannot leave its certificate out. The web UI signs in with a password, and
+        // the certificate's name grants it nothing.
+        let is_ui = self.server.config.ui.access != UiAccess::Off && is_same_origin(request);
+        (self.has_cert_user(conn) && !is_ui && request.uri().path().starts_with(GATEWAY))
             .then(|| plain_text(StatusCode::BAD_REQUEST, text))
     }
 
@@ -105,6 +109,15 @@ impl AccessControl {
             .filter(|origin| origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()))
             .cloned()
     }
+}
+
+/// Whether a request over TLS comes from a page of this port. `Sec-Fetch-Site` also survives a
+/// reverse proxy that rewrites the host.
+fn is_same_origin(request: &Request) -> bool {
+    let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let host = request.uri().authority().map(|authority| authority.as_str()).or(text("host"));
+    let origin = text("origin").and_then(|origin| origin.strip_prefix("https://"));
+    text("sec-fetch-site") == Some("same-origin") || (origin.is_some() && origin == host)
 }
 
 /// Adds the CORS headers.

@@ -212,3 +212,27 @@ async fn a_certificate_without_a_name_may_ask_how_a_member_is() {
     assert_eq!(stories[0], stories[1]);
     assert!(stories[1][..4].iter().all(|line| line.contains("Some(0)")), "{stories:?}");
 }
+
+/// A browser always presents its certificate. Only the token identifies its user.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_web_ui_works_with_a_named_certificate() {
+    let (cluster, authority) = with_certificates(None).await;
+    let port = cluster.members[0].client_port;
+    for (path, body) in USERS {
+        assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
+    }
+    let token = format!("Authorization: {}", token(port, "alice").await);
+    let own = format!("Origin: https://127.0.0.1:{port}");
+    for (origin, token, expected) in [
+        (&own[..], &token[..], " 200"),
+        ("Sec-Fetch-Site: same-origin", &token, " 200"),
+        (&own, "x: y", "user name is empty"),
+        ("Origin: https://other.example", &token, "CommonName of client"),
+    ] {
+        for version in ["--http1.1", "--http2"] {
+            let more = [version, "--data", r#"{"key":"YQ=="}"#, "-H", origin, "-H", token];
+            let reply = curl(port, &authority, "alice", "/v3/kv/range", &more);
+            assert!(reply.contains(expected), "{version} {origin}: {reply}");
+        }
+    }
+}
