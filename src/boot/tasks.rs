@@ -112,6 +112,16 @@ pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) 
     let watches = TaskGroup { runtime: client_runtime, end };
     watches.start("watch dispatcher", |end| api.hub.clone().dispatch(end));
     watches.start("unsynced watchers", |end| api.hub.clone().catch_up(end));
+    let (hub, server) = (api.hub.clone(), api.server.clone());
+    watches.start_cancellable("watch start revisions", async move {
+        let barrier = || async {
+            if server.consensus.status().leader != 0 {
+                let read = server.read.linearizable();
+                let _ = tokio::time::timeout(server.config.election_timeout, read).await;
+            }
+        };
+        hub.confirm_starts(barrier).await
+    });
     let api = api.clone();
     watches.start_cancellable("recent metrics", async move {
         recent::run_sampler(&api.metrics, &api.server, &api.hub).await

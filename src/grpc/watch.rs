@@ -122,7 +122,9 @@ impl WatchSession {
                             .iter()
                             .for_each(|caller| caller.client().samples.record("Watch", key, false));
                         let span = child_spans::watch(self.parent_span.as_ref(), &create);
-                        let id = self.stream.create(decode(create));
+                        let may_lag = create.start_revision > 0
+                            && self.api.server.consensus.single_member_term().is_none();
+                        let id = self.stream.create_on(decode(create), may_lag);
                         self.steps.extend(id.zip(span));
                     }
                     Err(error) => self.stream.reject(reason(&error.into())),

@@ -129,6 +129,12 @@ impl WatchStream {
     /// Starts a watch and returns its id, or queues a rejection. The create response precedes all
     /// events of the watch.
     pub fn create(&mut self, create: CreateRequest) -> Option<i64> {
+        self.create_on(create, false)
+    }
+
+    /// Like [`Self::create`]. With `may_lag`, history is sent only after this member has applied
+    /// the compactions that others have acknowledged.
+    pub fn create_on(&mut self, create: CreateRequest, may_lag: bool) -> Option<i64> {
         let reject = |stream: &mut Self, reason: &str| {
             stream.reject(reason.to_owned());
             None
@@ -163,7 +169,7 @@ impl WatchStream {
             state: Mutex::new(SyncState::Gone),
         });
         let (watcher, revision) =
-            self.hub.add(NewWatcher { build, start_revision: requested_start });
+            self.hub.add(NewWatcher { may_lag, build, start_revision: requested_start });
         self.watches.insert(id, WatchEntry { watcher, idle: true });
         if progress_notify {
             self.notified += 1;

@@ -126,7 +126,7 @@ impl Hub {
     }
 
     /// Cancels watchers below `oldest` as compacted. The others stay unsynced.
-    fn cancel_compacted(&self, oldest: i64, watchers: Vec<(i64, Arc<Watcher>)>) {
+    pub(super) fn cancel_compacted(&self, oldest: i64, watchers: Vec<(i64, Arc<Watcher>)>) {
         let compact_revision = self.history.compact_revision();
         let mut shared = self.shared.lock();
         for (cursor, watcher) in watchers {

@@ -6,6 +6,7 @@
 //! history outside the lock.
 
 mod catch_up;
+mod confirm;
 mod retention;
 mod state;
 
@@ -50,13 +51,15 @@ const RANGES_PER_LOCK: usize = 4096;
 /// Maximum number of revisions per catch-up step, as in etcd.
 pub const CATCH_UP_REVISIONS: i64 = 1000;
 
-/// The watch dispatcher. It lives as long as the member; [`Hub::dispatch`] and [`Hub::catch_up`]
-/// are its two tasks.
+/// The watch dispatcher. It lives as long as the member; [`Hub::dispatch`], [`Hub::catch_up`] and
+/// [`Hub::confirm_starts`] are its tasks.
 pub struct Hub {
     history: Arc<dyn History>,
     shared: Mutex<HubState>,
     /// Wakes the catch-up task when a watcher has become unsynced.
     lagging: Notify,
+    /// Wakes the task of `confirm.rs`.
+    held: Notify,
     /// Serializes large loads of previous values. A waiting stream may then find its values already
     /// loaded.
     lookup_lock: tokio::sync::Mutex<()>,
@@ -90,6 +93,9 @@ struct HubState {
     published: PublishTimes,
     /// Watchers that wait for the catch-up task, by (cursor, serial).
     unsynced: BTreeMap<(i64, u64), Arc<Watcher>>,
+    /// New watchers that wait for `confirm.rs`, which empties this at least once per timeout.
+    /// `None` while its task does not run.
+    held: Option<Vec<Arc<Watcher>>>,
     streams: Vec<Option<StreamState>>,
     free_slots: Vec<usize>,
     serial: u64,
@@ -120,6 +126,8 @@ struct StreamState {
 
 /// Parameters of a new [`Watcher`].
 pub struct NewWatcher {
+    /// Whether another member may have applied a compaction that this one has not.
+    pub may_lag: bool,
     /// Builds the watcher from its serial and first revision.
     pub build: Box<dyn FnOnce(u64, i64) -> Watcher + Send>,
     /// The first revision wanted; 0 means from now on.
@@ -139,6 +147,7 @@ impl Hub {
             published: PublishTimes::default(),
             unsynced: BTreeMap::new(),
             streams: Vec::new(),
+            held: None,
             free_slots: Vec::new(),
             serial: 0,
             behind: 0,
@@ -153,6 +162,7 @@ impl Hub {
             history,
             shared: Mutex::new(shared),
             lagging: Notify::new(),
+            held: Notify::new(),
             lookup_lock: Default::default(),
             sent: Counter::default(),
             send_times: SendTimes::default(),
@@ -304,7 +314,14 @@ impl Hub {
         let watcher = Arc::new(Watcher { compacted, ..(new.build)(shared.serial, start) });
         // `Gone` is not counted, so the first real state below counts the watcher.
         *watcher.state.lock() = SyncState::Gone;
-        if start >= shared.next.max(compacted) {
+        if new.may_lag
+            && (compacted..=published).contains(&start)
+            && let Some(held) = &mut shared.held
+        {
+            held.push(watcher.clone());
+            shared.set_state(&watcher, SyncState::CatchingUp(start));
+            self.held.notify_one();
+        } else if start >= shared.next.max(compacted) {
             shared.set_synced(&watcher);
         } else {
             shared.set_unsynced(&watcher, start);
