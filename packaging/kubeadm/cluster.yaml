@@ -1,4 +1,4 @@
-# Makes kubeadm run rusd instead of etcd: `kubeadm init --config` for a new cluster, `kubeadm upgrade apply --config` for an existing one.
+# Makes kubeadm run rusd instead of etcd in a new cluster: `kubeadm init --config`. For an existing cluster see docs/migration.md.
 # kubeadm pulls REPOSITORY/etcd:TAG. The tag begins with the etcd version that the members report, because kubeadm compares it.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration

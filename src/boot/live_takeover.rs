@@ -79,7 +79,7 @@ pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
             std::thread::sleep(POLL_INTERVAL);
             continue;
         }
-        match source.catch_up(&mut base) {
+        match source.catch_up(&place, &mut base) {
             Ok(revision) => {
                 tracing::info!(
                     revision,
@@ -88,6 +88,7 @@ pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
                 );
                 due = Instant::now() + REFRESH_INTERVAL;
             }
+            Err(SourceError::TakeOver(error @ TakeOverError::Log(_))) => return Err(error.into()),
             Err(error) => {
                 tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read \
                      after it exits, which takes longer");
@@ -141,9 +142,13 @@ impl SnapshotSource {
     }
 
     /// Takes a snapshot and imports what is new in it.
-    fn catch_up(&self, base: &mut StagedKeys) -> Result<i64, SourceError> {
+    fn catch_up(&self, place: &TakeOver, base: &mut StagedKeys) -> Result<i64, SourceError> {
         let result = self.save().and_then(|()| match check_digest(&self.file)? {
-            true => Ok(base.catch_up(&Database::open(&self.file, Lock::Shared)?)?),
+            true => {
+                let database = Database::open(&self.file, Lock::Shared)?;
+                place.check_running(&database)?;
+                Ok(base.catch_up(&database)?)
+            }
             false => Err(SourceError::Truncated),
         });
         // It may not exist.

@@ -30,6 +30,7 @@ mod results;
 mod shutdown;
 mod signals;
 mod startup_progress;
+mod takeover_quorum;
 mod tasks;
 mod tls_setup;
 
@@ -54,7 +55,7 @@ pub use results::ResultDispatcher;
 use rusd_network::membership::FencingReason;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
-use rusd_transport::Port;
+use rusd_transport::{Dialer, Port};
 use shutdown::shut_down;
 use signals::Signals;
 use startup_progress::{StartupPhase, StartupProgress};
@@ -239,7 +240,8 @@ async fn run_member(
                 store: StoreSource::TakenOver(Box::new(ready)),
             });
         }
-        progress.during(StartupPhase::TakingOver, take_over(&config)).await?;
+        let taking_over = take_over(&config, &secured.dialer, &peer, &progress);
+        progress.during(StartupPhase::TakingOver, taking_over).await?;
         let store = StoreSource::Directory(bootstrap::member_dir(&config));
         let stored = progress
             .during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer))
@@ -328,12 +330,23 @@ fn init_tracing(
 }
 
 /// Converts an etcd data dir to rusd's format. If interrupted, the next start begins again.
-async fn take_over(config: &Config) -> Result<(), BootError> {
+async fn take_over(
+    config: &Config,
+    dialer: &Dialer,
+    peer: &[Port],
+    progress: &StartupProgress,
+) -> Result<(), BootError> {
     live_takeover::clean_up(config);
+    let panicked = |error| BootError::Threads(std::io::Error::other(error));
     let place = live_takeover::takeover(config);
-    let taken = tokio::task::spawn_blocking(move || place.run()).await;
-    taken.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
-    Ok(())
+    let prepared =
+        tokio::task::spawn_blocking(move || place.prepare()).await.map_err(panicked)??;
+    let Some(prepared) = prepared else { return Ok(()) };
+    if !config.force_new_cluster {
+        takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress).await?;
+    }
+    let place = live_takeover::takeover(config);
+    Ok(tokio::task::spawn_blocking(move || place.commit(prepared)).await.map_err(panicked)??)
 }
 
 /// Serves clients until `stop`, once this member has applied what was `committed` before it

@@ -145,10 +145,10 @@ fn command(
     requests::command(entry.data, rules).map_err(|error| LogError::Request { index, error })
 }
 
-/// Compares the database's members with the membership replayed from the log. Early 3.5 releases
-/// could leave removed members in the database, or list promoted members as learners, and later
-/// releases keep that. A removed member would count as a voter here.
-pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
+/// Corrects the database's members by the membership replayed from the log. etcd 3.5.1 to 3.5.19
+/// never stored a promotion in the database, and later releases keep that. Any other difference is
+/// an error: a removed member would count as a voter here.
+pub fn reconcile_members(log: &Log, contents: &mut Contents) -> Result<(), LogError> {
     let initial = log.snapshot().members.clone();
     // Snapshots of 3.4 have no membership.
     if (initial.is_none() && log.snapshot().index > 0)
@@ -174,6 +174,9 @@ pub fn check_members(log: &Log, contents: &Contents) -> Result<(), LogError> {
                 &contents.image.members,
             );
         }
+    }
+    for member in &mut contents.image.members {
+        member.is_learner &= !membership.voters.contains(&member.id);
     }
     let ids = |learners: bool| {
         contents

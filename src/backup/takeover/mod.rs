@@ -146,6 +146,8 @@ fn can_continue_from(database: &Database, revision: i64) -> Result<bool, Content
 pub struct PreparedTakeover {
     /// The member's identity.
     pub stored: StoredIdentity,
+    /// The ids of the cluster's voters.
+    pub voters: Vec<u64>,
     /// The database's newest revision. Log entries may follow.
     pub revision: i64,
     import: Import,
@@ -269,29 +271,47 @@ impl TakeOver {
         })
     }
 
-    /// Takes over etcd's data, if there is any. Blocks until all of it is read and written.
+    /// Imports etcd's data, if there is any, and blocks meanwhile. etcd can still start on the data
+    /// dir until [`Self::commit`].
     ///
     /// # Errors
-    /// The takeover failed. Nothing has changed.
-    pub fn run(&self) -> Result<(), TakeOverError> {
+    /// The data can't be taken over. Nothing has changed.
+    pub fn prepare(&self) -> Result<Option<PreparedTakeover>, TakeOverError> {
         self.begin()?;
         if !self.holds_etcd() {
-            return Ok(());
+            return Ok(None);
         }
         let database = self.lock()?;
         tracing::info!(data_dir = %self.data_dir.display(), bytes = database.bytes(), "taking over the data of an etcd");
-        let taken = self
-            .ready(self.base(import::options()), database)
-            .and_then(|ready| ready.open(Arc::new(NullSink)));
-        match taken {
-            Ok(opened) => opened.engine.close()?,
-            Err(error) => {
-                // The next start removes any leftover, or continues with it if it is complete.
-                let _ = discard(&self.staging_dir());
-                return Err(error);
-            }
-        }
+        self.ready(self.base(import::options()), database).map(Some).inspect_err(|_| self.abandon())
+    }
+
+    /// Replaces etcd's data with what was prepared.
+    ///
+    /// # Errors
+    /// See [`PreparedTakeover::open`].
+    pub fn commit(&self, prepared: PreparedTakeover) -> Result<(), TakeOverError> {
+        prepared.open(Arc::new(NullSink)).inspect_err(|_| self.abandon())?.engine.close()?;
         self.finish_renames()
+    }
+
+    fn abandon(&self) {
+        // The next start removes any leftover, or continues with it if it is complete.
+        let _ = discard(&self.staging_dir());
+    }
+
+    /// Checks the membership in a `snapshot` of the running etcd, so that a takeover that must fail
+    /// does so before etcd is stopped. The WAL is in use, so a failure to read it proves nothing.
+    ///
+    /// # Errors
+    /// The membership can't be taken over.
+    pub fn check_running(&self, snapshot: &Database) -> Result<(), TakeOverError> {
+        let mut contents = contents::read(snapshot)?;
+        let Ok(log) = Log::open(&self.wal()) else { return Ok(()) };
+        match log::reconcile_members(&log, &mut contents) {
+            Err(error @ LogError::MembersDiffer) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Starts with no keys. `options` are those of the future store.
@@ -311,8 +331,8 @@ impl TakeOver {
         let member = self.member();
         let log = Log::open(&self.wal())?;
         let newest = newest(&member, &database, &log)?;
-        let contents = contents::read(&newest)?;
-        log::check_members(&log, &contents)?;
+        let mut contents = contents::read(&newest)?;
+        log::reconcile_members(&log, &mut contents)?;
         let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
         // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
         // here.
@@ -328,13 +348,14 @@ impl TakeOver {
             )?,
             false => Origin::IMPORTED,
         };
-        let voters = contents
+        let voters: Vec<u64> = contents
             .image
             .members
             .iter()
             .filter(|member| !member.is_learner)
-            .map(|member| member.id);
-        let committed = log::committed(&log, applied, voters.eq([stored.member_id]))?;
+            .map(|member| member.id)
+            .collect();
+        let committed = log::committed(&log, applied, voters == [stored.member_id])?;
         let rules = ApplyRules {
             ttl_min_secs: self.ttl_min_secs,
             same_apply_rules: contents.storage_version.starts_with("3.7."),
@@ -351,6 +372,7 @@ impl TakeOver {
         let import = base.import.expect("it has just caught up");
         Ok(PreparedTakeover {
             stored,
+            voters,
             revision,
             import,
             end,
@@ -371,8 +393,9 @@ impl PreparedTakeover {
     /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
     /// if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self { stored, revision, import, end, kept, log, applied, rules, takeover, _lock } =
-            self;
+        let Self {
+            stored, revision, import, end, kept, log, applied, rules, takeover, _lock, ..
+        } = self;
         let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
         let entries = entries.map(|entry| match entry {
             Ok((at, command)) => Ok((import::position(at), command)),
