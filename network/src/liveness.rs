@@ -209,7 +209,14 @@ impl Liveness {
         if state_changed {
             let peer_id = format!("{id:x}");
             match answer {
-                Ok(_) => tracing::info!(peer_id, "peer became active"),
+                Ok(_) => {
+                    tracing::info!(peer_id, "peer became active");
+                    // Bitnami's entrypoint waits for this line of etcd's.
+                    tracing::info!(
+                        remote_peer_id = peer_id,
+                        "established TCP streaming connection with remote peer"
+                    );
+                }
                 Err(error) => tracing::warn!(
                     peer_id,
                     error = cause(error),

@@ -1,7 +1,7 @@
 //! Read-only inspection of a snapshot file or a data dir, of rusd or etcd.
 
 use super::contents::ContentsError;
-use super::export::ExportError;
+use super::export::{Export, ExportError};
 use super::file_type::{InvalidBackup, check_file_type};
 use super::status::Status;
 use crate::identity;
@@ -10,6 +10,9 @@ use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{Log, WalError};
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::{LogPosition, StorageError};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Why an inspection failed.
@@ -28,6 +31,8 @@ pub enum InspectError {
     Unfit(#[from] InvalidBackup),
     #[error("{} is neither a snapshot file nor a member's data dir", .0.display())]
     Neither(PathBuf),
+    #[error("write {}: {error}", path.display())]
+    Scratch { path: PathBuf, error: std::io::Error },
 }
 
 impl From<ReadError> for InspectError {
@@ -89,6 +94,9 @@ pub(super) enum DataSource {
 /// # Errors
 /// It is a directory but not a data dir.
 pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
+    if let Some(member) = rusd_member_of(path) {
+        return Ok(DataSource::Rusd(member.into()));
+    }
     if !path.is_dir() {
         return Ok(DataSource::File);
     }
@@ -99,6 +107,35 @@ pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
     }
     let member = members.into_iter().find(|member| identity::exists(member));
     member.map(DataSource::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
+}
+
+/// Recipes for etcd name a member's data as `member/snap/db`. rusd has no such file, so that path
+/// stands for the member directory, which this returns.
+pub(super) fn rusd_member_of(path: &Path) -> Option<&Path> {
+    let member = path.parent()?.parent()?;
+    (path.ends_with("snap/db") && !path.exists() && identity::exists(member)).then_some(member)
+}
+
+/// Exports a stopped member's store to a database in `scratch`, which is unlinked once it is open.
+pub(super) fn export_rusd(member: &Path, scratch: &Path) -> Result<Database, InspectError> {
+    let opened = open_rusd(member)?;
+    let to_apply = to_apply(&opened);
+    if to_apply > 0 {
+        tracing::warn!(entries = to_apply, "leaving out log entries not known to be committed");
+    }
+    let export = Export::measure(opened.state_machine.pinned_state(), &|| true)?;
+    let path = scratch.join(format!(".rusd-export-{}", std::process::id()));
+    let failed = |error| InspectError::Scratch { path: path.clone(), error };
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let written = export.write(BufWriter::new(file.map_err(failed)?));
+    let database = written.map_err(InspectError::from).and_then(|mut out| {
+        out.flush().map_err(failed)?;
+        Ok(Database::open(&path, Lock::Shared)?)
+    });
+    std::fs::remove_file(&path).map_err(failed)?;
+    drop(export);
+    opened.engine.close()?;
+    database
 }
 
 /// Opens a stopped member's store read-only.

@@ -15,6 +15,7 @@ use super::file_type::{InvalidBackup, check_file_type};
 use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
+use super::inspect::{self, InspectError};
 use super::takeover::TakeOverError;
 use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
 use crate::identity::{self, IdentityError, InitialMember, StoredIdentity};
@@ -100,6 +101,8 @@ pub enum RestoreError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     TakeOver(#[from] TakeOverError),
+    #[error(transparent)]
+    Source(#[from] InspectError),
     #[error("{} holds etcd data, which this command does not touch; rename that directory yourself", .0.display())]
     Etcd(PathBuf),
     #[error("{} belongs to the member {theirs:?}, but the flags are for {ours:?}", path.display())]
@@ -164,7 +167,7 @@ impl Restore {
         Ok(restored?.revision)
     }
 
-    /// Derives the member's identity and validates the backup. Writes nothing.
+    /// Derives the member's identity and validates the backup. Leaves no files.
     pub(super) fn read(&self) -> Result<(StoredIdentity, Database), RestoreError> {
         let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
             .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
@@ -179,6 +182,14 @@ impl Restore {
 
     fn open(&self) -> Result<Database, RestoreError> {
         let path = &self.snapshot;
+        if let Some(member) = inspect::rusd_member_of(path) {
+            if !self.skip_hash_check {
+                return Err(RestoreError::NoDigest(path.clone()));
+            }
+            // The restore writes there anyway.
+            let scratch = self.data_dir.ancestors().find(|above| above.is_dir());
+            return Ok(inspect::export_rusd(member, scratch.unwrap_or(Path::new(".")))?);
+        }
         check_file_type(path)?;
         if !self.skip_hash_check && !check_digest(path)? {
             // Fails if the file is not a database at all.

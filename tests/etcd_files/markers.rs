@@ -2,7 +2,7 @@
 //! restore if it is missing. Every rusd data dir has it, however it was created.
 
 use crate::etcd_files::dataset::etcd_cluster;
-use crate::etcd_files::round::{Kind, restored, save};
+use crate::etcd_files::round::{Kind, restored, run_tool, save};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{rusd, tool};
@@ -63,4 +63,19 @@ async fn after_a_takeover_there_is_a_wal_on_which_no_etcd_starts() {
     assert!(!cluster.members[0].process().wait().await.success());
     must_serve(&mut cluster).await;
     assert!(!cluster.members[0].data_dir.join("member.etcd.2").exists(), "it was taken over once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_path_of_etcds_database_stands_for_a_stopped_member() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    client.put("key", "value").await.expect("a put");
+    cluster.terminate(0).await;
+    let path = cluster.members[0].data_dir.join("member/snap/db");
+    let status =
+        run_tool(rusd(), &["utl", "snapshot", "status", &path.to_string_lossy(), "-w=json"]);
+    assert!(status.stdout.contains(r#""totalKey":1,"#), "{status:?}");
+    let copy = restored(Kind::Rusd, &path, &["--skip-hash-check"]).await;
+    let client = Client::long_timeout(&copy.members[0].client_url());
+    assert_eq!(client.get("key").await.expect("a read"), Some(b"value".to_vec()));
 }

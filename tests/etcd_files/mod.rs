@@ -6,15 +6,18 @@
 //! | `round` | etcd -> rusd -> etcd -> rusd by snapshot files |
 //! | `bumped` | restores with a revision bump |
 //! | `takeover` | rusd starts on the data dir of a stopped, killed or restored etcd |
+//! | `rolling` | three members are replaced one at a time, as under kubeadm, and rolled back |
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
 //! | `live` | live migration from etcd to rusd under that load |
 //! | `upgrade` | rolling upgrades from the last release, and migration to an older etcd |
 //! | `kept` | stores written by earlier releases |
 //! | `damaged` | truncated, corrupt and non-snapshot files |
+//! | `backup_settings` | their flags, and rusd's other flags, in a configuration file |
 //! | `backups` | periodic backups |
 //! | `keys` | output of `rusd snapshot get` and `status --prefixes` for all these files |
 
+mod backup_settings;
 mod backups;
 mod bumped;
 mod damaged;
@@ -24,6 +27,7 @@ mod keys;
 mod live;
 mod load;
 mod markers;
+mod rolling;
 mod round;
 mod takeover;
 mod upgrade;
