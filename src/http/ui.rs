@@ -36,6 +36,7 @@ const FILES: &[(&str, &str)] = files![
     "style.css",
     "views.css",
     "api.js",
+    "backups.js",
     "bytes.js",
     "clients.js",
     "cluster.js",
@@ -52,6 +53,8 @@ const FILES: &[(&str, &str)] = files![
     "kinds.js",
     "kubernetes.js",
     "layout.js",
+    "leases.js",
+    "limits.js",
     "main.js",
     "map.js",
     "plot.js",
@@ -65,6 +68,7 @@ const FILES: &[(&str, &str)] = files![
     "state.js",
     "text.js",
     "treemap.js",
+    "users.js",
 ];
 /// The HTML entry point.
 const PAGE: &str = "page.html";

@@ -71,6 +71,15 @@ export async function* stream(path, request, signal) {
 	}
 }
 
+/** Returns the member's metrics that begin with `prefix`, by name and labels. @param {string} prefix */
+export async function metrics(prefix) {
+	const response = await guard(fetch(new URL("metrics", document.baseURI), { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MILLIS) }));
+	const text = await guard(response.text());
+	if (!response.ok) parseResponse(response, text);
+	const lines = text.split("\n").filter((line) => line.startsWith(prefix));
+	return new Map(lines.map((line) => [line.slice(0, line.lastIndexOf(" ")), Number(line.slice(line.lastIndexOf(" ")))]));
+}
+
 /** Fetches a JSON file that the member serves under `ui/`. @param {string} name */
 export async function file(name) {
 	const response = await guard(fetch(new URL(`ui/${name}`, document.baseURI)));

@@ -100,6 +100,28 @@ export function choice(label, chosen, names, address) {
 }
 
 /**
+ * Splits a view's lists into pages. The page number is a URL parameter.
+ * @param {string} view @param {Params} params @param {number} size
+ */
+export function pager(view, params, size) {
+	const at = Math.max(1, Number.parseInt(escapeBytes(params.page ?? new Uint8Array()), 10) || 1);
+	const to = (/** @type {number} */ page, /** @type {string} */ text) => h("a", { href: link(view, { page: String(page) }) }, text);
+	return {
+		/** @template T @param {T[]} all */
+		slice: (all) => all.slice((at - 1) * size, at * size),
+		/** @param {number} total */
+		draw: (total) =>
+			(total > size || at > 1) &&
+			quiet(
+				`Page ${at} of ${Math.ceil(total / size)}. `,
+				at > 1 && to(at - 1, "Previous"),
+				" ",
+				at * size < total && to(at + 1, "Next"),
+			),
+	};
+}
+
+/**
  * A table with sortable columns.
  * @template Row
  * @param {string} label @param {Column<Row>[]} columns @param {Row[]} rows

@@ -2,6 +2,7 @@
 // Entry point of the web UI: routing, polling and error handling.
 
 import { file, RpcError, UnreachableError } from "./api.js";
+import { backups } from "./backups.js";
 import { clients } from "./clients.js";
 import { cluster } from "./cluster.js";
 import { button, note } from "./components.js";
@@ -9,14 +10,26 @@ import { draw, h } from "./dom.js";
 import { clock } from "./format.js";
 import { key } from "./key.js";
 import { keys } from "./keys.js";
+import { leases } from "./leases.js";
+import { limits } from "./limits.js";
 import { prefixes } from "./prefixes.js";
 import { link, read } from "./route.js";
 import { saveSession, session } from "./session.js";
 import { grants, signIn } from "./signin.js";
+import { users } from "./users.js";
 
 /** @type {Record<string, (page: Page, params: Params) => View>} */
-const VIEWS = { cluster, prefixes, keys, key, clients };
-const TABS = { cluster: "Cluster", prefixes: "Prefixes", keys: "Keys", clients: "Clients" };
+const VIEWS = { cluster, prefixes, keys, key, clients, leases, users, limits, backups };
+const TABS = {
+	cluster: "Cluster",
+	prefixes: "Prefixes",
+	keys: "Keys",
+	clients: "Clients",
+	leases: "Leases",
+	users: "Users",
+	limits: "Limits",
+	backups: "Backups",
+};
 /** Polling interval while the tab is visible. */
 const POLL_INTERVAL_MILLIS = 5000;
 /** Polling interval while the member is unreachable. */

@@ -64,7 +64,7 @@ export async function grants() {
 }
 
 /** @param {Bytes} from @param {Bytes} to */
-function place(from, to) {
+export function place(from, to) {
 	if (!to.length) return h("a", { href: link("key", { name: from }) }, escapeBytes(from));
 	if (same(to, end(from))) return h("a", { href: link("keys", { prefix: from }) }, `${escapeBytes(from)}…`);
 	return `${escapeBytes(from)} to ${escapeBytes(to)}`;
