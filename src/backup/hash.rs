@@ -44,6 +44,9 @@ pub fn of(
     revision: i64,
     lock_timeout: LockTimeout,
 ) -> Result<(u32, i64, i64), HashError> {
+    if let Some(member) = super::inspect::rusd_member_of(path) {
+        return of_rusd(member, revision, lock_timeout);
+    }
     let member = path.join("member");
     match path.is_dir() {
         true if identity::exists(&member) => of_rusd(&member, revision, lock_timeout),
