@@ -170,7 +170,12 @@ fn print(text: &str) -> ExitCode {
 
 /// Prints to stderr. `eprint!` would panic on a broken pipe and change the exit code.
 fn print_stderr(text: &str) {
-    let _ = io::stderr().write_all(text.as_bytes());
+    let _ = io::stderr().write_all(escape_lines(text).as_bytes());
+}
+
+/// Escapes a message for a terminal. It may hold names from a cluster or a backup.
+fn escape_lines(text: &str) -> String {
+    text.split('\n').map(rusd_gocompat::escape_unprintable).collect::<Vec<_>>().join("\n")
 }
 
 /// Installs default logging before the flags are known or when they are invalid. Does nothing if

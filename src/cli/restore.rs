@@ -220,13 +220,13 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         ),
         _ => format!("Start {name} as usual."),
     };
-    print(&format!(
+    print(&super::escape_lines(&format!(
         "Restored {name} in {directory} at revision {}, in a cluster of \
          {}.\n{aside}{unchecked}{next}\nBackups don't include limits. If there were any, set \
          them again with `rusd limit`.\n",
         restored.revision,
         names.join(", ")
-    ))
+    )))
 }
 
 #[cfg(test)]

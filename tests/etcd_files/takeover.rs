@@ -162,6 +162,37 @@ async fn a_learner_and_a_restored_dir_are_taken_over_too() {
     assert_eq!((read_contents(&client).await, ids(&client).await), (expected, members));
 }
 
+/// etcd 3.5.1 to 3.5.19 logged a promotion, but left the member a learner in the database.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_the_database_calls_a_learner_stays_a_voter() {
+    // The second client URL only reserves bytes in the member's record.
+    let (spare, stale) = (r#","http://127.0.0.1:9"]"#, r#"],"isLearner":    true"#);
+    let mut cluster = etcd_cluster(1, &[]);
+    let urls = format!("{},http://127.0.0.1:9", cluster.members[0].client_url());
+    cluster.members[0].flags.push(format!("--advertise-client-urls={urls}"));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    client.put("k", "v").await.expect("a write");
+    let members = ids(&client).await;
+    cluster.terminate(0).await;
+    let path = cluster.members[0].data_dir.join("member/snap/db");
+    let mut database = std::fs::read(&path).expect("etcd's database");
+    let is_spare = |at: &usize| database[*at..].starts_with(spare.as_bytes());
+    let records: Vec<usize> = (0..database.len()).filter(is_spare).collect();
+    assert!(!records.is_empty());
+    for at in records {
+        database[at..at + spare.len()].copy_from_slice(stale.as_bytes());
+    }
+    std::fs::write(&path, database).expect("it is writable");
+    switch_binary(&mut cluster, rusd());
+    cluster.start_all();
+    cluster.wait_all().await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    client.put("k", "w").await.expect("it is its own quorum");
+    assert_eq!(ids(&client).await, members);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone() {
     let mut cluster = etcd_cluster(1, &[]);
