@@ -46,15 +46,38 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end }}
 
+{{- /*
+`helm upgrade --reuse-values` from an earlier chart has neither security context among its values,
+so this and the next template repeat the defaults.
+*/}}
+{{- define "rusd.containerSecurity" -}}
+{{- if hasKey .Values "securityContext" -}}
+{{ toYaml .Values.securityContext }}
+{{- else -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+{{- end }}
+{{- end }}
+
 {{- /* Pod settings shared by the members and the hook job. */}}
 {{- define "rusd.pod" -}}
 automountServiceAccountToken: false
 # A service named etcd would inject ETCD_* variables that look like flags.
 enableServiceLinks: false
-{{- with .Values.podSecurityContext }}
 securityContext:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+  {{- if hasKey .Values "podSecurityContext" }}
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+  {{- else }}
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+  {{- end }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}

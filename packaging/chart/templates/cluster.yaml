@@ -23,4 +23,6 @@ metadata:
 data:
   ETCD_INITIAL_CLUSTER: {{ join "," $peers }}
   RUSD_JOIN_ENDPOINTS: {{ join "," $clients }}
+  # For earlier releases, whose job runs before a rollback. The members' pods override it.
+  ETCDCTL_ENDPOINTS: {{ join "," $clients }}
   RUSD_FOUNDED: {{ $founded | quote }}

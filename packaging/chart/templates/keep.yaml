@@ -51,7 +51,7 @@ spec:
           resources:
             {{- toYaml (.Values.job).resources | nindent 12 }}
           securityContext:
-            {{- toYaml .Values.securityContext | nindent 12 }}
+            {{- include "rusd.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - name: tls
               mountPath: /etc/rusd/tls
