@@ -525,7 +525,8 @@ fn members_with_retry() -> Result<Vec<ListedMember>, String> {
 fn etcdctl(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
     let urls = endpoints();
     let all = urls.as_deref().map(|urls| ("ETCDCTL_ENDPOINTS", urls));
-    subprocess::rusd(&[&["ctl"], arguments].concat(), &[all.as_slice(), variables].concat())
+    let variables = [&[subprocess::NO_PROXY], all.as_slice(), variables].concat();
+    subprocess::rusd(&[&["ctl"], arguments].concat(), &variables)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! stopped for a restore, so `rusd join` restores a staged snapshot at the next start.
 
 use super::restore::DEFAULT_REVISION_BUMP;
-use super::subprocess::rusd;
+use super::subprocess::{NO_PROXY, rusd};
 use super::{EXIT_FAILURE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::fs::{self, File};
@@ -70,7 +70,7 @@ fn failure(error: &io::Error) -> ExitCode {
 pub fn send(matches: &ArgMatches) -> ExitCode {
     // The volume is the only writable place in a pod.
     let path = data_dir(matches).join(format!("snapshot.{}", std::process::id()));
-    let opened = rusd(&["ctl", "snapshot", "save", &path.to_string_lossy()], &[])
+    let opened = rusd(&["ctl", "snapshot", "save", &path.to_string_lossy()], &[NO_PROXY])
         .map_err(io::Error::other)
         .and_then(|_| File::open(&path));
     // Unlinked before the transfer, so that an interrupted one leaves nothing behind.
@@ -113,7 +113,26 @@ fn receive(staged: &Path, bump: i64) -> io::Result<()> {
     }
     file.sync_all()?;
     rusd(&["snapshot", "check", &path.to_string_lossy()], &[]).map_err(io::Error::other)?;
+    check_bump(&path, bump)?;
     fs::write(staged.join(BUMP_FILE), bump.to_string())
+}
+
+/// Refuses a restore that would reuse revisions. At the next start only the pods with data would
+/// refuse it, and the others would restore. A pod whose member doesn't respond can't tell.
+fn check_bump(snapshot: &Path, bump: i64) -> io::Result<()> {
+    let number = |arguments: &[&str], pointer: &str| {
+        let output = rusd(&[arguments, &["--write-out=json"]].concat(), &[NO_PROXY]).ok()?;
+        serde_json::from_str::<serde_json::Value>(&output).ok()?.pointer(pointer)?.as_i64()
+    };
+    let start = number(&["utl", "snapshot", "status", &snapshot.to_string_lossy()], "/revision")
+        .map(|revision| revision.saturating_add(bump));
+    match (start, number(&["ctl", "endpoint", "status"], "/0/Status/header/revision")) {
+        (Some(start), Some(seen)) if bump > 0 && start <= seen => Err(io::Error::other(format!(
+            "the restored cluster would start at revision {start}, but this member has already \
+             reached revision {seen}. Stage it in every pod with a larger --bump-revision"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn discard(staged: &Path) -> io::Result<()> {

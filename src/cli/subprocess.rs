@@ -1,5 +1,8 @@
 //! Runs one of rusd's commands as a step of another, with its output captured.
 
+/// For commands inside the cluster, which must bypass a proxy that was injected into the pod.
+pub const NO_PROXY: (&str, &str) = ("NO_PROXY", "*");
+
 /// Runs this binary with extra environment variables. Returns its stdout, or the error.
 pub fn rusd(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
     let run = std::env::current_exe().and_then(|binary| {

@@ -285,3 +285,31 @@ async fn without_a_data_dir_only_an_existing_member_is_restored() {
         "{done:?}"
     );
 }
+
+/// Otherwise only the pods without data would restore it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_would_reuse_revisions_is_not_staged() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (url, file) = (cluster.members[0].client_url(), cluster.root().join("backup.db"));
+    let run = |arguments: &[&str], input: std::process::Stdio| {
+        let mut command = std::process::Command::new(crate::harness::rusd());
+        command.args(arguments).arg("--data-dir").arg(cluster.root()).stdin(input);
+        // The pod's own member is never reached through a proxy.
+        command.envs([("ETCDCTL_ENDPOINTS", &*url), ("HTTPS_PROXY", "http://127.0.0.1:9")]);
+        command.envs([("ETCDCTL_DIAL_TIMEOUT", "30s"), ("ETCDCTL_COMMAND_TIMEOUT", "30s")]);
+        command.output().expect("it runs")
+    };
+    let client = crate::harness::client::Client::long_timeout(&url);
+    client.put("k", "1").await.expect("a write");
+    std::fs::write(&file, run(&["send-snapshot"], std::process::Stdio::null()).stdout)
+        .expect("saved");
+    client.put("k", "2").await.expect("a write");
+    let stage =
+        |bump| run(&["stage-restore", bump], std::fs::File::open(&file).expect("saved").into());
+    let refused = String::from_utf8_lossy(&stage("--bump-revision=1").stderr).into_owned();
+    assert!(refused.contains("already reached revision 3"), "{refused}");
+    assert!(!cluster.root().join("restore.staged").exists());
+    assert!(stage("--bump-revision=2").status.success());
+}

@@ -308,7 +308,8 @@ impl TakeOver {
     pub fn check_running(&self, snapshot: &Database) -> Result<(), TakeOverError> {
         let mut contents = contents::read(snapshot)?;
         let Ok(log) = Log::open(&self.wal()) else { return Ok(()) };
-        match log::reconcile_members(&log, &mut contents) {
+        let skipped = log::skip_bootstrap_entries(&log, &mut contents);
+        match skipped.and_then(|()| log::reconcile_members(&log, &mut contents)) {
             Err(error @ LogError::MembersDiffer) => Err(error.into()),
             _ => Ok(()),
         }
