@@ -122,13 +122,14 @@ impl Certificate {
         let signed = parts.field(SEQUENCE).ok_or(Malformed("malformed tbs certificate"))?;
         let algorithm =
             parts.content(SEQUENCE).ok_or(Malformed("malformed algorithm identifier"))?;
-        let signature = parts.bits().ok_or(Malformed("malformed signature"))?;
+        let signature = parts.aligned_bits().ok_or(Malformed("malformed signature"))?;
 
         let body = &mut Fields(signed.content);
         let version = match body.optional(compound(0)).ok_or(Malformed("malformed version"))? {
             Some(explicit) => Fields(explicit)
-                .content(INTEGER)
-                .and_then(der::small)
+                .field(INTEGER)
+                .filter(|field| field.whole == explicit)
+                .and_then(|field| der::small(field.content))
                 .ok_or(Malformed("malformed version"))?,
             None => 0,
         };
@@ -156,7 +157,7 @@ impl Certificate {
             whole: whole.to_vec(),
             signed: begin..begin + signed.whole.len(),
             scheme: Scheme::parse(algorithm)?,
-            signature: signature.to_vec(),
+            signature,
             issuer: issuer.whole.to_vec(),
             subject: subject.whole.to_vec(),
             key: Key::parse(encoded_key.content)?,

@@ -85,11 +85,24 @@ impl<'a> Fields<'a> {
         (is_whole && found.split_inclusive(|byte| byte & 0x80 == 0).all(fits)).then_some(found)
     }
 
+    /// The OID of an algorithm. Its parameters stay unread, but must be a valid field.
+    pub fn algorithm(&mut self) -> Option<&'a [u8]> {
+        self.identifier().filter(|_| self.is_empty() || { *self }.any().is_some())
+    }
+
     /// A BIT STRING, most significant bit first.
     pub fn bits(&mut self) -> Option<&'a [u8]> {
         let (unused, bytes) = self.content(BITS)?.split_first()?;
         let last = bytes.last().copied().unwrap_or(if *unused == 0 { 0 } else { 0xff });
         (*unused < 8 && last & ((1 << unused) - 1) == 0).then_some(bytes)
+    }
+
+    /// A BIT STRING that holds a key or a signature. As in Go, unused bits shift it to the right.
+    pub fn aligned_bits(&mut self) -> Option<Vec<u8>> {
+        let unused = *{ *self }.content(BITS)?.first()?;
+        let bytes = self.bits()?;
+        let pairs = [0].iter().chain(bytes).zip(bytes);
+        Some(pairs.map(|(high, low)| (u16::from_be_bytes([*high, *low]) >> unused) as u8).collect())
     }
 
     /// A time, in Unix seconds. It may have a zone other than UTC, and a UTCTime may omit its

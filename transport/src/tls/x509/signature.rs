@@ -64,8 +64,7 @@ impl Scheme {
     /// verify.
     pub(super) fn parse(algorithm: &[u8]) -> Result<Option<Self>, Malformed> {
         let fields = &mut Fields(algorithm);
-        let id =
-            fields.identifier().ok_or(Malformed("malformed signature algorithm identifier"))?;
+        let id = fields.algorithm().ok_or(Malformed("malformed signature algorithm identifier"))?;
         Ok(match (id.strip_prefix(RSA), id.strip_prefix(EC)) {
             (Some([10]), _) => pss_hash(*fields).map(Self::RsaPss),
             (Some([kind @ 11..=13]), _) => {
@@ -114,7 +113,7 @@ impl Key {
 
     fn read(info: &mut Fields<'_>) -> Option<Self> {
         let algorithm = &mut info.inside(SEQUENCE)?;
-        let (id, bits) = (algorithm.identifier()?, info.bits()?);
+        let (id, bits) = (algorithm.algorithm()?, &info.aligned_bits()?[..]);
         if id.strip_prefix(RSA) == Some(&[1]) {
             return Self::rsa(bits).filter(|_| algorithm.0 == NULL);
         }
