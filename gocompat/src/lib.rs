@@ -1,4 +1,4 @@
-//! Go compatibility: `%q`, `strconv`, `net/url` and `time.Duration`, including their error messages.
+//! Go compatibility: `%q`, `strconv`, `net/url` and `time.Duration`, with their error messages.
 //!
 //! etcd's flags, errors and etcdctl's output are defined by these Go functions, and scripts depend
 //! on them. `tests/go_samples.rs` compares this crate with results recorded from Go.

@@ -153,7 +153,9 @@ fn nobody_prints_what_may_have_no_reader() {
 }
 
 /// The layers of the root crate, lowest first. A file may only use modules below its own.
-const FLOORS: [&[&str]; 13] = [
+const FLOORS: [&[&str]; 14] = [
+    // Only in tests.
+    &["mutate"],
     &["client_stats", "memory_limit", "names", "pb"],
     &["config"],
     &["identity", "logging", "spans", "watch"],

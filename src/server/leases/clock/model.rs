@@ -271,9 +271,7 @@ impl Model for Leases {
 
 #[test]
 fn no_lease_expires_before_its_promise() {
-    let checker = Leases(None).checker().spawn_bfs().join();
-    println!("{} states", checker.unique_state_count());
-    checker.assert_properties();
+    Leases(None).checker().spawn_bfs().join().assert_properties();
 }
 
 #[test]

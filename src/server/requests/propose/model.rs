@@ -157,9 +157,7 @@ impl Model for Retries {
 
 #[test]
 fn a_retried_proposal_is_applied_once() {
-    let checker = Retries(None).checker().spawn_bfs().join();
-    println!("{} states", checker.unique_state_count());
-    checker.assert_properties();
+    Retries(None).checker().spawn_bfs().join().assert_properties();
 }
 
 #[test]

@@ -189,9 +189,7 @@ impl Model for Reads {
 
 #[test]
 fn a_confirmed_index_is_never_stale() {
-    let checker = Reads(None).checker().spawn_bfs().join();
-    println!("{} states", checker.unique_state_count());
-    checker.assert_properties();
+    Reads(None).checker().spawn_bfs().join().assert_properties();
 }
 
 #[test]
