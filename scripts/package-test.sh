@@ -398,6 +398,10 @@ test_chart() {
     for members in 1 3 9; do
         "$helm" template rusd "$chart" -n prod --set members=$members --set monitoring.enabled=true --set monitoring.board=true >"$WORK/$members.yaml"
     done
+    # As after `helm upgrade --reuse-values` from a chart without these values.
+    "$helm" template rusd "$chart" --set podSecurityContext=null --set securityContext=null >"$WORK/reused.yaml"
+    [ "$(grep -c 'runAsNonRoot: true\|readOnlyRootFilesystem: true' "$WORK/reused.yaml")" = 4 ] ||
+        { echo "package-test: a pod loses its security context" >&2; exit 1; }
     if "$helm" template rusd "$chart" --set members=4 >/dev/null 2>&1; then echo "package-test: four members are accepted" >&2; exit 1; fi
     if [ -n "${KUBERNETES:-}" ]; then
         python3 packaging/test/schema.py "$KUBERNETES/api/openapi-spec/swagger.json" packaging/kubeadm/etcd.yaml "$WORK"/[139].yaml
