@@ -186,6 +186,8 @@ fn rewrite(block: &mut [u8], flags: &mut u8) -> Option<()> {
                 block[0] = 0;
                 *flags |= PADDED;
                 at += 1;
+                // A block that was held back is parsed again, and then lacks this field.
+                fields -= 1;
             }
             // An indexed field.
             0x80.. => drop(number(block, &mut at, 7)?),
@@ -404,6 +406,7 @@ mod tests {
                 .concat(),
             b"\x83\x86\x84\x40\x0a:authority\0".to_vec(),
             vec![0x83, 0x81, 0x86, 0x84, 0xbe],
+            vec![0x83, 0x81, 0x86, 0x84, 0x01, 1, b'/'],
         ];
         let seeds = blocks.map(|block| {
             [frame(HEADERS, 4, 1, &block), frame(DATA, 0, 1, b""), frame(DATA, 1, 1, b"x")].concat()
