@@ -221,6 +221,11 @@ async fn force_new_cluster(cluster: &Cluster, survivor: usize) {
         cluster.seats[seat].bootstrap_flags.take();
     }
     cluster.stop(survivor, Command::Kill);
+    // The flag is ignored if the last start had it too, as after an earlier change of this kind.
+    cluster.restart(survivor);
+    let sync_time = Duration::from_nanos(cluster.healthy_disk(survivor).sync_time);
+    tokio::time::sleep(Duration::from_secs(2) + sync_time * 30).await;
+    cluster.stop(survivor, Command::Kill);
     cluster.configurations.replace(vec![Seats::from([survivor])]);
     let flags = &cluster.seats[survivor].bootstrap_flags;
     flags.borrow_mut().push("--force-new-cluster".into());
