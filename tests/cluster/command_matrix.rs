@@ -12,7 +12,7 @@ use std::process::Command;
 const FLAGS: [&str; 3] =
     ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--election-timeout=4000"];
 /// For commands that must succeed at the first attempt. One that waits for a hung member fails.
-const PATIENT: &str = "--dial-timeout=40s --command-timeout=40s";
+const LONG_TIMEOUTS: &str = "--dial-timeout=40s --command-timeout=40s";
 
 struct Scene {
     cluster: Cluster,
@@ -75,7 +75,7 @@ impl Scene {
     }
 
     fn succeed(&self, line: &str) -> String {
-        let ended = self.run(&format!("{line} {PATIENT}"));
+        let ended = self.run(&format!("{line} {LONG_TIMEOUTS}"));
         assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
         ended.stdout
     }
@@ -147,9 +147,9 @@ impl Scene {
         assert_eq!(self.succeed(&format!("ctl get {state}")), format!("{state}\none\n"));
         assert_eq!(self.succeed("ctl member list").lines().count(), self.endpoints.len());
         // A lease, a keep-alive stream and a transaction.
-        let locked = self.run(&format!("ctl {PATIENT} lock --ttl=60 job echo held"));
+        let locked = self.run(&format!("ctl {LONG_TIMEOUTS} lock --ttl=60 job echo held"));
         assert_eq!((locked.code, &locked.stdout[..]), (Some(0), "held\n"), "{locked:?}");
-        let watch = format!("ctl {PATIENT} watch --rev={revision} {state} -- sh stop.sh");
+        let watch = format!("ctl {LONG_TIMEOUTS} watch --rev={revision} {state} -- sh stop.sh");
         std::fs::write(self.cluster.root().join("stop.sh"), "kill $PPID").expect("it writes");
         assert!(self.run(&watch).stdout.contains("PUT\n"));
     }

@@ -55,7 +55,7 @@ async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveRe
         let (requests, sent) = mpsc::channel(1);
         let _ = requests.send(LeaseKeepAliveRequest { id }).await;
         // A member that hangs is given up while another can still renew the lease.
-        let patience = |deadline: Instant| match client.endpoints().len() {
+        let failover_at = |deadline: Instant| match client.endpoints().len() {
             1 => deadline,
             _ => deadline - deadline.saturating_duration_since(Instant::now()) / 2,
         };
@@ -63,11 +63,11 @@ async fn keep_alive_loop(client: &Client, id: i64, out: &Sender<LeaseKeepAliveRe
             method::LEASE_KEEP_ALIVE,
             ReceiverStream::new(sent),
             true,
-            Some(if is_renewed { patience(deadline) } else { deadline }),
+            Some(if is_renewed { failover_at(deadline) } else { deadline }),
         );
         if let Ok(mut responses) = opening.await {
             loop {
-                let response = match timeout_at(patience(deadline), responses.message()).await {
+                let response = match timeout_at(failover_at(deadline), responses.message()).await {
                     Ok(Ok(Some(response))) => response,
                     Ok(_) => break,
                     Err(_) => break responses.abandon(),

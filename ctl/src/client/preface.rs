@@ -16,7 +16,7 @@ const SETTINGS: u8 = 4;
 /// That the preface has arrived, or why it has not.
 type Greeting = Result<(), String>;
 
-/// A stream that reports the arrival of the preface to whoever waits for it.
+/// A stream that signals when the preface has arrived.
 pub struct PrefaceWatch {
     stream: Stream,
     /// Bytes read so far, until the report.

@@ -158,8 +158,8 @@ pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
         cluster.client.endpoints().iter().map(String::as_str).map(fetch).collect();
     let mut found = Vec::new();
     loop {
-        let patience = if found.is_empty() { Duration::MAX } else { STRAGGLER_TIMEOUT };
-        match timeout(patience, pending.next()).await {
+        let wait = if found.is_empty() { Duration::MAX } else { STRAGGLER_TIMEOUT };
+        match timeout(wait, pending.next()).await {
             Ok(Some(times)) => found.extend(times),
             Ok(None) | Err(_) => return found,
         }
