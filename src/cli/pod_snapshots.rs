@@ -2,7 +2,7 @@
 //! `kubectl exec`. The image has no `tar`, which `kubectl cp` needs, and a pod's member can't be
 //! stopped for a restore, so `rusd join` restores a staged snapshot at the next start.
 
-use super::restore::DEFAULT_REVISION_BUMP;
+use super::restore::bump_arg;
 use super::subprocess::{NO_PROXY, rusd};
 use super::{EXIT_FAILURE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -46,14 +46,7 @@ pub fn stage_command() -> Command {
         .about("Read a snapshot from stdin, which rusd join restores at its next start; for pods")
         .hide(true)
         .arg(data_dir_arg())
-        .arg(
-            Arg::new("bump-revision")
-                .long("bump-revision")
-                .value_name("N")
-                .value_parser(value_parser!(i64).range(0..))
-                .default_value(DEFAULT_REVISION_BUMP)
-                .help("As for rusd restore"),
-        )
+        .arg(bump_arg().help("As for rusd restore"))
         .arg(
             Arg::new("cancel")
                 .long("cancel")

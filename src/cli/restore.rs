@@ -16,7 +16,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// More revisions than a cluster will have used since any backup worth restoring.
-pub(super) const DEFAULT_REVISION_BUMP: &str = "1000000000";
+const DEFAULT_REVISION_BUMP: &str = "1000000000";
+
+/// `--bump-revision`, without its help.
+pub(super) fn bump_arg() -> Arg {
+    Arg::new("bump-revision")
+        .long("bump-revision")
+        .value_name("N")
+        .value_parser(value_parser!(i64).range(0..))
+        .default_value(DEFAULT_REVISION_BUMP)
+}
 
 pub fn command() -> Command {
     Command::new("restore")
@@ -41,17 +50,10 @@ pub fn command() -> Command {
              then receives all data from its peers.\n\nBackups use etcd's snapshot format, which \
              does not include limits. Set them again with rusd limit.",
         )
-        .arg(
-            Arg::new("bump-revision")
-                .long("bump-revision")
-                .value_name("N")
-                .value_parser(value_parser!(i64).range(0..))
-                .default_value(DEFAULT_REVISION_BUMP)
-                .help(
-                    "Amount to add to the revision, so that clients notice that their caches \
+        .arg(bump_arg().help(
+            "Amount to add to the revision, so that clients notice that their caches \
                      are stale; 0 if there are no such clients",
-                ),
-        )
+        ))
         .arg(Arg::new("skip-hash-check").long("skip-hash-check").action(ArgAction::SetTrue).help(
             "Accept a database without a SHA-256 checksum, such as one copied from a \
                      data directory",
