@@ -16,6 +16,7 @@ pub mod command;
 pub mod compression;
 pub mod engine;
 pub mod error;
+pub mod feed;
 pub mod lessor;
 pub mod limits;
 pub mod measure;

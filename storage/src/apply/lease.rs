@@ -36,7 +36,8 @@ pub fn revoke(parts: &StateParts, id: i64) -> Result<ApplyResult, StorageError> 
         return Ok(Err(Rejection::LeaseNotFound));
     };
     parts.log.measures().leases.revoked.inc();
-    parts.delta(delta::Delta::RevokedLease(id));
+    let revision = parts.store.revision() + i64::from(!keys.is_empty());
+    parts.delta_at(revision, delta::Delta::RevokedLease(id));
     let mut write = parts.store.write();
     write.delete_keys(keys.iter().map(|key| &key[..]))?;
     Ok(Ok(Response::Empty { revision: write.publish() }))

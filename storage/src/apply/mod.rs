@@ -10,6 +10,7 @@ mod authorize;
 mod cluster;
 mod compare;
 mod describe;
+mod feed;
 mod kv;
 mod lease;
 mod limits;
@@ -23,16 +24,18 @@ pub use compare::holds;
 pub use describe::quoted;
 pub use read_txn::{may_read_txn, ranges, read_txn};
 pub(crate) use recover::StateRecovery;
+pub use recover::replay;
 
 use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthView, Permissions};
 use crate::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use crate::command::proposal::Command;
-use crate::command::state::{self, Delta, delta};
+use crate::command::state::{self, delta};
 use crate::command::{
     self, AlarmType, ApplyResult, ChangeMember, MemberRecord, Proposal, Response,
 };
 use crate::error::{Rejection, StorageError};
+use crate::feed::Feed;
 use crate::lessor::Lessor;
 use crate::limits::Limits;
 use crate::measure::{CommandKind, PublishTimer, Stopwatch};
@@ -40,9 +43,9 @@ use crate::mvcc::Store;
 use crate::statelog::{Sizes, StateLog};
 use crate::types::{LogPosition, REVISION_MAX};
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -64,12 +67,14 @@ pub(crate) struct StateParts {
     pub limits: Arc<Limits>,
     pub membership: RwLock<state::StoredMembership>,
     pub deltas: AtomicUsize,
+    pub feed: Mutex<Feed>,
+    /// Whether the feed is enabled.
+    pub has_feed: AtomicBool,
 }
 
 impl StateParts {
     fn delta(&self, change: delta::Delta) {
-        self.deltas.fetch_add(1, Ordering::Relaxed);
-        self.log.delta(&Delta { delta: Some(change) });
+        self.delta_at(self.store.revision(), change);
     }
 
     fn image_is_due(&self) -> bool {
@@ -94,6 +99,7 @@ impl StateParts {
             incarnation: cluster.incarnation(),
             oldest_reader: cluster.oldest_reader(),
             limits: self.limits.view().all(),
+            feed: self.feed().map(|feed| feed.image()),
         }
     }
 }
@@ -138,6 +144,7 @@ impl State {
         let revision = parts.store.revision();
         let mut current = self.parts.write();
         parts.store.inherit_retention(&current.store);
+        parts.has_feed = AtomicBool::new(current.feed().is_some());
         // Auth first: a reader that sees the new keys and rechecks the auth revision must see it
         // changed.
         self.auth.replace(&parts.auth.view());
@@ -327,6 +334,7 @@ impl State {
             parts.image().stored().for_each(|delta| parts.log.delta(&delta));
             parts.deltas.store(0, Ordering::Relaxed);
         }
+        parts.begin_feed(position, proposal);
         // Such a command may raise the minimum protocol version.
         let proposed = proposal.and_then(|proposal| proposal.command.as_ref());
         let reader = proposed
@@ -363,6 +371,7 @@ impl State {
         // are notified.
         parts.log.end();
         let revision = parts.store.revision();
+        parts.end_feed(position, revision, proposal);
         self.revision.send_if_modified(|seen| {
             let is_new = std::mem::replace(seen, revision) != revision;
             if let Some((watch, took)) = took.filter(|_| is_new) {

@@ -6,15 +6,17 @@ use crate::auth::{Auth, AuthView};
 use crate::cluster::{Cluster, Origin};
 use crate::command::state::{self, Delta, delta};
 use crate::error::StorageError;
+use crate::feed::Feed;
 use crate::lessor::Lessor;
 use crate::limits::{Limits, LimitsView};
 use crate::mvcc::StoreBuilder;
 use crate::statelog::StateLog;
 use crate::types::{LogPosition, REVISION_MAX, Record};
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
@@ -87,7 +89,11 @@ impl StateRecovery {
     ) -> Result<StateParts, StorageError> {
         let count = deltas.len();
         let mut non_key = NonKeyState::default();
-        deltas.into_iter().try_for_each(|(at, delta)| non_key.apply(at, delta))?;
+        let mut feed = Feed::default();
+        for (at, delta) in deltas {
+            feed.recover(at.index, &delta);
+            non_key.apply(at.index, delta)?;
+        }
         self.send_batch();
         drop(self.sender);
         let builder = self.builder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -102,7 +108,10 @@ impl StateRecovery {
                 non_key.lessor.attach(lease, Bytes::copy_from_slice(key))
             });
         }
+        feed.end(log.applied().unwrap_or_default(), store.revision(), 0);
         Ok(StateParts {
+            feed: Mutex::new(feed),
+            has_feed: AtomicBool::new(false),
             store,
             log,
             lessor: RwLock::new(non_key.lessor),
@@ -116,6 +125,39 @@ impl StateRecovery {
     }
 }
 
+/// Applies changes of the feed to an image. The result has what a restore keeps: no origin,
+/// incarnation or feed.
+///
+/// # Errors
+/// A change is malformed, or of a newer release.
+pub fn replay(
+    image: state::Image,
+    changes: &[state::Change],
+) -> Result<state::Image, StorageError> {
+    let mut state = NonKeyState::default();
+    image.stored().try_for_each(|delta| state.apply(0, delta))?;
+    for state::Change { index, delta, .. } in changes {
+        let delta = Delta::decode(delta.clone()).map_err(|error| StorageError::UnknownCommand {
+            index: *index,
+            detail: error.to_string(),
+        })?;
+        state.apply(*index, delta)?;
+    }
+    Ok(state::Image {
+        membership: Some(state.membership),
+        members: state.cluster.members(),
+        removed_members: state.cluster.removed(),
+        cluster_version: state.cluster.version().to_string(),
+        leases: state.lessor.all(),
+        alarms: state.alarms.all(),
+        compact_revision: state.compact_revision.unwrap_or(-1),
+        auth: state.auth.image(),
+        downgrade: state.cluster.downgrade().map(Into::into),
+        limits: state.limits.all(),
+        ..state::Image::default()
+    })
+}
+
 /// Such a store can only come from a restore by an early build, or from a faulty snapshot sender.
 fn revision_overflow(revision: i64) -> StorageError {
     let detail = format!("it exceeds the maximum revision {REVISION_MAX}");
@@ -123,7 +165,7 @@ fn revision_overflow(revision: i64) -> StorageError {
 }
 
 impl NonKeyState {
-    fn apply(&mut self, at: LogPosition, delta: Delta) -> Result<(), StorageError> {
+    fn apply(&mut self, index: u64, delta: Delta) -> Result<(), StorageError> {
         match delta.delta {
             Some(delta::Delta::Image(image)) => self.restore(image),
             Some(delta::Delta::Membership(membership)) => self.membership = membership,
@@ -150,7 +192,7 @@ impl NonKeyState {
             // Skipping a newer version's delta would make the state diverge.
             Some(delta::Delta::Auth(_) | delta::Delta::Limits(_)) | None => {
                 return Err(StorageError::UnknownCommand {
-                    index: at.index,
+                    index,
                     detail: "a state change unknown to this version".into(),
                 });
             }

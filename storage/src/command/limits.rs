@@ -14,6 +14,13 @@ impl ChangeLimits {
     }
 }
 
+impl Delta {
+    /// Wraps a change, without the stamps of the change feed.
+    pub fn of(delta: delta::Delta) -> Self {
+        Self { delta: Some(delta), ..Self::default() }
+    }
+}
+
 impl Image {
     /// Converts the image to its stored form.
     ///
@@ -23,9 +30,7 @@ impl Image {
         let limits = std::mem::take(&mut self.limits);
         let limits = (!limits.is_empty())
             .then(|| delta::Delta::Limits(ChangeLimits { set: limits, removed: Vec::new() }));
-        std::iter::once(delta::Delta::Image(self))
-            .chain(limits)
-            .map(|delta| Delta { delta: Some(delta) })
+        std::iter::once(delta::Delta::Image(self)).chain(limits).map(Delta::of)
     }
 }
 

@@ -84,7 +84,7 @@ mod tests {
                 format!("{:?}", Proposal { command: Some(command), ..Proposal::default() })
             })
             .collect();
-        shown.push(format!("{:?}", Delta { delta: Some(delta::Delta::Auth(change)) }));
+        shown.push(format!("{:?}", Delta::of(delta::Delta::Auth(change))));
         for text in shown {
             assert!(text.contains("alice") && text.contains("(6 bytes, hidden)"), "{text}");
             assert!(!text.contains("SECRET") && !text.contains("83, 69"), "{text}");

@@ -222,16 +222,14 @@ impl Store {
         Ok(if has_more { CompactionPhase::Gc } else { CompactionPhase::Idle })
     }
 
-    /// Dequeues the logical compactions that neither a pin nor the watch dispatcher holds back. If
+    /// Dequeues the logical compactions that no pin, watch dispatcher or backup holds back. If
     /// there are more than the hash cache holds, only the newest run; they subsume the older ones.
     fn next_targets(&self) -> VecDeque<PendingCompaction> {
         let mut work = self.work.lock();
         let pins = self.pins.lock();
         let pinned =
             pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
-        // A compaction also removes changes of its own revision that the same entry overwrote. So
-        // it must stay below the dispatcher's next revision.
-        let limit = pinned.min(self.retained.wanted() - 1);
+        let limit = pinned.min(self.retained.limit());
         let ready = work.queue.partition_point(|pending| pending.revision <= limit);
         let mut targets: VecDeque<PendingCompaction> = work.queue.drain(..ready).collect();
         targets.drain(..targets.len().saturating_sub(MAX_CACHED_HASHES));

@@ -3,7 +3,8 @@
 //! A compaction hides changes at once, and removes them shortly after. etcd sends events as they
 //! are written, so a compaction never overtakes a synced watcher. To match that, the dispatcher
 //! must still get the changes hidden since its last read. So it registers its next revision, and
-//! nothing from there on is removed until it advances.
+//! nothing from there on is removed until it advances. Continuous backup holds history in the
+//! same way.
 
 use super::{Pin, ReadError, Store};
 use crate::error::Rejection;
@@ -17,12 +18,25 @@ pub(super) struct WatchRetention {
     /// The newest compaction that has started to remove changes. Written only while the pins are
     /// locked.
     erased: AtomicI64,
+    /// The last revision that continuous backup has uploaded; `i64::MAX` if it holds nothing.
+    held_after: AtomicI64,
 }
 
 impl WatchRetention {
     /// Starts without a dispatcher; what `compact_revision` hides may be gone.
     pub(super) fn new(compact_revision: i64) -> Self {
-        Self { wanted: AtomicI64::new(i64::MAX), erased: AtomicI64::new(compact_revision) }
+        Self {
+            wanted: AtomicI64::new(i64::MAX),
+            erased: AtomicI64::new(compact_revision),
+            held_after: AtomicI64::new(i64::MAX),
+        }
+    }
+
+    /// The highest revision that may be compacted physically.
+    pub(super) fn limit(&self) -> i64 {
+        // A compaction also removes changes of its own revision that the same entry overwrote. So
+        // it must stay below the dispatcher's next revision.
+        (self.wanted() - 1).min(self.held_after.load(Ordering::Acquire))
     }
 
     /// The dispatcher's next revision; `i64::MAX` if there is no dispatcher.
@@ -43,9 +57,15 @@ impl Store {
         self.retained.wanted.store(revision, Ordering::Release);
     }
 
-    /// Takes over the dispatcher's position from `old`, the store that this one replaces.
+    /// Retains all changes after `revision` for continuous backup; `i64::MAX` releases them.
+    pub fn hold_after(&self, revision: i64) {
+        self.retained.held_after.store(revision, Ordering::Release);
+    }
+
+    /// Takes over the retained positions from `old`, the store that this one replaces.
     pub(crate) fn inherit_retention(&self, old: &Self) {
         self.keep_from(old.retained.wanted());
+        self.hold_after(old.retained.held_after.load(Ordering::Acquire));
     }
 
     /// The lowest revision from which all changes are still stored, hidden or not.

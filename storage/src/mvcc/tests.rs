@@ -185,7 +185,7 @@ impl Fixture {
         self.log.begin(LogPosition { term: 1, index: self.index });
         self.store.compact(revision).expect("valid");
         self.store.compact_step().expect("storage");
-        self.log.delta(&Delta { delta: Some(delta::Delta::CompactRevision(revision)) });
+        self.log.delta(&Delta::of(delta::Delta::CompactRevision(revision)));
         self.log.end();
         self.compacted = revision;
     }

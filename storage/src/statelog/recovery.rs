@@ -128,8 +128,8 @@ pub(super) fn is_image(delta: &Delta) -> bool {
     matches!(delta.delta, Some(delta::Delta::Image(_)))
 }
 
-/// Whether an encoded delta is an image. The message has a single field, so its first byte is that
-/// field's tag.
+/// Whether an encoded delta is an image. The change is encoded first, so the first byte is its
+/// tag.
 fn holds_image(bytes: &[u8]) -> bool {
     const IMAGE: u8 = (1 << 3) | 2;
     bytes.first() == Some(&IMAGE)
@@ -148,7 +148,7 @@ mod tests {
             (delta::Delta::RevokedLease(1), false),
             (delta::Delta::CompactRevision(10), false),
         ] {
-            let delta = Delta { delta: Some(delta) };
+            let delta = Delta { revision: 7, ..Delta::of(delta) };
             assert_eq!(
                 (holds_image(&delta.encode_to_vec()), is_image(&delta)),
                 (expected, expected),

@@ -30,7 +30,7 @@ fn record(main: i64, sub: i64, len: usize) -> Record {
 fn write(log: &StateLog, index: u64, records: &[Record], deltas: &[delta::Delta]) {
     log.begin(at(index));
     records.iter().for_each(|record| log.record(record));
-    deltas.iter().for_each(|delta| log.delta(&Delta { delta: Some(delta.clone()) }));
+    deltas.iter().for_each(|delta| log.delta(&Delta::of(delta.clone())));
     log.end();
 }
 

@@ -114,6 +114,13 @@ pub mod auth_change {
 /// One change to this state, or all of it (image).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Delta {
+    /// These two are set only for continuous backup: storage/src/feed.rs. Older releases ignore them.
+    ///
+    /// after the entry
+    #[prost(int64, tag = "21")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "22")]
+    pub epochs: ::prost::alloc::vec::Vec<Epoch>,
     #[prost(
         oneof = "delta::Delta",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 17, 18, 19, 20"
@@ -159,6 +166,36 @@ pub mod delta {
         Limits(crate::command::ChangeLimits),
     }
 }
+/// A Raft term: its first entry, and the random number of its first proposal, or 0.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Epoch {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub first_index: u64,
+    #[prost(fixed64, tag = "3")]
+    pub nonce: u64,
+}
+/// An encoded Delta, with the log index of its entry and the revision after that.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Change {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub delta: ::prost::bytes::Bytes,
+}
+/// The changes that continuous backup has not uploaded yet: all of those after `complete_after`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Feed {
+    #[prost(uint64, tag = "1")]
+    pub complete_after: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+    #[prost(message, repeated, tag = "3")]
+    pub epochs: ::prost::alloc::vec::Vec<Epoch>,
+}
 /// Everything except keys and values, at one log position. It supersedes older deltas.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Image {
@@ -195,4 +232,7 @@ pub struct Image {
     /// image.
     #[prost(fixed64, tag = "17")]
     pub incarnation: u64,
+    /// Set only for continuous backup. It is not replicated state, and differs between members.
+    #[prost(message, optional, tag = "18")]
+    pub feed: ::core::option::Option<Feed>,
 }

@@ -1,0 +1,238 @@
+//! Change feed for continuous backup: the changes of leases, users, limits, members and compactions
+//! that are not uploaded yet. Changes of keys are not queued, because MVCC history has them.
+//!
+//! The feed survives a restart without a file of its own. While it is enabled, each stored delta is
+//! stamped with its revision, and each image carries the queue. Older releases ignore both, and
+//! what they write has no stamp, so recovery knows from where on the queue is complete.
+//!
+//! It also records an epoch for each Raft term: where the term began, and the random number of its
+//! first proposal. Copies of a cluster reach the same terms and indexes with different entries, but
+//! never with the same number. So a log index and that number identify the whole history up to it.
+
+use crate::command::state::{self, Change, Delta, Epoch, delta};
+use crate::types::LogPosition;
+use prost::Message;
+use std::collections::VecDeque;
+
+/// Memory limit of the queue. Beyond it the oldest changes are dropped, and the backup has a gap.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+/// Memory that a queued change takes besides its delta.
+const CHANGE_OVERHEAD_BYTES: usize = 80;
+/// Number of terms after which an upload can still be recognized as this cluster's.
+const EPOCHS_MAX: usize = 64;
+
+/// The newest applied entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeedHead {
+    /// Its position.
+    pub position: LogPosition,
+    /// The revision after it.
+    pub revision: i64,
+    /// Roughly the bytes of all commands applied since the state was loaded.
+    pub bytes: u64,
+}
+
+/// The queue and the epochs.
+#[derive(Debug, Default)]
+pub struct Feed {
+    head: FeedHead,
+    /// Index of the entry that is being applied.
+    applying: u64,
+    /// The queue has every change of the entries after this index.
+    complete_after: u64,
+    changes: VecDeque<Change>,
+    queued_bytes: usize,
+    /// Consecutive terms, the newest last. That is the head's term, or else there are none.
+    epochs: Vec<Epoch>,
+    /// During recovery: whether the previous delta was an image.
+    follows_image: bool,
+}
+
+impl Feed {
+    /// The newest applied entry.
+    pub fn head(&self) -> FeedHead {
+        self.head
+    }
+
+    /// The number that identifies this history at `index`; `None` if it is not known.
+    pub fn fingerprint(&self, index: u64) -> Option<u64> {
+        let epoch = self.epochs.iter().rfind(|epoch| epoch.first_index <= index)?;
+        (index <= self.head.position.index && epoch.nonce != 0).then_some(epoch.nonce)
+    }
+
+    /// The changes of the entries after `after` and up to `last`; `None` if some are lost.
+    pub fn changes(&self, after: u64, last: u64) -> Option<Vec<Change>> {
+        let wanted = |change: &&Change| after < change.index && change.index <= last;
+        (self.complete_after <= after)
+            .then(|| self.changes.iter().filter(wanted).cloned().collect())
+    }
+
+    /// Drops the changes up to `index`, which are uploaded.
+    pub fn release(&mut self, index: u64) {
+        while self.changes.front().is_some_and(|change| change.index <= index) {
+            self.drop_oldest();
+        }
+    }
+
+    /// Queues a delta of the entry that is being applied.
+    pub(crate) fn add(&mut self, delta: &Delta) {
+        self.push(self.applying, delta);
+    }
+
+    fn push(&mut self, index: u64, delta: &Delta) {
+        let encoded = delta.encode_to_vec();
+        self.enqueue(Change { index, revision: delta.revision, delta: encoded.into() });
+    }
+
+    fn enqueue(&mut self, change: Change) {
+        self.queued_bytes += change.delta.len() + CHANGE_OVERHEAD_BYTES;
+        self.head.bytes += CHANGE_OVERHEAD_BYTES as u64;
+        self.changes.push_back(change);
+        while self.queued_bytes > QUEUE_BYTES_MAX {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some(change) = self.changes.pop_front() {
+            self.queued_bytes -= change.delta.len() + CHANGE_OVERHEAD_BYTES;
+            self.complete_after = self.complete_after.max(change.index);
+        }
+    }
+
+    /// Notes an entry that is about to be applied. `nonce` is its proposal's random number, or 0.
+    /// A `forced` entry founds a new cluster, to which earlier uploads do not belong. Returns the
+    /// epochs if they have changed and must be stored.
+    pub(crate) fn begin(
+        &mut self,
+        at: LogPosition,
+        nonce: u64,
+        forced: bool,
+    ) -> Option<Vec<Epoch>> {
+        self.applying = at.index;
+        if forced {
+            self.epochs.clear();
+        }
+        if forced || at.term != self.head.position.term {
+            self.epochs.drain(..self.epochs.len().saturating_sub(EPOCHS_MAX - 1));
+            self.epochs.push(Epoch { term: at.term, first_index: at.index, nonce });
+        } else {
+            self.epochs.last_mut().filter(|epoch| epoch.nonce == 0 && nonce != 0)?.nonce = nonce;
+        }
+        Some(self.epochs.clone())
+    }
+
+    /// Notes that an entry of `bytes` is applied, or where a recovered state ends.
+    pub(crate) fn end(&mut self, position: LogPosition, revision: i64, bytes: u64) {
+        // Terms have passed while the feed was disabled.
+        if self.epochs.last().is_some_and(|epoch| epoch.term != position.term) {
+            self.epochs.clear();
+        }
+        self.head = FeedHead { position, revision, bytes: self.head.bytes + bytes };
+    }
+
+    /// The stored form, for an image.
+    pub(crate) fn image(&self) -> state::Feed {
+        state::Feed {
+            complete_after: self.complete_after,
+            changes: self.changes.iter().cloned().collect(),
+            epochs: self.epochs.clone(),
+        }
+    }
+
+    /// Rebuilds the feed from the stored deltas, in log order.
+    pub(crate) fn recover(&mut self, index: u64, stored: &Delta) {
+        let follows_image = std::mem::take(&mut self.follows_image);
+        match &stored.delta {
+            Some(delta::Delta::Image(image)) => {
+                *self = Self { complete_after: index, follows_image: true, ..Self::default() };
+                if let Some(feed) = &image.feed {
+                    (self.complete_after, self.epochs) = (feed.complete_after, feed.epochs.clone());
+                    feed.changes.iter().for_each(|change| self.enqueue(change.clone()));
+                }
+            }
+            // The second half of a stored image.
+            Some(delta::Delta::Limits(_)) if follows_image && stored.revision == 0 => {}
+            _ if !stored.epochs.is_empty() => self.epochs.clone_from(&stored.epochs),
+            _ if stored.revision == 0 => {
+                self.release(index);
+                self.complete_after = index;
+            }
+            _ => self.push(index, stored),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::state::Image;
+
+    fn revoked(id: i64, revision: i64) -> Delta {
+        Delta { revision, ..Delta::of(delta::Delta::RevokedLease(id)) }
+    }
+
+    fn indexes(feed: &Feed, after: u64) -> Option<Vec<u64>> {
+        Some(feed.changes(after, u64::MAX)?.iter().map(|change| change.index).collect())
+    }
+
+    fn apply(feed: &mut Feed, term: u64, index: u64, nonce: u64) {
+        feed.begin(LogPosition { term, index }, nonce, false);
+        feed.end(LogPosition { term, index }, 1, 0);
+    }
+
+    #[test]
+    fn copies_that_diverge_have_different_fingerprints() {
+        let [mut original, mut copy] = [Feed::default(), Feed::default()];
+        for feed in [&mut original, &mut copy] {
+            [(1, 0), (2, 11), (3, 12)]
+                .into_iter()
+                .for_each(|(at, nonce)| apply(feed, 1, at, nonce));
+        }
+        apply(&mut original, 1, 4, 13);
+        apply(&mut copy, 2, 4, 0);
+        assert_eq!((original.fingerprint(4), copy.fingerprint(4)), (Some(11), None));
+        apply(&mut copy, 2, 5, 21);
+        assert_eq!(
+            [3, 4, 5, 6].map(|at| copy.fingerprint(at)),
+            [Some(11), Some(21), Some(21), None]
+        );
+        copy.begin(LogPosition { term: 3, index: 6 }, 0, true);
+        assert_eq!(copy.fingerprint(3), None, "a forced cluster disowns earlier uploads");
+    }
+
+    #[test]
+    fn a_term_whose_start_was_missed_has_no_fingerprint() {
+        let mut feed = Feed::default();
+        apply(&mut feed, 1, 1, 11);
+        feed.end(LogPosition { term: 2, index: 9 }, 1, 0);
+        apply(&mut feed, 2, 10, 21);
+        assert_eq!((feed.fingerprint(1), feed.fingerprint(10)), (None, None));
+    }
+
+    #[test]
+    fn recovery_knows_from_where_on_the_queue_is_complete() {
+        let mut before = Feed::default();
+        (1..=3).for_each(|index| before.push(index, &revoked(7, 2)));
+        before.release(1);
+        let image = |feed| Image { feed, limits: vec![Default::default()], ..Image::default() };
+        let mut feed = Feed::default();
+        image(Some(before.image())).stored().for_each(|delta| feed.recover(4, &delta));
+        feed.recover(4, &revoked(8, 2));
+        assert_eq!((indexes(&feed, 0), indexes(&feed, 1)), (None, Some(vec![2, 3, 4])));
+        // What an older release writes.
+        feed.recover(5, &revoked(9, 0));
+        assert_eq!((indexes(&feed, 4), indexes(&feed, 5)), (None, Some(vec![])));
+        image(None).stored().for_each(|delta| feed.recover(8, &delta));
+        assert_eq!((indexes(&feed, 7), indexes(&feed, 8)), (None, Some(vec![])));
+    }
+
+    #[test]
+    fn a_full_queue_drops_its_oldest_changes() {
+        let mut feed = Feed::default();
+        let count = (QUEUE_BYTES_MAX / CHANGE_OVERHEAD_BYTES) as u64;
+        (1..=count).for_each(|index| feed.push(index, &revoked(7, 2)));
+        assert!(feed.queued_bytes <= QUEUE_BYTES_MAX);
+        assert_eq!((indexes(&feed, 0), indexes(&feed, count - 1)), (None, Some(vec![count])));
+    }
+}
