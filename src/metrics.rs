@@ -6,6 +6,7 @@
 
 mod allocator;
 mod client_stats;
+mod continuous;
 mod health;
 mod limits;
 mod member;

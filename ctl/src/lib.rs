@@ -51,6 +51,7 @@ pub mod undo;
 pub mod utl;
 
 use args::{Arg, Command, CommandPath, Flags};
+pub use client::HttpResponse;
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
 pub use native::FlagInfo;

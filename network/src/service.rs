@@ -51,6 +51,8 @@ pub trait LocalMember: Send + Sync + 'static {
     async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer;
     /// Returns this member's log indexes and store size.
     fn describe(&self) -> pb::DescribeResponse;
+    /// Takes a follower's report on continuous backup, and returns what this member has uploaded.
+    fn backup(&self, report: pb::BackupReport) -> pb::BackupProgress;
     /// Renews leases and returns their remaining TTLs, if this member is the leader.
     async fn leases(
         &self,
@@ -581,6 +583,14 @@ impl RaftInternal for Service {
     ) -> Result<Response<pb::DescribeResponse>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.describe()))
+    }
+
+    async fn backup(
+        &self,
+        request: Request<pb::BackupReport>,
+    ) -> Result<Response<pb::BackupProgress>, Status> {
+        self.0.admit(&request)?;
+        Ok(Response::new(self.0.local.backup(request.into_inner())))
     }
 
     async fn change_member(

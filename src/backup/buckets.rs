@@ -4,9 +4,9 @@ use crate::names::{ETCD_VERSION, major_minor};
 use crate::pb::{authpb, etcdserverpb};
 use prost::Message;
 use rusd_etcdfiles::schema::{self, Revision};
+use rusd_storage::LogPosition;
 use rusd_storage::command::state::{AlarmMember, Auth, Image, Lease, Role, User};
 use rusd_storage::command::{MemberRecord, Permission};
-use rusd_storage::transfer::PinnedState;
 use serde_json::json;
 
 /// Callback that receives each key and value of one bucket.
@@ -26,10 +26,21 @@ pub struct StoredLease {
     pub remaining_ttl: i64,
 }
 
+/// What a snapshot file holds besides keys.
+#[derive(Clone, Copy)]
+pub struct StateSummary<'a> {
+    /// Leases, users and so on.
+    pub image: &'a Image,
+    /// The last applied entry.
+    pub applied: LogPosition,
+    /// The last compaction that has removed its records; etcd finishes a later one when it starts.
+    pub finished_compaction: i64,
+}
+
 /// Emits a bucket's elements in key order. The image must be sorted with [`order`]. Does not cover
 /// the `key` bucket.
-pub fn fill<E>(bucket: &[u8], moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
-    let image = &moment.image;
+pub fn fill<E>(bucket: &[u8], state: StateSummary<'_>, put: Put<'_, E>) -> Result<(), E> {
+    let image = state.image;
     match bucket {
         schema::ALARM => image.alarms.iter().try_for_each(|alarm| put(&alarm_key(alarm), &[])),
         schema::AUTH => image.auth.iter().try_for_each(|auth| {
@@ -61,7 +72,7 @@ pub fn fill<E>(bucket: &[u8], moment: &PinnedState, put: Put<'_, E>) -> Result<(
         schema::MEMBERS_REMOVED => {
             image.removed_members.iter().try_for_each(|id| put(&member_key(*id), b"removed"))
         }
-        schema::META => meta(moment, put),
+        schema::META => meta(state, put),
         _ => Ok(()),
     }
 }
@@ -87,16 +98,18 @@ pub fn storage_version(image: &Image) -> String {
     }
 }
 
-fn meta<E>(moment: &PinnedState, put: Put<'_, E>) -> Result<(), E> {
-    let (image, applied) = (&moment.image, moment.applied.unwrap_or_default());
+fn meta<E>(state: StateSummary<'_>, put: Put<'_, E>) -> Result<(), E> {
+    let StateSummary { image, applied, finished_compaction } = state;
     put(schema::CONF_STATE, conf_state(image).as_bytes())?;
     // etcd counts entries from 1.
     put(schema::CONSISTENT_INDEX, &(applied.index + 1).to_be_bytes())?;
-    let compacted =
-        Revision { main: moment.compact_revision(), sub: 0, is_tombstone: false }.encode();
-    if moment.compact_revision() >= 0 {
-        put(schema::FINISHED_COMPACT_REVISION, &compacted)?;
-        put(schema::SCHEDULED_COMPACT_REVISION, &compacted)?;
+    for (key, main) in [
+        (schema::FINISHED_COMPACT_REVISION, finished_compaction),
+        (schema::SCHEDULED_COMPACT_REVISION, image.compact_revision),
+    ] {
+        if main >= 0 {
+            put(key, &Revision { main, sub: 0, is_tombstone: false }.encode())?;
+        }
     }
     put(schema::STORAGE_VERSION, storage_version(image).as_bytes())?;
     put(schema::TERM, &applied.term.max(1).to_be_bytes())

@@ -4,8 +4,11 @@
 //! Memory use is one chunk of history plus one page per tree level.
 
 use super::buckets;
+pub use super::buckets::StateSummary;
+use super::contents::ContentsError;
 use rusd_etcdfiles::bolt::write::{Layout, Plan, WriteError, Writer};
 use rusd_etcdfiles::schema;
+use rusd_storage::command::state::Image;
 use rusd_storage::mvcc::etcd_encoding;
 use rusd_storage::transfer::PinnedState;
 use rusd_storage::{Record, StorageError};
@@ -20,28 +23,44 @@ pub enum ExportError {
     /// The local store can't be read.
     #[error(transparent)]
     Store(#[from] StorageError),
+    /// The backup that is being exported can't be read.
+    #[error(transparent)]
+    Contents(#[from] ContentsError),
     /// Writing to the destination failed.
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
+/// A state that can be exported: a member's, or one recovered from a continuous backup.
+pub trait Exportable {
+    /// Everything but the keys, for sorting.
+    fn image_mut(&mut self) -> &mut Image;
+    /// Everything but the keys.
+    fn summary(&self) -> StateSummary<'_>;
+    /// Visits the records in revision order, the same each time.
+    ///
+    /// # Errors
+    /// They can't be read, or `visit` fails.
+    fn each_record(
+        &self,
+        visit: &mut dyn FnMut(&Record) -> Result<(), WriteError>,
+    ) -> Result<(), ExportError>;
+}
+
 /// A measured export, ready to be written.
-pub struct Export {
-    state: PinnedState,
+pub struct Export<S = PinnedState> {
+    state: S,
     layout: Layout,
 }
 
-impl Export {
+impl<S: Exportable> Export<S> {
     /// Computes the database layout for this pinned state. Blocks until all history is read or
     /// `is_wanted` returns false.
     ///
     /// # Errors
     /// History can't be read, or the export was cancelled.
-    pub fn measure(
-        mut state: PinnedState,
-        is_wanted: &dyn Fn() -> bool,
-    ) -> Result<Self, ExportError> {
-        buckets::order(&mut state.image);
+    pub fn measure(mut state: S, is_wanted: &dyn Fn() -> bool) -> Result<Self, ExportError> {
+        buckets::order(state.image_mut());
         let mut plan = Plan::new();
         each_element(&state, &mut |element| match element {
             Element::Bucket(name) => plan.bucket(name),
@@ -63,7 +82,7 @@ impl Export {
 
     /// Returns the database's storage version.
     pub fn storage_version(&self) -> String {
-        buckets::storage_version(&self.state.image)
+        buckets::storage_version(self.state.summary().image)
     }
 
     /// Visits every element of the database.
@@ -107,35 +126,49 @@ pub enum Element<'a> {
     Record(&'a [u8], &'a Record),
 }
 
-/// Visits every element. Both passes see the same data, since the pin holds back compaction.
 fn each_element(
-    state: &PinnedState,
+    state: &impl Exportable,
     visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>,
 ) -> Result<(), ExportError> {
     for bucket in schema::BUCKETS {
         visit(Element::Bucket(bucket))?;
         if bucket == schema::KEY {
-            each_record(state, visit)?;
+            let mut key = Vec::new();
+            state.each_record(&mut |record| {
+                key.clear();
+                etcd_encoding::put_key(record, &mut key);
+                visit(Element::Record(&key, record))
+            })?;
         } else {
-            buckets::fill(bucket, state, &mut |key, value| visit(Element::Small(key, value)))?;
+            buckets::fill(bucket, state.summary(), &mut |key, value| {
+                visit(Element::Small(key, value))
+            })?;
         }
     }
     Ok(())
 }
 
-fn each_record(
-    state: &PinnedState,
-    visit: &mut dyn FnMut(Element<'_>) -> Result<(), WriteError>,
-) -> Result<(), ExportError> {
-    let (mut from, mut key) = (1, Vec::new());
-    while from <= state.revision() {
-        let (records, next) = state.records(from, CHUNK_BYTES)?;
-        for record in &records {
-            key.clear();
-            etcd_encoding::put_key(record, &mut key);
-            visit(Element::Record(&key, record))?;
-        }
-        from = next;
+impl Exportable for PinnedState {
+    fn image_mut(&mut self) -> &mut Image {
+        &mut self.image
     }
-    Ok(())
+
+    fn summary(&self) -> StateSummary<'_> {
+        let applied = self.applied.unwrap_or_default();
+        StateSummary { image: &self.image, applied, finished_compaction: self.compact_revision() }
+    }
+
+    /// Both passes see the same data, since the pin holds back compaction.
+    fn each_record(
+        &self,
+        visit: &mut dyn FnMut(&Record) -> Result<(), WriteError>,
+    ) -> Result<(), ExportError> {
+        let mut from = 1;
+        while from <= self.revision() {
+            let (records, next) = self.records(from, CHUNK_BYTES)?;
+            records.iter().try_for_each(&mut *visit)?;
+            from = next;
+        }
+        Ok(())
+    }
 }

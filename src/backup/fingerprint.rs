@@ -5,9 +5,9 @@
 //! revision and its puts are hashed: the log determines both. A data dir restored by `etcdutl` has
 //! the same fingerprint as the file, so members may be restored with either tool.
 //!
-//! Leases, users, alarms and compactions change without a new revision. Writes are validated
-//! against them, so members that differ there would apply the same log differently. They are
-//! hashed, too.
+//! Leases, users, alarms, limits and compactions change without a new revision. Writes are
+//! validated against them, so members that differ there would apply the same log differently. They
+//! are hashed, too.
 
 use super::contents::{self, ContentsError};
 use super::import;
@@ -34,7 +34,8 @@ pub fn origin_after_jump(revision: i64, image: &Image) -> Origin {
         .expect("the placeholder record is valid")
 }
 
-fn of(
+/// Like [`origin`], with the records from `revision` on.
+pub fn of(
     revision: i64,
     newest: impl Iterator<Item = Result<Record, ContentsError>>,
     image: &Image,
@@ -62,7 +63,8 @@ fn validation_state(image: &Image) -> Vec<u8> {
         image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
     let (alarms, auth, compact_revision) =
         (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
-    Image { leases, alarms, auth, compact_revision, ..Image::default() }.encode_to_vec()
+    let limits = image.limits.clone();
+    Image { leases, alarms, auth, compact_revision, limits, ..Image::default() }.encode_to_vec()
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@
 //! The members must match the backup's. Each host has its own flags, which restarts ignore and so
 //! may be stale: with different lists, two quorums could bootstrap two clusters (split brain).
 
-use super::contents;
 use super::restore::{Restore, RestoreError, Restored};
+use super::source::RecoveredSource;
 use super::takeover::TakeOver;
 use crate::config::Diagnostic;
 use crate::identity;
@@ -32,7 +32,7 @@ const OLD_DATA_NAME: &str = "member.before-restore";
 impl Restore {
     /// Restores into the data dir, and also returns where the old data was moved. `takeover`
     /// describes that data dir as startup sees it. `other_members` allows a membership that differs
-    /// from the backup's.
+    /// from the backup's. A `recovered` point is restored in place of the snapshot file.
     ///
     /// # Errors
     /// The member is running, the flags are another member's or list other members, or the backup
@@ -41,6 +41,7 @@ impl Restore {
         &self,
         takeover: &TakeOver,
         other_members: bool,
+        recovered: Option<RecoveredSource<'_>>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         InitialClusterFlags {
             name: &self.name,
@@ -70,6 +71,7 @@ impl Restore {
                     &new,
                     (if existed { &new } else { &self.data_dir }, owner),
                     other_members,
+                    recovered,
                 );
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
@@ -94,21 +96,21 @@ impl Restore {
         new: &Path,
         created: (&Path, (u32, u32)),
         other_members: bool,
+        recovered: Option<RecoveredSource<'_>>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         // Held to the end, so that no member starts on the data being replaced.
         let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
         let locked = lock_existing()?;
         self.check_member_name(member)?;
-        let (stored, database) = self.read()?;
+        let (stored, source) = self.read(recovered)?;
         if !other_members
-            && let Some(difference) =
-                difference(&contents::read(&database)?.image.members, &self.cluster)
+            && let Some(difference) = difference(&source.contents()?.image.members, &self.cluster)
         {
             return Err(BootstrapError::InitialCluster(Diagnostic::from(difference)).into());
         }
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
-        let restored = self.fill(new, &database, &stored)?;
+        let restored = self.fill(new, &source, &stored)?;
         chown_recursive(created.0, created.1)?;
         // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_existing()? } else { None };

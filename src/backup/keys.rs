@@ -78,7 +78,7 @@ pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundK
     }
 }
 
-fn in_database(
+pub(super) fn in_database(
     database: Database,
     key: &[u8],
     end: &[u8],

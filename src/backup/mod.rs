@@ -12,6 +12,7 @@
 pub mod backup_dir;
 mod buckets;
 mod contents;
+pub mod continuous;
 pub mod export;
 mod file_type;
 mod fingerprint;
@@ -24,5 +25,6 @@ pub mod keys;
 pub mod migrate;
 pub mod restore;
 pub mod rewrite;
+mod source;
 pub mod status;
 pub mod takeover;

@@ -10,12 +10,13 @@
 //! knows the revision was already used can only fail. Terms may differ between members, so each
 //! host raises its own.
 
-use super::contents::{self, ContentsError};
+use super::contents::ContentsError;
 use super::file_type::{InvalidBackup, check_file_type};
 use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
 use super::inspect::{self, InspectError};
+use super::source::{RecoveredSource, Source};
 use super::takeover::TakeOverError;
 use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
 use crate::identity::{self, IdentityError, InitialMember, StoredIdentity};
@@ -159,25 +160,32 @@ impl Restore {
             _ => return Err(RestoreError::NotEmpty(self.data_dir.clone())),
         }
         let existed = has_entries.is_ok();
-        let (stored, database) = self.read()?;
-        let restored = self.fill(&self.data_dir.join("member"), &database, &stored);
+        let (stored, source) = self.read(None)?;
+        let restored = self.fill(&self.data_dir.join("member"), &source, &stored);
         if restored.is_err() {
             clear(&self.data_dir, existed);
         }
         Ok(restored?.revision)
     }
 
-    /// Derives the member's identity and validates the backup. Leaves no files.
-    pub(super) fn read(&self) -> Result<(StoredIdentity, Database), RestoreError> {
+    /// Derives the member's identity and validates the backup. Leaves no files. A `recovered`
+    /// point takes the place of the snapshot file.
+    pub(super) fn read<'a>(
+        &self,
+        recovered: Option<RecoveredSource<'a>>,
+    ) -> Result<(StoredIdentity, Source<'a>), RestoreError> {
         let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
             .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
-        let database = self.open()?;
+        let source = match recovered {
+            Some(point) => Source::Point(point),
+            None => Source::File(self.open()?),
+        };
         if let Some(by) = self.bump
-            && !contents::has_revisions_left(&database, by.saturating_add(REVISION_MAX / 2))?
+            && !source.has_revisions_left(by.saturating_add(REVISION_MAX / 2))?
         {
             return Err(RestoreError::Bump(by));
         }
-        Ok((stored, database))
+        Ok((stored, source))
     }
 
     fn open(&self) -> Result<Database, RestoreError> {
@@ -203,10 +211,10 @@ impl Restore {
     pub(super) fn fill(
         &self,
         member: &Path,
-        database: &Database,
+        source: &Source<'_>,
         stored: &StoredIdentity,
     ) -> Result<Restored, RestoreError> {
-        let contents = contents::read(database)?;
+        let contents = source.contents()?;
         // The new cluster starts as if its log had one entry per member.
         let applied = LogPosition { term: 1, index: stored.founders.len() as u64 };
         let at = import::position(applied);
@@ -214,10 +222,9 @@ impl Restore {
         // Each member has voted for itself, so none receives a vote that it doesn't know of.
         let vote = (self.term(contents.term), stored.member_id);
         let mut import = Import::begin(member, import::options())?;
-        import::add_records(&mut import, database)?;
+        source.add_records(&mut import)?;
         image.origin =
-            fingerprint::origin(database, import.revision().max(image.compact_revision), &image)?
-                .number();
+            source.origin(import.revision().max(image.compact_revision), &image)?.number();
         if let Some(by) = self.bump {
             // The bump counts from the newest record, as in etcdutl, regardless of later
             // compactions.

@@ -278,6 +278,9 @@ pub async fn start_consensus(
     // (1) Nothing is applied before consensus starts.
     results.set_recovered(engine.log_bounds().0.map(|(_, last)| last), leases.clone());
     waiters.recovered(state.applied());
+    if config.backups.continuous.is_some() {
+        state.enable_feed();
+    }
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);
     let links = PeerLinks::new(
@@ -341,6 +344,7 @@ pub async fn start_consensus(
         local_corruption: LocalCorruption::default(),
         members,
         backups: BackupMetrics::default(),
+        continuous: Default::default(),
         certificates: secured.certificates(),
         revision_times: Default::default(),
         peer_status: Default::default(),

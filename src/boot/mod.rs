@@ -35,6 +35,7 @@ mod tasks;
 mod tls_setup;
 
 use crate::access::TokensError;
+use crate::backup::continuous::{Archive, ArchiveError};
 use crate::backup::takeover::{PreparedTakeover, TakeOverError};
 use crate::config::Config;
 use crate::grpc::Api;
@@ -98,6 +99,8 @@ pub enum BootError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Publish(#[from] PublishError),
+    #[error("--rusd-backup-to: {0}")]
+    Backup(#[from] ArchiveError),
     #[error("--distributed-tracing-address: {0}")]
     Spans(#[from] opentelemetry_otlp::ExporterBuildError),
     #[error("can't start threads: {0}")]
@@ -147,6 +150,9 @@ pub fn run(config: Config) -> Result<(), BootError> {
         tracing::warn!(%error, "--memory-mlock: failed to lock the memory; it may be swapped to disk");
     }
     let secured = TlsSetup::new(&config)?;
+    if let Some(backup) = &config.backups.continuous {
+        Archive::check_settings(&backup.access)?;
+    }
     let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
     if config.socket_reuse_port {
         lock_wait::wait(&config);

@@ -6,6 +6,7 @@
 //! | transfer leadership | another member | leaves it to an election |
 //! | drain requests | clients | cuts them off |
 //! | checkpoint the leases' remaining TTLs | the disk | skips the wait: leases then last longer |
+//! | upload the last backup segment | the object store | skips the wait |
 //! | close the store | the disk | has no effect for `FORCED_CLOSE_TIMEOUT` |
 //!
 //! Only a single-member cluster checkpoints the leases.
@@ -17,7 +18,7 @@ use super::listeners::Listeners;
 use super::notify;
 use super::signals::Signals;
 use crate::http::serve;
-use crate::server::Server;
+use crate::server::{Server, continuous};
 use parking_lot::Mutex;
 use rusd_storage::progress::{LogBackoff, format_duration};
 use std::time::Duration;
@@ -103,6 +104,9 @@ async fn steps(
     if healthy {
         // A single member is still the leader here, and no client can renew a lease any more.
         signals.force.run_until_cancelled(listeners.api.leases.checkpoint_all()).await;
+        step.set("the last upload of the continuous backup");
+        signals.force.run_until_cancelled(continuous::flush(server)).await;
+        step.set("the disk");
     }
     listeners.end.cancel();
     server.consensus.shutdown().await;

@@ -4,7 +4,7 @@
 //! | group | runtime | starts | stops |
 //! |---|---|---|---|
 //! | [`for_consensus`] | consensus | with openraft | with openraft, after the last request |
-//! | [`for_clients`], leases | consensus | once peers are served | after the last request |
+//! | [`for_clients`], leases, backup | consensus | once peers are served | after the last request |
 //! | [`for_clients`], watches, metrics | front | once peers are served | after the last request |
 //! | [`for_background_work`] | consensus | once peers are served | at the first signal |
 //! | [`for_bootstrap`] | consensus | once peers are served | when done, or with openraft |
@@ -26,6 +26,7 @@ use crate::server::background::{
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
+use crate::server::continuous;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::members::fencing;
 use crate::watch::history::StateHistory;
@@ -109,6 +110,9 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
 pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) {
     let leases = TaskGroup { runtime: &Handle::current(), end };
     leases.start("lease expiry", |end| api.leases.clone().run(end));
+    leases.start_background("continuous backup", &api.server, |server| {
+        Box::pin(continuous::run(server))
+    });
     // (4) of `assemble.rs`: not on the consensus runtime.
     let watches = TaskGroup { runtime: client_runtime, end };
     watches.start("watch dispatcher", |end| api.hub.clone().dispatch(end));

@@ -13,7 +13,7 @@ pub fn history_command() -> Command {
         .after_help(
             "Shows each change with its revision, its time (if a rusd member has recorded it), \
              version, size, lease and a line\ndiff against the previous value. Revisions before \
-             the last compaction exist only in backups.\n\nrusd history /config/limit --limit=5\n\
+             the last compaction exist only in backups: see --backup.\n\nrusd history /config/limit --limit=5\n\
              rusd undo /config/limit --to-revision=1234",
         )
         .args(arguments(history_flags()))
@@ -21,7 +21,7 @@ pub fn history_command() -> Command {
 }
 
 pub fn run_history(_: &ArgMatches) -> ExitCode {
-    history(raw_arguments(1), std::env::vars_os().collect())
+    history(raw_arguments(1), std::env::vars_os().collect(), super::archive::open)
 }
 
 pub fn diff_command() -> Command {
@@ -39,7 +39,7 @@ pub fn diff_command() -> Command {
 }
 
 pub fn run_diff(_: &ArgMatches) -> ExitCode {
-    diff(raw_arguments(1), std::env::vars_os().collect())
+    diff(raw_arguments(1), std::env::vars_os().collect(), super::archive::open)
 }
 
 #[test]

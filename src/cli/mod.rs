@@ -12,6 +12,8 @@
 //! | a subcommand | its result | errors | 0, 1, or 2 for invalid arguments |
 //! | `gateway`, `grpc-proxy` | | log lines and errors | 1, also for invalid arguments |
 
+mod archive;
+mod backup;
 mod bundle;
 mod certs;
 mod completion;
@@ -26,6 +28,7 @@ mod membership;
 mod pod_snapshots;
 mod proxy;
 mod restore;
+mod restore_point;
 mod signals;
 mod snapshot;
 mod status;
@@ -64,6 +67,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (history::diff_command, history::run_diff),
     (membership::add_command, membership::run_add),
     (membership::replace_command, membership::run_replace),
+    (backup::command, backup::run),
     (restore::command, restore::run),
     (bundle::command, bundle::run),
     (certs::command, certs::run),
@@ -85,16 +89,16 @@ pub fn main() -> ExitCode {
     }
     let arguments: Vec<String> =
         std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .map(|(name, value)| {
-            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-        })
-        .collect();
     match arguments.first().map(String::as_str) {
         Some("help") if arguments.len() == 1 => help::show(),
         Some(word) if subcommand_names().any(|name| name == word) => run(&arguments),
-        _ => member::run(&arguments, &environment, false),
+        _ => member::run(&arguments, &environment(), false),
     }
+}
+
+fn environment() -> Vec<(String, String)> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
 /// The full clap definition: member flags and all subcommands.
@@ -119,7 +123,11 @@ fn subcommand_names() -> impl Iterator<Item = String> {
 }
 
 fn run(arguments: &[String]) -> ExitCode {
-    let matches = match command().try_get_matches_from(start_first(arguments)) {
+    let sorted = match &arguments[0][..] {
+        "restore" => restore::own_flags_first(arguments),
+        _ => start_first(arguments),
+    };
+    let matches = match command().try_get_matches_from(sorted) {
         Ok(matches) => matches,
         Err(error) => {
             // An error means that stderr is closed, so there is nowhere to report it.

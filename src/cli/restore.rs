@@ -5,15 +5,21 @@
 //! It is deliberately not a member flag: left in a unit file, that would some day restore again and
 //! lose every write since. A restored member starts as after any restart.
 
+use super::archive::with_progress;
+use super::backup::fail;
+use super::restore_point::{self, Chosen};
 use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, print_stderr};
 use crate::backup::high_water::HighWater;
 use crate::backup::restore::Restore;
 use crate::backup::takeover::TakeOver;
-use crate::config::{Config, Discovery, Flags, ParseError};
+use crate::config::{Config, Discovery, Flags, ParseError, StoreUrl};
 use crate::identity::StoredIdentity;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// More revisions than a cluster will have used since any backup worth restoring.
 const DEFAULT_REVISION_BUMP: &str = "1000000000";
@@ -28,12 +34,12 @@ pub(super) fn bump_arg() -> Arg {
 }
 
 pub fn command() -> Command {
-    Command::new("restore")
+    let command = Command::new("restore")
         .about(
             "Restore a member from a backup, moving its old data aside; run it on each member \
              of a lost cluster",
         )
-        .override_usage("rusd restore [OPTIONS] FILE [MEMBER FLAGS]")
+        .override_usage("rusd restore [OPTIONS] FILE|URL [MEMBER FLAGS]")
         .after_help(
             "Stop all members first. Run this on each host with the same file, then start the \
              members as usual:\n  rusd --name a --data-dir /var/lib/rusd \
@@ -47,8 +53,10 @@ pub fn command() -> Command {
              $DAEMON_ARGS)\n\nIf the cluster has been restored since the backup was taken, \
              --bump-revision must be larger than in that restore. A host that still has its data \
              checks this.\n\nIf only one member is lost, use rusd replace instead: the member \
-             then receives all data from its peers.\n\nBackups use etcd's snapshot format, which \
-             does not include limits. Set them again with rusd limit.",
+             then receives all data from its peers.\n\nA snapshot file does not include limits. \
+             Set them again with rusd limit.\n\nWith the URL of a continuous backup, any time \
+             can be restored. The first host prints the --to-point for the others:\n  rusd \
+             restore s3://bucket/path --to-time=\"10m ago\" --name a ...",
         )
         .arg(bump_arg().help(
             "Amount to add to the revision, so that clients notice that their caches \
@@ -67,7 +75,7 @@ pub fn command() -> Command {
                 .value_name("FILE")
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("Snapshot file written by rusd or etcd"),
+                .help("Snapshot file written by rusd or etcd, or the URL of a continuous backup"),
         )
         .arg(
             Arg::new("flags")
@@ -76,21 +84,66 @@ pub fn command() -> Command {
                 .trailing_var_arg(true)
                 .allow_hyphen_values(true)
                 .help("The member's usual flags"),
-        )
+        );
+    restore_point::with_arguments(command)
+}
+
+/// Moves this command's flags before the file, after which clap takes all for the member's.
+pub(super) fn own_flags_first(arguments: &[String]) -> Vec<String> {
+    let command = command();
+    let (mut own, mut others, mut rest) = (Vec::new(), Vec::new(), arguments.iter().cloned());
+    own.extend(rest.next());
+    while let Some(word) = rest.next() {
+        let name = word.strip_prefix("--").and_then(|flag| flag.split('=').next());
+        match command.get_arguments().find(|flag| name.is_some() && flag.get_long() == name) {
+            Some(flag) if flag.get_action().takes_values() && !word.contains('=') => {
+                own.extend([word].into_iter().chain(rest.next()));
+            }
+            Some(_) => own.push(word),
+            None => others.push(word),
+        }
+    }
+    [own, others].concat()
+}
+
+/// The backup's URL, unless it is a file.
+fn url(matches: &ArgMatches) -> Option<&str> {
+    matches.get_one::<PathBuf>("file")?.to_str().filter(|text| StoreUrl::is_url(text))
+}
+
+/// Runs `--dry-run` or `--output`, which need no member.
+fn without_member(url: &str, matches: &ArgMatches, flags: &Flags) -> ExitCode {
+    super::log_at("warn");
+    let done = Chosen::new(url, matches, Some(flags)).and_then(|chosen| {
+        let point = || Ok(format!("To restore exactly this: --to-point={}\n", chosen.word));
+        matches.get_one::<PathBuf>("output").map_or_else(point, |path| chosen.write_snapshot(path))
+    });
+    match done {
+        Ok(text) => print(&super::escape_lines(&text)),
+        Err(error) => fail(EXIT_FAILURE, &error.to_string()),
+    }
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let given: Vec<String> =
         matches.get_many::<String>("flags").into_iter().flatten().cloned().collect();
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .map(|(name, value)| {
-            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-        })
-        .collect();
-    let config = match Flags::read(&given, &environment) {
+    let is_given =
+        |flag: &Arg| matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine);
+    if let (None, Some(flag)) =
+        (url(matches), restore_point::arguments().into_iter().find(is_given))
+    {
+        let message =
+            format!("--{} needs the URL of a continuous backup, not a file", flag.get_id());
+        return fail(EXIT_USAGE, &message);
+    }
+    let needs_member = !matches.contains_id("output") && !matches.get_flag("dry-run");
+    let config = match Flags::read(&given, &super::environment()) {
+        Ok(flags) if let Some(url) = url(matches).filter(|_| !needs_member) => {
+            return without_member(url, matches, &flags);
+        }
         Ok(flags) => Config::new(&flags)
             .map_err(|error| with_advice(error.to_string(), error.advice()))
-            .and_then(|config| check_data_dir(&flags, &config).map(|()| config)),
+            .and_then(|config| check_data_dir(&flags, &config).map(|()| (config, flags))),
         Err(ParseError::Help) => {
             return print(&command().bin_name("rusd restore").render_help().to_string());
         }
@@ -106,14 +159,18 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             Err(with_advice(message.clone(), advice.or_else(|| help::advice(&message))))
         }
     };
-    match config.and_then(|config| {
-        check_members_known(&config).and_then(|()| check_not_forced(&config)).map(|()| config)
-    }) {
-        Ok(config) => restore(matches, &config),
-        Err(message) => {
-            print_stderr(&format!("Error: {message}\n"));
-            ExitCode::from(EXIT_USAGE)
+    let checked = config.and_then(|(config, flags)| {
+        check_members_known(&config).and_then(|()| check_not_forced(&config))?;
+        Ok((config, flags))
+    });
+    match checked.map(|(config, flags)| restore(matches, &config, &flags)) {
+        Ok(Ok(text)) => print(&super::escape_lines(&text)),
+        Ok(Err(error)) => {
+            let error = error.to_string();
+            let separator = if error.contains('\n') { "\n" } else { ". " };
+            fail(EXIT_FAILURE, &format!("{error}{separator}Nothing was changed"))
         }
+        Err(message) => fail(EXIT_USAGE, &message),
     }
 }
 
@@ -173,8 +230,12 @@ fn check_not_forced(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
+fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<String, Box<dyn Error>> {
     log_without_flags();
+    let chosen = url(matches).map(|url| Chosen::new(url, matches, Some(flags))).transpose()?;
+    let word = chosen.as_ref().map(|chosen| chosen.word);
+    let bump = word.map(|word| word.start - word.point.revision);
+    let bump = bump.or(matches.get_one::<i64>("bump-revision").copied());
     let file = matches.get_one::<PathBuf>("file").cloned().expect("clap requires it");
     let restore = Restore {
         snapshot: file,
@@ -184,7 +245,7 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         cluster: config.initial_cluster.clone(),
         token: config.initial_cluster_token.clone(),
         skip_hash_check: matches.get_flag("skip-hash-check"),
-        bump: matches.get_one::<i64>("bump-revision").copied().filter(|by| *by > 0),
+        bump: bump.filter(|by| *by > 0),
         replaced: HighWater::of(&config.data_dir),
     };
     let place = TakeOver {
@@ -192,11 +253,16 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
         wal_dir: config.wal_dir.clone(),
         ttl_min_secs: config.lease_ttl_min_secs(),
     };
-    let (restored, aside) = match restore.in_place(&place, matches.get_flag("other-members")) {
-        Ok(done) => done,
-        Err(error) => {
-            print_stderr(&format!("Error: {error}. Nothing was changed\n"));
-            return ExitCode::from(EXIT_FAILURE);
+    let other_members = matches.get_flag("other-members");
+    let (restored, aside) = match &chosen {
+        None => restore.in_place(&place, other_members, None)?,
+        Some(chosen) => {
+            let data_dir = absolute(&config.data_dir);
+            let scratch = data_dir.ancestors().find(|above| above.is_dir());
+            let (state, done) = (chosen.recover(scratch.unwrap_or(&data_dir))?, AtomicU64::new(0));
+            let imported = |bytes: u64| _ = done.fetch_add(bytes, Relaxed);
+            let import = || restore.in_place(&place, other_members, Some((&state, &imported)));
+            with_progress("Restoring", state.bytes(), &|| done.load(Relaxed), import)?
         }
     };
     let names: Vec<&str> = restore.cluster.iter().map(|(name, _)| &name[..]).collect();
@@ -213,30 +279,47 @@ fn restore(matches: &ArgMatches, config: &Config) -> ExitCode {
     let aside = aside
         .map(|aside| format!("Moved the previous data to {}.\n", aside.display()))
         .unwrap_or_default();
+    let source = word.map_or("from the same file".into(), |word| format!("with --to-point={word}"));
     let next = match StoredIdentity::of_new_cluster(name, &restore.cluster, &restore.token) {
         // Equal history IDs prove equal files, and equal cluster IDs prove equal member lists.
         Some(stored) if names.len() > 1 => format!(
-            "Restore every member from the same file, and start them as usual if all report the \
-             same IDs: history {:x}, cluster {:x}.",
+            "Restore every member {source}, and start them as usual if all report the same IDs: \
+             history {:x}, cluster {:x}.",
             restored.origin, stored.cluster_id
         ),
         _ => format!("Start {name} as usual."),
     };
-    print(&super::escape_lines(&format!(
+    let (unchecked, limits) = match word {
+        // The backup knows the revisions of every cluster that has used it, and the limits.
+        Some(_) => ("", ""),
+        None => (
+            unchecked,
+            "Backups don't include limits. If there were any, set them again with `rusd limit`.\n",
+        ),
+    };
+    Ok(format!(
         "Restored {name} in {directory} at revision {}, in a cluster of \
-         {}.\n{aside}{unchecked}{next}\nBackups don't include limits. If there were any, set \
-         them again with `rusd limit`.\n",
+         {}.\n{aside}{unchecked}{next}\n{limits}",
         restored.revision,
         names.join(", ")
-    )))
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Member flags are passed through unchanged; only arguments before the file belong to this
-    /// command.
+    #[test]
+    fn own_flags_may_follow_the_url() {
+        let line = "restore s3://b --name a --to-time now --dry-run --timeline=1 --data-dir d";
+        let sorted = own_flags_first(&line.split(' ').map(String::from).collect::<Vec<_>>());
+        assert_eq!(
+            sorted.join(" "),
+            "restore --to-time now --dry-run --timeline=1 s3://b --name a --data-dir d"
+        );
+    }
+
+    /// Member flags are passed through unchanged.
     #[test]
     fn flags_after_the_file_are_member_flags() {
         let read = |line: &str| {

@@ -3,7 +3,7 @@
 
 use super::{log_without_flags, print, print_stderr, undo};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
-use crate::backup::keys::{self, KeysError};
+use crate::backup::keys;
 use crate::backup::restore::Restore;
 use crate::backup::status::{Prefix, Status};
 use crate::config::urls;
@@ -166,19 +166,22 @@ fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     let BackupQuery { path, key, range_end, revision } = wanted;
     let found = keys::find(path, key, range_end, *revision)?;
     warn_of_unapplied_entries(found.to_apply);
-    Ok(Backup { revision: found.revision, keys: Box::new(found.keys.map(kept)) })
+    Ok(Backup {
+        revision: found.revision,
+        keys: Box::new(found.keys.map(|kv| Ok(backup_key(kv?)))),
+    })
 }
 
-fn kept(found: Result<KeyValue, KeysError>) -> Result<BackupKey, Box<dyn Error + Send + Sync>> {
-    let KeyValue { key, value, create_revision, mod_revision, version, lease } = found?;
-    Ok(BackupKey {
+pub(super) fn backup_key(kv: KeyValue) -> BackupKey {
+    let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
+    BackupKey {
         key: key.into(),
         value: value.into(),
         create_revision,
         mod_revision,
         version,
         lease,
-    })
+    }
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {

@@ -13,7 +13,7 @@ pub fn command() -> Command {
         .override_usage("rusd undo [OPTIONS] [KEY] [RANGE_END]")
         .after_help(
             "The cluster keeps old revisions until the next compaction; anything older is only \
-             in backups (rusd snapshot get).\nWithout --to-revision or --before, the most recent \
+             in backups (--backup, or rusd snapshot get).\nWithout --to-revision or --before, the most recent \
              deletes are listed, each with the revision before it.\n\nThe differences between \
              the current and the old state are shown and applied after confirmation. A key that \
              is modified\nconcurrently is skipped. Keys created since that revision are kept \
@@ -74,7 +74,7 @@ pub fn raw_arguments(count: usize) -> Vec<OsString> {
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {
-    undo(raw_arguments(1), std::env::vars_os().collect())
+    undo(raw_arguments(1), std::env::vars_os().collect(), super::archive::open)
 }
 
 #[cfg(test)]

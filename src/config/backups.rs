@@ -1,5 +1,6 @@
-//! Configuration of scheduled backups.
+//! Configuration of scheduled and continuous backups.
 
+use super::store_url::{StoreAccess, StoreUrl};
 use super::{ConfigError, Flags};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +10,17 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The flag's default. As with etcd's intervals, 0 selects it.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// The same for bases and verifications of continuous backup.
+const DEFAULT_CONTINUOUS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The flags that only `--rusd-backup-to` gives a meaning.
+const UPLOAD_FLAGS: [&str; 4] = [
+    "rusd-backup-retention",
+    "rusd-backup-base-interval",
+    "rusd-backup-verify-interval",
+    "rusd-backup-hold-bytes",
+];
 
 /// The `--rusd-backup-*` flags.
 #[derive(Clone, Debug)]
@@ -21,12 +33,58 @@ pub struct BackupConfig {
     pub keep: usize,
     /// `--rusd-backup-by=leader`; otherwise every member writes its own.
     pub only_leader: bool,
+    /// `--rusd-backup-to`, with its other flags.
+    pub continuous: Option<ContinuousConfig>,
+}
+
+/// The flags of continuous backup.
+#[derive(Clone, Debug)]
+pub struct ContinuousConfig {
+    /// The URL, keys and credentials.
+    pub access: StoreAccess,
+    /// `--rusd-backup-retention`.
+    pub retention: Duration,
+    /// `--rusd-backup-base-interval`.
+    pub base_interval: Duration,
+    /// `--rusd-backup-verify-interval`.
+    pub verify_interval: Duration,
+    /// `--rusd-backup-hold-bytes`.
+    pub hold_bytes: u64,
+}
+
+impl ContinuousConfig {
+    fn new(flags: &Flags) -> Result<Option<Self>, ConfigError> {
+        let url = flags.text("rusd-backup-to");
+        if url.is_empty() {
+            // Keys and credentials may be set for `rusd restore` alone.
+            let unused = UPLOAD_FLAGS.into_iter().find(|flag| flags.is_set(flag));
+            return unused.map_or(Ok(None), |flag| Err(ConfigError::BackupToMissing(flag)));
+        }
+        let access = StoreAccess::of_member(StoreUrl::parse(url)?, flags);
+        if access.key_file.is_none() && !access.plaintext {
+            return Err(ConfigError::BackupKey);
+        }
+        let interval = |flag: &str| match flags.duration(flag) {
+            Duration::ZERO => DEFAULT_CONTINUOUS_INTERVAL,
+            interval => interval.max(MIN_INTERVAL),
+        };
+        Ok(Some(Self {
+            access,
+            retention: match flags.duration("rusd-backup-retention") {
+                Duration::ZERO => Duration::MAX,
+                retention => retention,
+            },
+            base_interval: interval("rusd-backup-base-interval"),
+            verify_interval: interval("rusd-backup-verify-interval"),
+            hold_bytes: flags.uint("rusd-backup-hold-bytes"),
+        }))
+    }
 }
 
 impl BackupConfig {
     pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
         let directory = flags.text("rusd-backup-dir");
-        if directory.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
+        if StoreUrl::is_url(directory) {
             return Err(ConfigError::BackupUrl);
         }
         Ok(Self {
@@ -40,6 +98,7 @@ impl BackupConfig {
                 keep => usize::try_from(keep).unwrap_or(usize::MAX),
             },
             only_leader: flags.text("rusd-backup-by") == "leader",
+            continuous: ContinuousConfig::new(flags)?,
         })
     }
 }

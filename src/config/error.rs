@@ -156,10 +156,20 @@ pub enum ConfigError {
     MaxLearners,
     // The URL is not shown, because it may hold a password.
     #[error(
-        "--rusd-backup-dir must be a directory, not a URL; mount the remote storage, or upload \
-         the files from a local directory"
+        "--rusd-backup-dir must be a directory, not a URL; for object storage, use \
+         --rusd-backup-to"
     )]
     BackupUrl,
+    #[error("--rusd-backup-to: {0}")]
+    BackupTo(#[from] super::store_url::StoreUrlError),
+    #[error(
+        "--rusd-backup-to needs --rusd-backup-key-file, because backups hold every secret in the \
+         store. `rusd backup key` prints a new key. To upload without encryption, set \
+         --rusd-backup-plaintext"
+    )]
+    BackupKey,
+    #[error("--{0} has no effect without --rusd-backup-to")]
+    BackupToMissing(&'static str),
 }
 
 impl ConfigError {

@@ -25,6 +25,7 @@ pub(crate) mod rules;
 mod security;
 mod spans;
 mod startup_log;
+mod store_url;
 pub mod suggestions;
 pub mod text;
 mod timing;
@@ -33,7 +34,7 @@ pub mod urls;
 pub mod value;
 mod yaml;
 
-pub use backups::BackupConfig;
+pub use backups::{BackupConfig, ContinuousConfig};
 pub use discovery::{Discovery, Domain, Registry};
 pub use error::{ConfigError, Diagnostic, ParseError};
 pub use flag_values::{Flags, Notice};
@@ -42,6 +43,7 @@ pub use retention::Retention;
 pub use rotation::{Rotation, RotationError};
 pub use security::{AutoTls, Security, SideTls, pair};
 pub use spans::TracingConfig;
+pub use store_url::{StoreAccess, StoreUrl, StoreUrlError};
 pub use ui::{UiAccess, UiConfig};
 
 use addresses::Addresses;

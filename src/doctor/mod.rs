@@ -23,11 +23,12 @@
 //! | `probe.rs`, `peers.rs` | peer reachability and clock skew |
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
 //! | `quorum.rs` | loss of quorum; members of `--initial-cluster` that form another cluster |
-//! | `backups.rs` | scheduled backups |
+//! | `backups.rs`, `continuous.rs` | scheduled and continuous backups |
 
 mod backups;
 mod certificates;
 mod cluster;
+mod continuous;
 mod data_dir;
 mod fsync_latency;
 mod handshake;
@@ -191,7 +192,11 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
                 blocking_check("ports", ports::check),
                 with_timeout("certificates", certificates::check(&target)),
                 with_timeout("names", hosts::check(&target)),
-                with_timeout("backups", backups::check(&target)),
+                with_timeout("backups", async {
+                    let (local, continuous) =
+                        tokio::join!(backups::check(&target), continuous::check(&target));
+                    local.into_iter().chain(continuous).collect()
+                }),
                 async {
                     tokio::time::timeout(CHECK_TIMEOUT, peer_checks)
                         .await

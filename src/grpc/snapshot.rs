@@ -77,7 +77,7 @@ pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
 fn status_of(error: ExportError) -> Status {
     match error {
         ExportError::Store(error) => Error::Storage(error).into(),
-        ExportError::Write(error) => Status::unavailable(error.to_string()),
+        error => Status::unavailable(error.to_string()),
     }
 }
 

@@ -61,6 +61,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
     );
     certificates(page, server);
     backups(page, server);
+    super::continuous::read(page, server);
     promotions(page, &server.members.promotions);
     info_metrics(page, server);
     super::process::read(page);

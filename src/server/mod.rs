@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod consensus;
+pub mod continuous;
 pub mod error;
 pub mod leader_change;
 pub mod leases;
@@ -51,6 +52,8 @@ pub struct Server {
     pub members: Arc<members::Members>,
     /// Backup metrics.
     pub backups: background::backups::BackupMetrics,
+    /// The status of continuous backup.
+    pub continuous: continuous::ContinuousBackup,
     /// This member's TLS certificates.
     pub certificates: background::certificates::Certificates,
     /// Maps times to revisions.

@@ -179,6 +179,10 @@ impl LocalMember for PeerHandler {
         run_blocking(|| overview::describe(&self.server))
     }
 
+    fn backup(&self, report: pb::BackupReport) -> pb::BackupProgress {
+        self.server.continuous.serve(&self.server, report)
+    }
+
     async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
         self.server.members.serve_change(request).await
     }

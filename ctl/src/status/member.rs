@@ -1,5 +1,6 @@
 //! Per-member status. The field names are the schema of `-w json` and must not change.
 
+use super::continuous::ContinuousBackup;
 use super::inspector::{ProbeResult, Unreachable};
 use crate::client::{NO_RESPONSE, NOT_FOR_LEARNERS};
 use crate::pb::{self, HashKvResponse, StatusResponse};
@@ -88,6 +89,8 @@ pub struct Member {
     pub alarms: Vec<Alarm>,
     /// Whether its scheduled backups fail; `None` if it has none.
     pub is_backup_failing: Option<bool>,
+    /// Its view of the continuous backup; `None` if it has none.
+    pub continuous_backup: Option<ContinuousBackup>,
     /// Other errors that it reports.
     pub complaints: Vec<String>,
     #[serde(skip)]
@@ -200,6 +203,7 @@ impl Member {
         self.disk_free_bytes = size("rusd_disk_free_bytes");
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
+        self.continuous_backup = ContinuousBackup::read(page);
         self.certificate_ends = seen.certificate_ends;
         let left = page.metric("rusd_certificate_expiry_seconds{side=\"peer\"}");
         self.peer_certificate_ends =

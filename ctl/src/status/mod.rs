@@ -12,6 +12,7 @@
 //! attention, and another code on a usage or authentication error.
 
 mod cluster;
+mod continuous;
 mod findings;
 mod foreign;
 mod inspector;
@@ -210,6 +211,8 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     is_backup_failing null without scheduled backups
+    continuous_backup null without one; upload_age_secs, verification_age_secs,
+                      is_upload_failing, is_verification_failing, is_hold_exceeded
     complaints[]
   findings[]
     name, members[], text
@@ -220,5 +223,6 @@ Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,
 revisions_differ, member_lags, quota, disk, certificate, complaint,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
-store_loose, clusters_differ, backup.
+store_loose, clusters_differ, backup, continuous_backup,
+continuous_backup_unset.
 ";

@@ -28,6 +28,38 @@ const SKIP_EXPIRED: Flag =
 const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation").short('y');
 const DRY_RUN: Flag = Flag::bool("dry-run", "Only print what would be changed");
 
+const BACKUP: Flag = Flag::new(
+    "backup",
+    FlagKind::Text,
+    "",
+    "Read old states from the continuous backup at this URL, also after a compaction",
+);
+const TIMELINE: Flag =
+    Flag::new("timeline", FlagKind::Text, "", "The backup's timeline, if several would match");
+const KEY_FILE: Flag = Flag::new(
+    "backup-key-file",
+    FlagKind::Text,
+    "",
+    "File with the backup's keys (default: $ETCD_RUSD_BACKUP_KEY_FILE)",
+);
+const CREDENTIALS_FILE: Flag = Flag::new(
+    "backup-credentials-file",
+    FlagKind::Text,
+    "",
+    "File with the object store's credentials (default: $ETCD_RUSD_BACKUP_CREDENTIALS_FILE, or \
+     else the provider's variables)",
+);
+const PLAINTEXT: Flag =
+    Flag::bool("backup-plaintext", "Accept unencrypted objects although a key file is given");
+const INSTANCE_ROLE: Flag =
+    Flag::bool("backup-instance-role", "Use the cloud identity of this machine or pod");
+
+/// Only the flags that give access to a continuous backup.
+static ARCHIVE: Command = Command {
+    flags: &[TIMELINE, KEY_FILE, CREDENTIALS_FILE, PLAINTEXT, INSTANCE_ROLE],
+    ..DEFAULT_COMMAND
+};
+
 pub static UNDO: Command = Command {
     usage: "undo [KEY] [RANGE_END]",
     flags: &[
@@ -45,6 +77,18 @@ pub static UNDO: Command = Command {
         SKIP_EXPIRED,
         YES,
         DRY_RUN,
+        Flag::new(
+            "to-time",
+            FlagKind::Text,
+            "",
+            "With --backup: restore the keys to this time, such as \"last tuesday 14:05\"",
+        ),
+        BACKUP,
+        TIMELINE,
+        KEY_FILE,
+        CREDENTIALS_FILE,
+        PLAINTEXT,
+        INSTANCE_ROLE,
     ],
     ..DEFAULT_COMMAND
 };
@@ -81,6 +125,12 @@ pub static HISTORY: Command = Command {
     flags: &[
         Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"),
         LINES,
+        BACKUP,
+        TIMELINE,
+        KEY_FILE,
+        CREDENTIALS_FILE,
+        PLAINTEXT,
+        INSTANCE_ROLE,
     ],
     ..DEFAULT_COMMAND
 };
@@ -99,9 +149,22 @@ pub static DIFF: Command = Command {
         Flag::new("to", FlagKind::Int, "0", "New revision (default: the latest)"),
         Flag::bool("keys-only", "Do not fetch or show values"),
         LINES,
+        Flag::new("from-time", FlagKind::Text, "", "With --backup: the old state's time"),
+        Flag::new("to-time", FlagKind::Text, "", "With --backup: the new state's time"),
+        BACKUP,
+        TIMELINE,
+        KEY_FILE,
+        CREDENTIALS_FILE,
+        PLAINTEXT,
+        INSTANCE_ROLE,
     ],
     ..DEFAULT_COMMAND
 };
+
+/// The flags that give access to a continuous backup.
+pub fn archive_flags() -> impl Iterator<Item = FlagInfo> {
+    flag_infos(&ARCHIVE).filter(|flag| !flag.is_global)
+}
 
 /// The flags of `rusd undo`.
 pub fn undo_flags() -> impl Iterator<Item = FlagInfo> {

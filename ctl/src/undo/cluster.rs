@@ -161,7 +161,7 @@ impl Cluster {
             format!(
                 "revision {revision} was compacted: {oldest_revision}. Older data exists only \
                  in backups; restore keys from one with `rusd snapshot get BACKUP --prefix=... \
-                 --put`"
+                 --put`, or add --backup=URL for a continuous one"
             ),
         )
     }

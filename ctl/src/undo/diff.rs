@@ -1,6 +1,7 @@
 //! `rusd diff`: compares a key range at two revisions. Intermediate writes appear only as a count;
 //! `rusd history` lists them.
 
+use super::archive::{self, Archive, ArchiveTarget};
 use super::cli::KeyRange;
 use super::cluster::{Cluster, Pages};
 use super::key_history::RevisionTime;
@@ -71,7 +72,7 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     }
     let times = times(cluster).await;
     let mut printer = DiffPrinter {
-        cluster,
+        format: cluster.settings.printer.format,
         keys,
         revisions: (from, to),
         detail,
@@ -86,16 +87,63 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     while let Some(pair) = pairs.next().await? {
         progress.step(1);
         if !is_same(&pair) && batch.add(pair) {
-            printer.print_batch(&mut batch).await?;
+            printer.print_batch(cluster, &mut batch).await?;
         }
     }
-    printer.print_batch(&mut batch).await?;
+    printer.print_batch(cluster, &mut batch).await?;
+    printer.end();
+    Ok(())
+}
+
+/// Like [`show`], between two states of a continuous backup.
+pub fn show_archived(
+    archive: &dyn Archive,
+    keys: &KeyRange,
+    flags: &Flags,
+    format: Format,
+) -> Outcome {
+    let (detail, keys_only) = (DiffOptions::read(flags)?, flags.bool("keys-only"));
+    let Some(from) = archive::target(flags, &["from", "from-time", "before"])? else {
+        return fail(
+            USAGE_ERROR,
+            "missing state to compare with: use --from, --from-time or --before",
+        );
+    };
+    let to = archive::target(flags, &["to", "to-time"])?.unwrap_or(ArchiveTarget::Latest);
+    let (old, new) = (archive::keys(archive, &from, keys)?, archive::keys(archive, &to, keys)?);
+    let revisions = (old.revision, new.revision);
+    if revisions.1 < revisions.0 {
+        return fail(USAGE_ERROR, "the new state is older than the old one; swap them");
+    }
+    let mut printer =
+        DiffPrinter { format, keys, revisions, detail, keys_only, count: Count::default() };
+    printer.begin(&[]);
+    let mut sides = [old.keys, new.keys];
+    let mut next = |side: usize| match sides[side].next().transpose() {
+        Ok(found) => Ok(found.map(KeyValue::from)),
+        Err(error) => fail(FAILED, error),
+    };
+    let (mut was, mut is) = (next(0)?, next(1)?);
+    while let Some(key) = [&was, &is].into_iter().flatten().map(|kv| kv.key.clone()).min() {
+        let mut take = |side: usize, kv: &mut Option<KeyValue>| match kv {
+            Some(current) if current.key == key => next(side).map(|new| std::mem::replace(kv, new)),
+            _ => Ok(None),
+        };
+        let mut pair = (take(0, &mut was)?, take(1, &mut is)?);
+        // Two timelines may have different values at one revision.
+        if pair.0 != pair.1 {
+            if keys_only {
+                [&mut pair.0, &mut pair.1].into_iter().flatten().for_each(|kv| kv.value.clear());
+            }
+            printer.print(&[pair]);
+        }
+    }
     printer.end();
     Ok(())
 }
 
 struct DiffPrinter<'a> {
-    cluster: &'a Cluster,
+    format: Format,
     keys: &'a KeyRange,
     revisions: (i64, i64),
     detail: DiffOptions,
@@ -105,7 +153,7 @@ struct DiffPrinter<'a> {
 
 impl DiffPrinter<'_> {
     fn is_json(&self) -> bool {
-        self.cluster.settings.printer.format == Format::Json
+        self.format == Format::Json
     }
 
     fn begin(&self, times: &[RevisionTimes]) {
@@ -126,19 +174,19 @@ impl DiffPrinter<'_> {
     }
 
     /// Fetches the values of a batch of pairs and prints them.
-    async fn print_batch(&mut self, batch: &mut Batch) -> Outcome {
+    async fn print_batch(&mut self, cluster: &Cluster, batch: &mut Batch) -> Outcome {
         let mut pairs = batch.take();
         if !self.keys_only {
             let (from, to) = self.revisions;
             fetch_values(
-                self.cluster,
+                cluster,
                 self.keys,
                 pairs.iter_mut().filter_map(|(was, _)| was.as_mut()).collect(),
                 from,
             )
             .await?;
             fetch_values(
-                self.cluster,
+                cluster,
                 self.keys,
                 pairs.iter_mut().filter_map(|(_, is)| is.as_mut()).collect(),
                 to,
@@ -146,8 +194,13 @@ impl DiffPrinter<'_> {
             .await?;
             batch.adapt_size(&pairs);
         }
+        self.print(&pairs);
+        Ok(())
+    }
+
+    fn print(&mut self, pairs: &[Pair]) {
         let mut text = OutputBuffer::default();
-        for pair in &pairs {
+        for pair in pairs {
             if self.is_json() {
                 let is_first = self.count.created + self.count.changed + self.count.deleted == 0;
                 text.add(if is_first { "" } else { "," });
@@ -161,7 +214,6 @@ impl DiffPrinter<'_> {
             self.pair(change, pair, &mut text);
         }
         text.print();
-        Ok(())
     }
 
     fn pair(&self, change: &'static str, (was, is): &Pair, text: &mut OutputBuffer) {

@@ -2,6 +2,7 @@
 //! replays the changes; the key's state at the last compaction is read separately, so that each
 //! change can be diffed against its predecessor.
 
+use super::archive::{Archive, HistoryStep};
 use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::replay::{self, ReplayEnd};
@@ -14,7 +15,7 @@ use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue, WatchCreateRequest};
 use crate::print::{Format, OutputBuffer, iec_bytes, json, lease};
-use chrono::{SecondsFormat, Utc};
+use chrono::{DateTime, SecondsFormat, Utc};
 use rusd_gocompat::format_duration;
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -35,6 +36,14 @@ impl RevisionTime {
         Some(Self {
             time: time.to_rfc3339_opts(SecondsFormat::Secs, true),
             seconds_ago: age.as_secs(),
+        })
+    }
+
+    fn at(time_ms: i64) -> Option<Self> {
+        let time = DateTime::from_timestamp_millis(time_ms)?;
+        Some(Self {
+            time: time.to_rfc3339_opts(SecondsFormat::Millis, true),
+            seconds_ago: (Utc::now() - time).to_std().unwrap_or_default().as_secs(),
         })
     }
 
@@ -92,23 +101,9 @@ struct EndJson {
 
 /// Prints the history of one key.
 pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome {
-    let Ok(limit) = usize::try_from(flags.int("limit")) else {
-        return fail(
-            USAGE_ERROR,
-            "--limit must be the number of most recent changes to show, or 0 for all",
-        );
-    };
-    let detail = DiffOptions::read(flags)?;
+    let mut printer = HistoryPrinter::new(flags, cluster.settings.printer.format)?;
     let newest = cluster.current_revision(keys).await?;
-    let format = cluster.settings.printer.format;
-    let mut printer = HistoryPrinter {
-        detail,
-        times: times(cluster).await,
-        was: None,
-        last: 0,
-        is_gap: false,
-        out: ChangeWriter { format, limit, tail: VecDeque::new(), count: 0, left_out: 0 },
-    };
+    printer.times = times(cluster).await;
     printer.out.begin(keys);
     let mut oldest = 1;
     let mut from = oldest;
@@ -147,6 +142,35 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
     Ok(())
 }
 
+/// Like [`show`], from a continuous backup.
+pub fn show_archived(
+    archive: &dyn Archive,
+    keys: &KeyRange,
+    flags: &Flags,
+    format: Format,
+) -> Outcome {
+    let (mut printer, mut oldest) = (HistoryPrinter::new(flags, format)?, None);
+    let newest = archive.history(&keys.key, &mut |step| match step {
+        HistoryStep::Window(revision, then) => {
+            let notice = match oldest {
+                None => format!("The backup begins at revision {revision}.\n"),
+                Some(_) => format!("The backup has a gap before revision {revision}.\n"),
+            };
+            if oldest.is_none() {
+                oldest = Some(revision);
+                printer.out.begin(keys);
+            }
+            printer.resume(revision, then.map(KeyValue::from), notice);
+        }
+        HistoryStep::Change(kv, time_ms) => {
+            let (kv, when) = (KeyValue::from(kv), time_ms.and_then(RevisionTime::at));
+            printer.change_at(Some(&kv).filter(|kv| kv.version > 0), kv.mod_revision, when);
+        }
+    });
+    printer.out.end(newest.or_else(|error| fail(FAILED, error))?, oldest.unwrap_or(1), keys);
+    Ok(())
+}
+
 /// Formats changes, each diffed against the previous one.
 struct HistoryPrinter {
     detail: DiffOptions,
@@ -161,6 +185,23 @@ struct HistoryPrinter {
 }
 
 impl HistoryPrinter {
+    fn new(flags: &Flags, format: Format) -> Outcome<Self> {
+        let Ok(limit) = usize::try_from(flags.int("limit")) else {
+            return fail(
+                USAGE_ERROR,
+                "--limit must be the number of most recent changes to show, or 0 for all",
+            );
+        };
+        Ok(Self {
+            detail: DiffOptions::read(flags)?,
+            times: Vec::new(),
+            was: None,
+            last: 0,
+            is_gap: false,
+            out: ChangeWriter { format, limit, tail: VecDeque::new(), count: 0, left_out: 0 },
+        })
+    }
+
     fn event(&mut self, event: &Event) {
         let Some(kv) = &event.kv else { return };
         self.change((event.r#type() == EventType::Put).then_some(kv), kv.mod_revision);
@@ -168,17 +209,20 @@ impl HistoryPrinter {
 
     /// Resumes from the key's state at the oldest retained revision.
     fn compacted(&mut self, oldest: i64, then: Option<KeyValue>) {
+        let notice =
+            format!("History before revision {oldest} is compacted; only backups have it.\n");
+        self.resume(oldest, then, notice);
+    }
+
+    /// Resumes after changes that are not known.
+    fn resume(&mut self, oldest: i64, then: Option<KeyValue>, notice: String) {
         let revision = then.as_ref().map_or(oldest, |then| then.mod_revision);
         if then.is_some() && revision == self.last {
             return;
         }
         (self.was, self.is_gap) = (None, true);
         if self.out.format != Format::Json {
-            self.out.add(
-                format!("History before revision {oldest} is compacted; only backups have it.\n")
-                    .into_bytes(),
-                false,
-            );
+            self.out.add(notice.into_bytes(), false);
         }
         if let Some(then) = then {
             self.change(Some(&then), revision);
@@ -186,7 +230,10 @@ impl HistoryPrinter {
     }
 
     fn change(&mut self, kv: Option<&KeyValue>, revision: i64) {
-        let when = RevisionTime::of(&self.times, revision);
+        self.change_at(kv, revision, RevisionTime::of(&self.times, revision));
+    }
+
+    fn change_at(&mut self, kv: Option<&KeyValue>, revision: i64, when: Option<RevisionTime>) {
         let was = self.was.as_ref().map_or(&b""[..], |was| &was.value[..]);
         let difference = kv.map(|kv| self.detail.difference(was, &kv.value)).unwrap_or_default();
         let shown = if self.out.format == Format::Json {

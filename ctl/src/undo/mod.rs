@@ -21,8 +21,10 @@
 //! | `write.rs` | compare-and-swap transactions that skip concurrently modified keys |
 //! | `limits.rs` | names the limit that has stopped a restore |
 //! | `replay.rs` | history replay, also to resolve a transaction with a lost response |
+//! | `archive.rs` | `--backup=URL`: old states from a continuous backup |
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
 
+mod archive;
 mod backup;
 mod cli;
 mod cluster;
@@ -41,8 +43,11 @@ mod txn_size;
 mod value_diff;
 mod write;
 
+pub use archive::{
+    Archive, ArchiveFailure, ArchiveOptions, ArchiveTarget, HistoryStep, OpenArchive,
+};
 pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
-pub use cli::{diff_flags, get_flags, history_flags, undo_flags};
+pub use cli::{archive_flags, diff_flags, get_flags, history_flags, undo_flags};
 
 use crate::Invocation;
 use crate::client::quiet_client;
@@ -59,20 +64,20 @@ use std::process::ExitCode;
 
 /// Runs `rusd undo`. `arguments` are those after the command name.
 #[must_use]
-pub fn undo(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&cli::UNDO, arguments, environment, |call| Box::pin(run_undo(call)))
+pub fn undo(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
+    start(&cli::UNDO, arguments, environment, move |call| Box::pin(run_undo(call, open)))
 }
 
 /// Runs `rusd history`. `arguments` are those after the command name.
 #[must_use]
-pub fn history(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&cli::HISTORY, arguments, environment, |call| Box::pin(run_history(call)))
+pub fn history(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
+    start(&cli::HISTORY, arguments, environment, move |call| Box::pin(run_history(call, open)))
 }
 
 /// Runs `rusd diff`. `arguments` are those after the command name.
 #[must_use]
-pub fn diff(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&cli::DIFF, arguments, environment, |call| Box::pin(run_diff(call)))
+pub fn diff(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
+    start(&cli::DIFF, arguments, environment, move |call| Box::pin(run_diff(call, open)))
 }
 
 /// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
@@ -86,22 +91,36 @@ pub fn snapshot_get(
     start(&cli::GET, arguments, environment, move |call| Box::pin(get(call, open)))
 }
 
-async fn run_history(mut call: Invocation) -> Outcome {
+async fn run_history(mut call: Invocation, open: OpenArchive) -> Outcome {
     let keys = KeyRange::one(&call.args)?;
     let settings = call.settings().await?;
+    if let Some(archive) = archive::open(&call.flags, open)? {
+        return key_history::show_archived(&*archive, &keys, &call.flags, format(&settings)?);
+    }
     key_history::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn run_diff(mut call: Invocation) -> Outcome {
+async fn run_diff(mut call: Invocation, open: OpenArchive) -> Outcome {
     let keys = KeyRange::from_prefix(&call.flags, &call.args)?;
     let settings = call.settings().await?;
+    if let Some(archive) = archive::open(&call.flags, open)? {
+        return diff::show_archived(&*archive, &keys, &call.flags, format(&settings)?);
+    }
     diff::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn run_undo(mut call: Invocation) -> Outcome {
+async fn run_undo(mut call: Invocation, open: OpenArchive) -> Outcome {
     let keys = KeyRange::read(&call.flags, &call.args)?;
     let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
+    if let Some(archive) = archive::open(&call.flags, open)? {
+        let Some(at) = archive::target(&call.flags, &["to-revision", "to-time", "before"])? else {
+            return fail(USAGE_ERROR, "--backup needs --to-time, --to-revision or --before");
+        };
+        let found = archive::keys(&*archive, &at, &keys)?;
+        let resume_hint = format!("Run it again with --to-revision={} to resume", found.revision);
+        return put_back(&settings, &keys, found, options, &resume_hint).await;
+    }
     let cluster = connect(&settings).await?;
     let undoing = async {
         let Some(target) =
@@ -143,21 +162,36 @@ async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
     if !call.flags.bool("put") {
         return backup::print(found, &call.flags, settings.printer);
     }
-    let cluster = connect(&settings).await?;
+    put_back(&settings, &keys, found, options, "Run the same command again to resume").await
+}
+
+/// Writes the keys of a backup to the cluster.
+async fn put_back(
+    settings: &Settings,
+    keys: &KeyRange,
+    found: Backup,
+    options: RestoreOptions,
+    resume_hint: &str,
+) -> Outcome {
+    let cluster = connect(settings).await?;
     let source = format!("revision {} of the backup", found.revision);
     let restoring = async {
-        let plan = Plan::make(&cluster, &keys, Source::Backup(found.keys), options).await?;
-        confirm_and_apply(&cluster, &keys, plan, &source, "Run the same command again to resume")
-            .await
+        let plan = Plan::make(&cluster, keys, Source::Backup(found.keys), options).await?;
+        confirm_and_apply(&cluster, keys, plan, &source, resume_hint).await
     };
-    limits::explain(&cluster, &keys, restoring.await).await
+    limits::explain(&cluster, keys, restoring.await).await
+}
+
+fn format(settings: &Settings) -> Outcome<Format> {
+    match settings.printer.format {
+        format @ (Format::Simple | Format::Json) => Ok(format),
+        other => other.unsupported(),
+    }
 }
 
 async fn connect(settings: &Settings) -> Outcome<Cluster> {
-    match settings.printer.format {
-        Format::Simple | Format::Json => Ok(Cluster::new(quiet_client(settings).await?, settings)),
-        other => other.unsupported(),
-    }
+    format(settings)?;
+    Ok(Cluster::new(quiet_client(settings).await?, settings))
 }
 
 /// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;

@@ -468,6 +468,48 @@ pub struct DescribeResponse {
     #[prost(uint64, tag = "5")]
     pub live_bytes: u64,
 }
+/// Times are Unix milliseconds, and 0 if there is none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupReport {
+    #[prost(fixed64, tag = "1")]
+    pub member_id: u64,
+    /// the one that the times refer to
+    #[prost(fixed64, tag = "2")]
+    pub timeline: u64,
+    /// when a verification last passed
+    #[prost(int64, tag = "3")]
+    pub verified_ms: i64,
+    /// when one last failed
+    #[prost(int64, tag = "4")]
+    pub verify_failed_ms: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupProgress {
+    /// 0 if this member is not uploading
+    #[prost(fixed64, tag = "1")]
+    pub timeline: u64,
+    /// the last uploaded entry,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// which identifies the history up to it,
+    #[prost(fixed64, tag = "3")]
+    pub fingerprint: u64,
+    /// and the revision after it
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    /// the latest time that can be restored
+    #[prost(int64, tag = "5")]
+    pub uploaded_ms: i64,
+    #[prost(bool, tag = "6")]
+    pub is_failing: bool,
+    #[prost(int64, tag = "7")]
+    pub verified_ms: i64,
+    #[prost(int64, tag = "8")]
+    pub verify_failed_ms: i64,
+    /// the member that should verify the backup now
+    #[prost(fixed64, tag = "9")]
+    pub verifier: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Refusal {
@@ -1023,6 +1065,29 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Describe"));
             self.inner.unary(req, path, codec).await
         }
+        /// Continuous backup: reports a follower's verification, and returns what the leader has uploaded.
+        /// Older releases lack it.
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupReport>,
+        ) -> std::result::Result<tonic::Response<super::BackupProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/Backup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Backup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1147,6 +1212,12 @@ pub mod raft_internal_server {
             tonic::Response<super::DescribeResponse>,
             tonic::Status,
         >;
+        /// Continuous backup: reports a follower's verification, and returns what the leader has uploaded.
+        /// Older releases lack it.
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupReport>,
+        ) -> std::result::Result<tonic::Response<super::BackupProgress>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct RaftInternalServer<T> {
@@ -1886,6 +1957,50 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::UnaryService<super::BackupReport> for BackupSvc<T> {
+                        type Response = super::BackupProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

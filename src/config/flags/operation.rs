@@ -287,6 +287,78 @@ pub const RUSD_ONLY: &[Flag] = &[
          backup flags on every member.",
     ),
     flag(
+        "rusd-backup-to",
+        Text,
+        "",
+        Implemented,
+        "URL for continuous backup, from which any second can be restored: s3://, gs://, az:// \
+         or file://. Set it on every member, with --rusd-backup-key-file.",
+    ),
+    flag(
+        "rusd-backup-key-file",
+        File,
+        "",
+        Implemented,
+        "File with the keys of the continuous backup, one a line, from `rusd backup key`. The \
+         first encrypts and all decrypt; changes need no restart.",
+    ),
+    flag(
+        "rusd-backup-plaintext",
+        Bool,
+        "false",
+        Implemented,
+        "Upload the continuous backup without encryption, including all secrets in the store. \
+         With a key file, only accept objects that were uploaded that way.",
+    ),
+    flag(
+        "rusd-backup-credentials-file",
+        File,
+        "",
+        Implemented,
+        "File with the object store's credentials: NAME=VALUE lines, an AWS credentials file or \
+         a Google service account key. Without it they come from the environment.",
+    ),
+    flag(
+        "rusd-backup-instance-role",
+        Bool,
+        "false",
+        Implemented,
+        "Let continuous backup use the cloud identity of the machine or pod, which may contact \
+         the cloud's metadata service.",
+    ),
+    flag(
+        "rusd-backup-retention",
+        Duration,
+        "168h",
+        Implemented,
+        "How far back the continuous backup can be restored; 0 keeps everything. A base is \
+         deleted only after a newer one is verified.",
+    ),
+    flag(
+        "rusd-backup-base-interval",
+        Duration,
+        "24h",
+        Implemented,
+        "Interval between full snapshots in the continuous backup. More frequent ones make a \
+         restore faster and take more space.",
+    ),
+    flag(
+        "rusd-backup-verify-interval",
+        Duration,
+        "24h",
+        Implemented,
+        "Interval between test restores of the continuous backup, which a follower compares \
+         with its own state.",
+    ),
+    flag(
+        "rusd-backup-hold-bytes",
+        Uint,
+        "268435456",
+        Implemented,
+        "Bytes of writes that compaction keeps while the object store is unreachable. Beyond \
+         that the continuous backup gets a gap.",
+    ),
+    flag(
         "rusd-take-over",
         Bool,
         "false",

@@ -1,0 +1,297 @@
+//! Blocking access to the object store, with bounded memory for objects of any size. Requests run
+//! on the caller's thread, so that signing and TLS never delay consensus or clients.
+
+use super::envelope::ObjectSource;
+use super::{ArchiveError, connect};
+use crate::config::StoreAccess;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
+use rusd_storage::measure::Counter;
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
+
+/// Size of all parts of an upload but the last: R2 needs equal sizes. S3's limit of 10,000 parts
+/// makes it 78 GiB an object.
+const PART_BYTES: usize = 8 << 20;
+/// Size of a ranged read, and how many are in flight.
+const PIECE_BYTES: u64 = 1 << 20;
+const PIECES_IN_FLIGHT: usize = 8;
+/// How long a failed upload tries to remove its parts.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit of a listing; a month of segments is less than a million.
+const LISTED_MAX: usize = 4_000_000;
+/// Limit of a store's error text in a message.
+const REASON_CHARS_MAX: usize = 400;
+
+/// Counts the use of the store.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    /// HTTP requests, including retries.
+    pub requests: Counter,
+    /// Bytes of finished uploads.
+    pub uploaded_bytes: Counter,
+    /// Bytes downloaded.
+    pub downloaded_bytes: Counter,
+}
+
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// Relative to the backup URL.
+    pub name: String,
+    pub bytes: u64,
+    /// When it was written, in Unix milliseconds by the store's clock.
+    pub modified_ms: i64,
+}
+
+/// The objects below one URL.
+pub struct Bucket {
+    store: Arc<dyn ObjectStore>,
+    root: Path,
+    /// The root of a `file://` URL.
+    directory: Option<std::path::PathBuf>,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+    traffic: Arc<Traffic>,
+    cancel: CancellationToken,
+}
+
+impl Bucket {
+    pub fn open(
+        access: &StoreAccess,
+        traffic: Arc<Traffic>,
+        cancel: CancellationToken,
+    ) -> Result<Self, ArchiveError> {
+        let invalid = |error: &dyn std::error::Error| ArchiveError::Settings(error.to_string());
+        let root = Path::parse(&access.url.path).map_err(|error| invalid(&error))?;
+        let store = connect::store(access, traffic.clone())?;
+        let runtime = Builder::new_current_thread().thread_name("rusd-backup").enable_all().build();
+        let runtime = Some(runtime.map_err(|error| invalid(&error))?);
+        let directory = (access.url.scheme == "file").then(|| access.url.path.clone().into());
+        Ok(Self { store, root, directory, runtime, traffic, cancel })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.root.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.as_ref().expect("it is not being dropped").block_on(work)
+    }
+
+    fn run<T>(
+        &self,
+        action: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, ArchiveError> {
+        match self.block_on(self.cancel.run_until_cancelled(request)) {
+            None => Err(ArchiveError::Cancelled),
+            Some(Err(object_store::Error::NotFound { .. })) if action == "download" => {
+                Err(ArchiveError::Missing(name.into()))
+            }
+            Some(result) => result.map_err(|error| {
+                let reason = error.to_string();
+                let reason = reason.split_whitespace().map(without_query).collect::<Vec<_>>();
+                let reason = reason.join(" ").chars().take(REASON_CHARS_MAX).collect();
+                ArchiveError::Request { action, name: name.into(), reason }
+            }),
+        }
+    }
+
+    /// The names of the directories directly below the URL.
+    pub fn directories(&self) -> Result<Vec<String>, ArchiveError> {
+        let listing = self.store.list_with_delimiter(Some(&self.root));
+        let found = self.run("list", "the timelines", listing)?.common_prefixes;
+        Ok(found.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
+    }
+
+    /// Passes the objects in `directory` to `visit`, in any order. Those whose name within it sorts
+    /// before `after` are skipped.
+    pub fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        mut visit: impl FnMut(Listed),
+    ) -> Result<(), ArchiveError> {
+        let prefix = self.path(directory);
+        let objects = match after {
+            "" => self.store.list(Some(&prefix)),
+            _ => self.store.list_with_offset(Some(&prefix), &prefix.clone().join(after)),
+        };
+        let (root, mut count) = (self.root.as_ref(), 0);
+        let listing = objects.take(LISTED_MAX).try_for_each(|object| {
+            let name = object.location.as_ref().strip_prefix(root).unwrap_or_default();
+            let modified_ms = object.last_modified.timestamp_millis();
+            let name = name.trim_start_matches('/').into();
+            visit(Listed { name, bytes: object.size, modified_ms });
+            count += 1;
+            std::future::ready(Ok(()))
+        });
+        self.run("list", directory, listing)?;
+        if count == LISTED_MAX {
+            let reason = format!("there are more than {LISTED_MAX} objects");
+            return Err(ArchiveError::Request { action: "list", name: directory.into(), reason });
+        }
+        Ok(())
+    }
+
+    /// Deletes objects, and stops at the first error. A missing one is none.
+    pub fn delete(&self, names: &[String]) -> Result<(), ArchiveError> {
+        let Some(first) = names.first() else { return Ok(()) };
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let results = self.store.delete_stream(stream::iter(paths).boxed());
+        let results = results.filter(|result| {
+            std::future::ready(!matches!(result, Err(object_store::Error::NotFound { .. })))
+        });
+        self.run("delete", first, results.try_for_each(|_| std::future::ready(Ok(()))))
+    }
+
+    /// Starts an object, which appears only when it is finished.
+    pub fn upload(&self, name: &str) -> Upload<'_> {
+        Upload { bucket: self, name: name.into(), buffer: Vec::new(), parts: None, bytes: 0 }
+    }
+
+    /// Starts reading objects. The readahead spans objects, since most segments are small.
+    pub fn download(&self, objects: Vec<Listed>) -> Download<'_> {
+        let ranges: Vec<_> =
+            objects.iter().map(|object| (self.path(&object.name), object.bytes)).collect();
+        let ranges = ranges.into_iter().flat_map(|(path, bytes)| {
+            let range = move |piece| piece * PIECE_BYTES..bytes.min((piece + 1) * PIECE_BYTES);
+            (0..bytes.div_ceil(PIECE_BYTES)).map(move |piece| (path.clone(), range(piece)))
+        });
+        let store = self.store.clone();
+        let pieces = stream::iter(ranges).map(move |(path, range)| {
+            let store = store.clone();
+            async move { store.get_range(&path, range).await }
+        });
+        let pieces = pieces.buffered(PIECES_IN_FLIGHT).boxed();
+        Download { bucket: self, objects: objects.into(), name: String::new(), left: 0, pieces }
+    }
+}
+
+impl Drop for Bucket {
+    /// The last owner may be an async task, in which a runtime must not block.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Cuts the query from a URL in a message: it may hold a signature.
+fn without_query(word: &str) -> &str {
+    word.split_once('?').filter(|(url, _)| url.contains("://")).map_or(word, |(url, _)| url)
+}
+
+/// An object being written: with one request if it is small, or else in parts.
+pub struct Upload<'a> {
+    bucket: &'a Bucket,
+    name: String,
+    buffer: Vec<u8>,
+    parts: Option<Box<dyn MultipartUpload>>,
+    bytes: u64,
+}
+
+impl Upload<'_> {
+    /// Completes the object, and returns its size.
+    pub fn finish(mut self) -> Result<u64, ArchiveError> {
+        if self.parts.is_some() && !self.buffer.is_empty() {
+            self.send_part()?;
+        }
+        let (bucket, name) = (self.bucket, &self.name);
+        match &mut self.parts {
+            Some(parts) => bucket.run("upload", name, parts.complete())?,
+            None => {
+                let payload = PutPayload::from(std::mem::take(&mut self.buffer));
+                bucket.run("upload", name, bucket.store.put(&self.prepare()?, payload))?
+            }
+        };
+        self.parts = None;
+        bucket.traffic.uploaded_bytes.add(self.bytes);
+        Ok(self.bytes)
+    }
+
+    /// Returns the path. A new local directory is created private, which the crate would not do.
+    fn prepare(&self) -> Result<Path, ArchiveError> {
+        if let Some(directory) = &self.bucket.directory {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            created.map_err(ArchiveError::file("create", directory))?;
+        }
+        Ok(self.bucket.path(&self.name))
+    }
+
+    fn send_part(&mut self) -> Result<(), ArchiveError> {
+        let (bucket, name) = (self.bucket, &self.name);
+        let parts = match self.parts.take() {
+            Some(parts) => parts,
+            None => bucket.run("upload", name, bucket.store.put_multipart(&self.prepare()?))?,
+        };
+        let (parts, part) = (self.parts.insert(parts), std::mem::take(&mut self.buffer));
+        bucket.run("upload", name, async { parts.put_part(part.into()).await })
+    }
+}
+
+impl Write for Upload<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(PART_BYTES - self.buffer.len());
+        if self.buffer.len() + taken > self.buffer.capacity() {
+            let capacity = (self.buffer.len() + taken).next_power_of_two();
+            self.buffer.reserve_exact(capacity - self.buffer.len());
+        }
+        self.buffer.extend_from_slice(&bytes[..taken]);
+        self.bytes += taken as u64;
+        if self.buffer.len() == PART_BYTES {
+            self.send_part().map_err(io::Error::other)?;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        if let Some(mut parts) = self.parts.take() {
+            // If this fails too, the bucket's lifecycle rule has to remove the parts.
+            let abort = async { tokio::time::timeout(ABORT_TIMEOUT, parts.abort()).await };
+            let _ = self.bucket.block_on(abort);
+        }
+    }
+}
+
+/// Objects being read.
+pub struct Download<'a> {
+    bucket: &'a Bucket,
+    objects: VecDeque<Listed>,
+    /// The current object, and how many of its pieces are left.
+    name: String,
+    left: u64,
+    pieces: BoxStream<'static, object_store::Result<Bytes>>,
+}
+
+impl ObjectSource for Download<'_> {
+    fn next_object(&mut self) -> Result<Option<String>, ArchiveError> {
+        while self.next_piece()?.is_some() {}
+        let Some(object) = self.objects.pop_front() else { return Ok(None) };
+        (self.name, self.left) = (object.name, object.bytes.div_ceil(PIECE_BYTES));
+        Ok(Some(self.name.clone()))
+    }
+
+    fn next_piece(&mut self) -> Result<Option<Bytes>, ArchiveError> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        let piece = self.bucket.run("download", &self.name, self.pieces.try_next())?;
+        self.bucket.traffic.downloaded_bytes.add(piece.as_ref().map_or(0, Bytes::len) as u64);
+        Ok(piece)
+    }
+}

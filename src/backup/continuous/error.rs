@@ -1,0 +1,73 @@
+//! The errors of continuous backup. One about an object names it.
+
+use crate::backup::contents::ContentsError;
+use crate::backup::export::ExportError;
+use crate::config::text::os_error_text;
+use rusd_storage::StorageError;
+use std::io;
+use std::path::PathBuf;
+
+/// Why an operation on the archive failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ArchiveError {
+    #[error("{action} {name}: {reason}")]
+    Request { action: &'static str, name: String, reason: String },
+    #[error("invalid backup settings: {0}")]
+    Settings(String),
+    #[error(
+        "no credentials for the backup: set {0} in the environment or in the credentials file. \
+             An instance role is used only with --rusd-backup-instance-role (in commands: \
+             --backup-instance-role)"
+    )]
+    NoCredentials(&'static str),
+    #[error("{action} {}: {}", path.display(), os_error_text(.error))]
+    File { action: &'static str, path: PathBuf, error: io::Error },
+    #[error("backup key file {}: {problem}. `rusd backup key` prints a new key", path.display())]
+    KeyFile { path: PathBuf, problem: String },
+    #[error("object {name} is encrypted with key {id:016x}, {}", match .file {
+        Some(file) => format!("which is not in {}", file.display()),
+        None => "and no key file is given (--backup-key-file)".into(),
+    })]
+    WrongKey { name: String, id: u64, file: Option<PathBuf> },
+    #[error(
+        "object {0} is not encrypted, so anyone with access to the store could have written \
+             it. To accept it, add --backup-plaintext (on a member: --rusd-backup-plaintext)"
+    )]
+    Unencrypted(String),
+    #[error("object {name} is corrupt: {problem}")]
+    Corrupt { name: String, problem: &'static str },
+    #[error("object {0} is missing")]
+    Missing(String),
+    #[error("{0}")]
+    Target(#[from] super::target::TargetError),
+    #[error("the state restored from {base} differs from {reference} in its {what}")]
+    Mismatch { base: String, reference: String, what: &'static str },
+    #[error("{} has {free} MiB free, and the backup needs about {needed} MiB there", path.display())]
+    NoScratchSpace { path: PathBuf, free: u64, needed: u64 },
+    #[error("this member no longer has the changes since the last upload")]
+    HistoryLost,
+    #[error("the request was cancelled")]
+    Cancelled,
+    #[error(transparent)]
+    Contents(#[from] ContentsError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    Store(#[from] StorageError),
+}
+
+impl ArchiveError {
+    /// Returns a function that adds the action and the path to an I/O error.
+    pub(super) fn file(
+        action: &'static str,
+        path: &std::path::Path,
+    ) -> impl Fn(io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |error| Self::File { action, path: path.clone(), error }
+    }
+
+    pub(super) fn corrupt(name: &str, problem: &'static str) -> Self {
+        Self::Corrupt { name: name.into(), problem }
+    }
+}

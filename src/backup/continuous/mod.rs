@@ -1,0 +1,87 @@
+//! Continuous backup: the archive in object storage, and point-in-time recovery from it.
+//! `docs/internals/backup.md` has the format and its reasons; `server::continuous` uploads.
+//!
+//! ```text
+//! write:  base, segment -> envelope (compress, encrypt) -> bucket -> http
+//! read:   catalog (the names) -> target (a point) -> recover -> restore, a snapshot, or verify
+//! ```
+//!
+//! Everything here blocks, so async callers use a blocking thread.
+
+pub mod base;
+mod bucket;
+pub mod catalog;
+mod connect;
+mod digest;
+mod envelope;
+mod error;
+mod http;
+mod keyring;
+pub mod names;
+pub mod recover;
+pub mod retention;
+pub mod segment;
+pub mod target;
+#[cfg(test)]
+mod tests;
+pub mod time;
+pub mod verify;
+
+pub use bucket::Traffic;
+pub use error::ArchiveError;
+pub use keyring::generate_key;
+
+use crate::config::StoreAccess;
+use bucket::{Bucket, Download, Listed, Upload};
+use envelope::{Opener, Sealer};
+use keyring::Keyring;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// The backups at one URL.
+pub struct Archive {
+    bucket: Bucket,
+    access: StoreAccess,
+}
+
+impl Archive {
+    /// Reads the credentials, without contacting the store. `cancel` interrupts every request.
+    ///
+    /// # Errors
+    /// The URL or the credentials are invalid.
+    pub fn open(
+        access: &StoreAccess,
+        traffic: Arc<Traffic>,
+        cancel: CancellationToken,
+    ) -> Result<Self, ArchiveError> {
+        Ok(Self { bucket: Bucket::open(access, traffic, cancel)?, access: access.clone() })
+    }
+
+    /// Checks what a member can check before it starts: its keys and credentials.
+    ///
+    /// # Errors
+    /// They are missing or invalid.
+    pub fn check_settings(access: &StoreAccess) -> Result<(), ArchiveError> {
+        Keyring::read(access)?;
+        connect::store(access, Arc::default()).map(drop)
+    }
+
+    /// Starts an object. The key file is read again, so that a rotation needs no restart.
+    fn create(&self, name: &str) -> Result<Sealer<Upload<'_>>, ArchiveError> {
+        let keys = Keyring::read(&self.access)?;
+        Ok(Sealer::new(keys.current(), name, self.bucket.upload(name)))
+    }
+
+    /// Reads these objects in order, with readahead.
+    fn read(&self, objects: Vec<Listed>) -> Result<Opener<Download<'_>>, ArchiveError> {
+        Ok(Opener::new(Keyring::read(&self.access)?, self.bucket.download(objects)))
+    }
+}
+
+/// The id of the key that encrypts new objects; 0 for plaintext.
+///
+/// # Errors
+/// The key file is invalid.
+pub fn key_id(access: &StoreAccess) -> Result<u64, ArchiveError> {
+    Ok(Keyring::read(access)?.current().id)
+}

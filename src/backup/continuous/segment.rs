@@ -1,0 +1,200 @@
+//! Segments: the applied changes between two positions. A segment is a [`SegmentHead`], followed by
+//! the records of the keys in revision order.
+
+use super::envelope::{ObjectSource, Opener};
+use super::names::Object;
+use super::{Archive, ArchiveError};
+use bytes::Bytes;
+use prost::Message;
+use rusd_storage::command::state::Change;
+use rusd_storage::mvcc::{ReadError, Store};
+use rusd_storage::{KeyValue, Record, Revision, SUB_MAX};
+use std::io;
+
+/// How much history is read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// An applied position with the time at which it was the current one.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct TimeSample {
+    /// Unix milliseconds.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// The last applied entry.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The revision after it.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+}
+
+/// Everything in a segment but the keys.
+#[derive(Clone, PartialEq, Message)]
+pub struct SegmentHead {
+    /// The revision before the segment.
+    #[prost(int64, tag = "1")]
+    pub after_revision: i64,
+    /// When the changes were applied, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub times: Vec<TimeSample>,
+    /// The changes of leases, users, limits, members and compactions, in log order.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: Vec<Change>,
+}
+
+/// A [`Record`] in a segment. A tombstone has version 0.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct StoredRecord {
+    #[prost(int64, tag = "1")]
+    main: i64,
+    #[prost(int64, tag = "2")]
+    sub: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    value: Bytes,
+    #[prost(int64, tag = "5")]
+    create_revision: i64,
+    #[prost(int64, tag = "6")]
+    version: i64,
+    #[prost(int64, tag = "7")]
+    lease: i64,
+}
+
+impl From<Record> for StoredRecord {
+    fn from(Record { revision, tombstone, kv }: Record) -> Self {
+        let KeyValue { key, value, create_revision, version, lease, .. } = kv;
+        let version = if tombstone { 0 } else { version };
+        Self { main: revision.main, sub: revision.sub, key, value, create_revision, version, lease }
+    }
+}
+
+impl From<StoredRecord> for Record {
+    fn from(stored: StoredRecord) -> Self {
+        let StoredRecord { main, sub, key, value, create_revision, version, lease } = stored;
+        let kv = KeyValue { key, value, create_revision, mod_revision: main, version, lease };
+        Self { revision: Revision::new(main, sub), tombstone: version == 0, kv }
+    }
+}
+
+/// Checks that records follow each other without a gap.
+struct Sequence(Revision);
+
+impl Sequence {
+    fn after(revision: i64) -> Self {
+        Self(Revision::new(revision, SUB_MAX))
+    }
+
+    fn accepts(&mut self, next: Revision) -> bool {
+        let last = std::mem::replace(&mut self.0, next);
+        match next.main.checked_sub(last.main) {
+            Some(0) => next.sub == last.sub + 1 && next.sub <= SUB_MAX,
+            step => step == Some(1) && next.sub == 0,
+        }
+    }
+}
+
+/// Recovers the upload's error from the I/O error that carried it.
+pub(super) fn upload_failed(error: io::Error) -> ArchiveError {
+    error.downcast().unwrap_or_else(|error| ArchiveError::Request {
+        action: "encode",
+        name: "an object".into(),
+        reason: error.to_string(),
+    })
+}
+
+impl Archive {
+    /// Uploads a segment with the records that `store` has after `head.after_revision`, and returns
+    /// its size.
+    ///
+    /// # Errors
+    /// The upload failed, or compaction has removed some of the records.
+    pub fn upload_segment(
+        &self,
+        object: &Object,
+        head: &SegmentHead,
+        store: &Store,
+    ) -> Result<u64, ArchiveError> {
+        let (mut from, last) = (head.after_revision + 1, object.cut.revision);
+        let read = || {
+            if from > last {
+                return Ok(Vec::new());
+            }
+            let (records, next) = match store.remaining_history(from, last, READ_BYTES) {
+                Err(ReadError::Storage(error)) => return Err(error.into()),
+                // A compaction at `from` may remove a part of that revision.
+                Ok(read) if store.oldest() < from => read,
+                _ => return Err(ArchiveError::HistoryLost),
+            };
+            from = next;
+            Ok(records)
+        };
+        self.upload_records(object, head, read)
+    }
+
+    /// `read` returns the records in batches, and then an empty one.
+    pub(super) fn upload_records(
+        &self,
+        object: &Object,
+        head: &SegmentHead,
+        mut read: impl FnMut() -> Result<Vec<Record>, ArchiveError>,
+    ) -> Result<u64, ArchiveError> {
+        let mut out = self.create(&object.name())?;
+        out.message(head).map_err(upload_failed)?;
+        let mut sequence = Sequence::after(head.after_revision);
+        while let Some(records) = Some(read()?).filter(|records| !records.is_empty()) {
+            for record in records {
+                if !sequence.accepts(record.revision) {
+                    return Err(ArchiveError::HistoryLost);
+                }
+                out.message(&StoredRecord::from(record)).map_err(upload_failed)?;
+            }
+        }
+        if sequence.0.main != object.cut.revision {
+            return Err(ArchiveError::HistoryLost);
+        }
+        out.finish().map_err(upload_failed)?.finish()
+    }
+
+    /// Reads consecutive segments that follow `revision`. `visit` gets each record with the head of
+    /// its segment, and `on_head` each head before that. Stops early if `visit` returns false.
+    pub(super) fn read_segments(
+        &self,
+        segments: &[Object],
+        mut revision: i64,
+        on_head: &mut dyn FnMut(&SegmentHead),
+        visit: &mut dyn FnMut(&SegmentHead, Record) -> Result<bool, ArchiveError>,
+    ) -> Result<(), ArchiveError> {
+        let mut opener = self.read(segments.iter().map(Object::listed).collect())?;
+        for segment in segments {
+            let head: SegmentHead = opener.head()?;
+            if head.after_revision != revision {
+                return Err(opener.corrupt("it does not continue the previous segment"));
+            }
+            on_head(&head);
+            let mut sequence = Sequence::after(revision);
+            while let Some(record) = next_record(&mut opener, &mut sequence)? {
+                if !visit(&head, record)? {
+                    return Ok(());
+                }
+            }
+            revision = segment.cut.revision;
+            if sequence.0.main != revision {
+                return Err(opener.corrupt("its revisions differ from its name"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn next_record(
+    opener: &mut Opener<impl ObjectSource>,
+    sequence: &mut Sequence,
+) -> Result<Option<Record>, ArchiveError> {
+    match opener.message::<StoredRecord>()?.map(Record::from) {
+        Some(record) if !sequence.accepts(record.revision) || record.kv.key.is_empty() => {
+            Err(opener.corrupt("a record is invalid or out of order"))
+        }
+        record => Ok(record),
+    }
+}

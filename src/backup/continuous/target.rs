@@ -1,0 +1,239 @@
+//! Resolves what an operator asks for (a time, a revision, or the latest state) to a point in one
+//! window. Where there is a choice, it refuses and lists the candidates.
+
+use super::catalog::{Catalog, Window};
+use super::names::{Cut, Object, Timeline};
+use super::recover::Point;
+use super::segment::SegmentHead;
+use super::time::format_time;
+use super::{Archive, ArchiveError};
+use std::fmt;
+
+/// How long after a timeline's end a time still selects that end. An idle cluster uploads once a
+/// minute.
+const IDLE_MS_MAX: i64 = 65_000;
+
+/// What to recover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The newest state.
+    Latest,
+    /// The state at this time, in Unix milliseconds.
+    Time(i64),
+    /// The last state at this revision.
+    Revision(i64),
+    /// Exactly this point.
+    Point(Point),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => write!(f, "the latest state"),
+            Self::Time(time_ms) => write!(f, "{}", format_time(*time_ms)),
+            Self::Revision(revision) | Self::Point(Point { revision, .. }) => {
+                write!(f, "revision {revision}")
+            }
+        }
+    }
+}
+
+/// Why a target selects no point.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum TargetError {
+    #[error("there is no backup at this URL")]
+    Empty,
+    #[error("there is no timeline {0} at this URL; `rusd backup list` shows them")]
+    NoTimeline(Timeline),
+    #[error("{target} is in no restorable window{}. These can be restored:{windows}",
+            .missing.as_ref().map(|name| format!(": object {name} is missing")).unwrap_or_default())]
+    Outside { target: Target, missing: Option<String>, windows: String },
+    #[error(
+        "{target} is ambiguous, because several clusters have used this URL. Choose one with \
+             --timeline:{windows}"
+    )]
+    Ambiguous { target: Target, windows: String },
+    #[error(
+        "{target} is ambiguous, because a member's clock was set back: it is near revision \
+             {first} and near revision {second}. Give a revision instead"
+    )]
+    ClockSetBack { target: Target, first: i64, second: i64 },
+}
+
+/// A resolved target.
+#[derive(Clone, Debug)]
+pub struct Resolved {
+    /// The window that has it.
+    pub window: Window,
+    /// The point.
+    pub point: Point,
+    /// Whether the target time is after the last upload, so that changes before it may be missing.
+    pub is_after_end: bool,
+    /// The highest revision of any timeline at the URL.
+    pub highest_revision: i64,
+}
+
+/// A point, with the revision at which the restored cluster starts: everything that the hosts of a
+/// restore must agree on, in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// The timeline.
+    pub timeline: Timeline,
+    /// The point in it.
+    pub point: Point,
+    /// The first revision of the restored cluster.
+    pub start: i64,
+}
+
+impl fmt::Display for RestorePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { timeline, point: Point { revision, index }, start } = self;
+        write!(f, "{timeline}-{revision}-{index}-{start}")
+    }
+}
+
+impl RestorePoint {
+    /// The inverse of `Display`.
+    pub fn parse(word: &str) -> Option<Self> {
+        let [timeline, revision, index, start] = word.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let point = Point { revision: revision.parse().ok()?, index: index.parse().ok()? };
+        let start = start.parse().ok().filter(|start| *start >= point.revision)?;
+        Some(Self { timeline: Timeline::parse(timeline)?, point, start })
+    }
+}
+
+impl fmt::Display for Window {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (start, end) = (self.start(), self.end());
+        let (from, to) = (format_time(start.time_ms), format_time(end.time_ms));
+        let (timeline, first, last) = (self.timeline(), start.revision, end.revision);
+        write!(f, "timeline {timeline}: {from} to {to}, revisions {first} to {last}")
+    }
+}
+
+impl Window {
+    /// The segments during which the clock passed `time_ms`, each with the state before it.
+    fn crossings(&self, time_ms: i64) -> Vec<(Cut, &Object)> {
+        let ends = std::iter::once(self.start()).chain(self.segments.iter().map(|at| at.cut));
+        let steps = ends.zip(&self.segments);
+        steps.filter(|(from, to)| from.time_ms <= time_ms && time_ms < to.cut.time_ms).collect()
+    }
+
+    fn contains(&self, target: Target) -> bool {
+        let (start, end) = (self.start(), self.end());
+        match target {
+            Target::Latest => true,
+            Target::Time(time_ms) => time_ms == end.time_ms || !self.crossings(time_ms).is_empty(),
+            Target::Revision(revision) => (start.revision..=end.revision).contains(&revision),
+            Target::Point(Point { revision, index }) => {
+                self.contains(Target::Revision(revision))
+                    && (start.position.index..=end.position.index).contains(&index)
+            }
+        }
+    }
+}
+
+impl Archive {
+    /// Finds the point for a target, in `timeline` or else in any.
+    ///
+    /// # Errors
+    /// There is none, there are several, or the store is unreadable.
+    pub fn resolve(
+        &self,
+        timeline: Option<Timeline>,
+        target: Target,
+    ) -> Result<Resolved, ArchiveError> {
+        let mut catalogs = self.catalogs()?;
+        let revisions = catalogs.iter().flat_map(Catalog::objects).map(|at| at.cut.revision);
+        let highest_revision = revisions.max().ok_or(TargetError::Empty)?;
+        if let Some(timeline) = timeline {
+            catalogs.retain(|catalog| catalog.timeline == timeline);
+            catalogs.first().ok_or(TargetError::NoTimeline(timeline))?;
+        }
+        let window = choose(&catalogs, target)?;
+        let at = |cut: Cut| Point { revision: cut.revision, index: cut.position.index };
+        let point = match target {
+            Target::Latest => at(window.end()),
+            Target::Revision(revision) => Point { revision, index: u64::MAX },
+            Target::Point(point) => point,
+            Target::Time(time_ms) => match window.crossings(time_ms)[..] {
+                [] => at(window.end()),
+                [(before, segment)] => {
+                    let head: SegmentHead = self.read(vec![segment.listed()])?.head()?;
+                    let sample = head.times.iter().take_while(|at| at.time_ms <= time_ms).last();
+                    sample.map_or(at(before), |at| Point { revision: at.revision, index: at.index })
+                }
+                [(first, _), .., (second, _)] => {
+                    let (first, second) = (first.revision, second.revision);
+                    return Err(TargetError::ClockSetBack { target, first, second }.into());
+                }
+            },
+        };
+        let is_after_end = !window.contains(target);
+        Ok(Resolved { window, point, is_after_end, highest_revision })
+    }
+}
+
+/// Chooses the window. `catalogs` has the most recent last.
+fn choose(catalogs: &[Catalog], target: Target) -> Result<Window, TargetError> {
+    let all: Vec<Vec<Window>> = catalogs.iter().map(Catalog::windows).collect();
+    let list = |windows: &mut dyn Iterator<Item = &Window>| {
+        let lines: String = windows.map(|window| format!("\n  {window}")).collect();
+        if lines.is_empty() { " none".into() } else { lines }
+    };
+    let outside = |missing| TargetError::Outside {
+        target,
+        missing,
+        windows: list(&mut all.iter().flatten()),
+    };
+    // The first object whose loss hides the target.
+    let missing = |catalog: &Catalog, windows: &[Window]| {
+        let ends = windows.iter().map(Window::end).filter(|end| match target {
+            Target::Latest => true,
+            Target::Time(time_ms) => end.time_ms < time_ms,
+            Target::Revision(revision) | Target::Point(Point { revision, .. }) => {
+                end.revision <= revision
+            }
+        });
+        let end = ends.max().unwrap_or_default().position;
+        catalog.missing().into_iter().find(|(_, next)| next.position > end).map(|(name, _)| name)
+    };
+    let mut found: Vec<&Window> = all
+        .iter()
+        .filter_map(|windows| windows.iter().rfind(|window| window.contains(target)))
+        .collect();
+    let lost = catalogs.iter().zip(&all).rev().map(|(catalog, windows)| missing(catalog, windows));
+    let lost: Vec<Option<String>> = lost.collect();
+    match target {
+        // An older state must not pass for the latest.
+        Target::Latest if lost[0].is_some() => return Err(outside(lost[0].clone())),
+        // A cluster that was restored supersedes its source. A copy or a new cluster does not.
+        Target::Latest => {
+            if let [older @ .., newest] = &found[..]
+                && let Some(first) = all.last().and_then(|windows| windows.first())
+                && older.iter().all(|window| supersedes(first.start(), window.end()))
+            {
+                found = vec![newest];
+            }
+        }
+        Target::Time(time_ms) if found.is_empty() && lost.iter().all(Option::is_none) => {
+            let is_near = |window: &&Window| {
+                (0..=IDLE_MS_MAX).contains(&time_ms.saturating_sub(window.end().time_ms))
+            };
+            found = all.iter().filter_map(|windows| windows.last().filter(is_near)).collect();
+        }
+        _ => {}
+    }
+    match found[..] {
+        [window] => Ok(window.clone()),
+        [] => Err(outside(lost.into_iter().flatten().next())),
+        _ => Err(TargetError::Ambiguous { target, windows: list(&mut found.into_iter()) }),
+    }
+}
+
+fn supersedes(start: Cut, older_end: Cut) -> bool {
+    start.time_ms > older_end.time_ms && start.revision >= older_end.revision
+}

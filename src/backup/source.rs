@@ -1,0 +1,68 @@
+//! What a restore reads: a snapshot file, or a point that was recovered from a continuous backup.
+
+use super::contents::{self, Contents, ContentsError};
+use super::continuous::recover::Recovered;
+use super::fingerprint;
+use super::import::{self, AddError};
+use rusd_etcdfiles::bolt::read::Database;
+use rusd_storage::cluster::Origin;
+use rusd_storage::command::state::Image;
+use rusd_storage::raft::Import;
+
+/// Roughly what a record takes in a file besides its key and value.
+const RECORD_BYTES: u64 = 50;
+
+/// A recovered point, and a function that gets the size of each record that is imported.
+pub type RecoveredSource<'a> = (&'a Recovered, &'a dyn Fn(u64));
+
+/// An open backup.
+pub enum Source<'a> {
+    /// A snapshot file.
+    File(Database),
+    /// A point of a continuous backup.
+    Point(RecoveredSource<'a>),
+}
+
+impl Source<'_> {
+    /// Everything but the keys.
+    pub fn contents(&self) -> Result<Contents, ContentsError> {
+        match self {
+            Self::File(database) => contents::read(database),
+            Self::Point((state, _)) => {
+                Ok(Contents { image: state.image.clone(), term: state.term, ..Contents::default() })
+            }
+        }
+    }
+
+    /// Whether `revisions` more revisions fit below the maximum.
+    pub fn has_revisions_left(&self, revisions: i64) -> Result<bool, ContentsError> {
+        match self {
+            Self::File(database) => contents::has_revisions_left(database, revisions),
+            Self::Point((state, _)) => {
+                Ok(state.point.revision <= rusd_storage::REVISION_MAX.saturating_sub(revisions))
+            }
+        }
+    }
+
+    /// Adds all records to an import.
+    pub fn add_records(&self, import: &mut Import) -> Result<(), AddError> {
+        match self {
+            Self::File(database) => import::add_records(import, database),
+            Self::Point((state, imported)) => state.records_from(0)?.try_for_each(|record| {
+                let record = record?;
+                imported((record.kv.key.len() + record.kv.value.len()) as u64 + RECORD_BYTES);
+                Ok(import.record(&record)?)
+            }),
+        }
+    }
+
+    /// The origin of members that continue from `revision`, the newest one.
+    pub fn origin(&self, revision: i64, image: &Image) -> Result<Origin, ContentsError> {
+        match self {
+            Self::File(database) => fingerprint::origin(database, revision, image),
+            Self::Point((state, _)) => {
+                fingerprint::of(revision, state.records_from(revision)?, image)
+            }
+        }
+    }
+}

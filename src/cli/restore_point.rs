@@ -1,0 +1,154 @@
+//! The part of `rusd restore` that takes a backup URL: it chooses the point, shows it, and recovers
+//! it.
+
+use super::archive::{self, Reader};
+use super::{escape_lines, print};
+use crate::backup::continuous::recover::Recovered;
+use crate::backup::continuous::target::{Resolved, RestorePoint, Target};
+use crate::backup::continuous::time::format_time;
+use crate::config::Flags;
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
+use rusd_gocompat::quote;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+
+/// How many of the changes after the point are shown.
+const NEXT_CHANGES: usize = 5;
+/// A key is cut to this length there.
+const KEY_BYTES_MAX: usize = 200;
+
+/// The flags that only a URL can have.
+pub fn arguments() -> Vec<Arg> {
+    let flag =
+        |name: &'static str, value: &'static str| Arg::new(name).long(name).value_name(value);
+    let point = |word: &str| RestorePoint::parse(word).ok_or("not a point that rusd has printed");
+    let own = [
+        flag("to-time", "TIME").value_parser(archive::time_target).help(
+            "Restore the state at this time: 2026-03-31T14:05:00Z, \"2026-03-31 14:05\" (local \
+             time) or \"10m ago\". The default is the latest state",
+        ),
+        flag("to-revision", "N")
+            .value_parser(value_parser!(i64).range(1..))
+            .help("Restore the last state at this revision"),
+        flag("to-point", "POINT")
+            .value_parser(point)
+            .conflicts_with_all(["timeline", "bump-revision"])
+            .help("Restore exactly what the first host has restored; it prints the point"),
+        flag("output", "FILE")
+            .value_parser(value_parser!(PathBuf))
+            .help("Write a snapshot file in etcd's format, and restore no member"),
+        Arg::new("dry-run")
+            .long("dry-run")
+            .action(ArgAction::SetTrue)
+            .conflicts_with("output")
+            .help("Only print the point, and the changes that came next"),
+    ];
+    let all = own.into_iter().chain(archive::arguments());
+    all.map(|argument| argument.help_heading("Options for a URL")).collect()
+}
+
+/// Adds [`arguments`] to the command.
+pub fn with_arguments(command: Command) -> Command {
+    let targets = ArgGroup::new("target").args(["to-time", "to-revision", "to-point"]);
+    command.args(arguments()).group(targets)
+}
+
+/// A chosen point.
+pub struct Chosen {
+    reader: Reader,
+    resolved: Resolved,
+    /// The point, with the revision that the cluster will start at.
+    pub word: RestorePoint,
+}
+
+impl Chosen {
+    /// Chooses the point and prints it. `member` has the flags of the member to restore.
+    pub fn new(
+        url: &str,
+        matches: &ArgMatches,
+        member: Option<&Flags>,
+    ) -> Result<Self, Box<dyn Error>> {
+        let mut reader = Reader::open(&archive::options(url, matches), member)?;
+        let given = matches.get_one::<RestorePoint>("to-point").copied();
+        reader.timeline = given.map(|word| word.timeline).or(reader.timeline);
+        let revision = matches.get_one::<i64>("to-revision").copied().map(Target::Revision);
+        let target = given.map(|word| Target::Point(word.point)).or(revision);
+        let target = target.or(matches.get_one::<Target>("to-time").copied());
+        let resolved = reader.resolve(target.unwrap_or(Target::Latest))?;
+        let bump = matches.get_one::<i64>("bump-revision").copied().unwrap_or(0);
+        let start = match given {
+            Some(word)
+                if word.start > word.point.revision
+                    && word.start <= resolved.window.end().revision =>
+            {
+                return Err(
+                    "the point's start revision has been used; choose the point again".into()
+                );
+            }
+            Some(word) => word.start,
+            None if bump == 0 => resolved.point.revision,
+            // Rounded, so that hosts agree even if the old cluster is still uploading.
+            None => (resolved.highest_revision / bump).saturating_add(2).saturating_mul(bump),
+        };
+        let word =
+            RestorePoint { timeline: resolved.window.timeline(), point: resolved.point, start };
+        let chosen = Self { reader, resolved, word };
+        print(&escape_lines(&chosen.describe()));
+        Ok(chosen)
+    }
+
+    fn describe(&self) -> String {
+        let Resolved { window, point, .. } = &self.resolved;
+        let mut next = Vec::new();
+        let read =
+            self.reader.archive.changes_after(window, point.revision, &mut |(record, time)| {
+                let (revision, key) = (record.revision.main, &record.kv.key);
+                let time =
+                    time.map(|time| format!(" by {}", format_time(time))).unwrap_or_default();
+                let action = if record.tombstone { "delete" } else { "put" };
+                let key = quote(&key[..key.len().min(KEY_BYTES_MAX)]);
+                next.push(format!("  revision {revision}{time}: {action} {key}\n"));
+                next.len() < NEXT_CHANGES
+            });
+        let next = match read {
+            // A fault after the point does not affect the restore.
+            Err(error) => format!("The changes that came next can't be read: {error}.\n"),
+            Ok(()) if next.is_empty() => {
+                format!("No key changed after it, up to {}.\n", format_time(window.end().time_ms))
+            }
+            Ok(()) => {
+                format!("The changes that came next, which are not restored:\n{}", next.concat())
+            }
+        };
+        format!("Chose revision {} of timeline {}.\n{next}", point.revision, window.timeline())
+    }
+
+    /// Downloads the point, with temporary files in `scratch`.
+    pub fn recover(&self, scratch: &Path) -> Result<Recovered, Box<dyn Error>> {
+        Ok(self.reader.recover(&self.resolved.window, self.resolved.point, scratch)?)
+    }
+
+    /// Writes the point as a snapshot file, which appears only if it is complete.
+    pub fn write_snapshot(&self, path: &Path) -> Result<String, Box<dyn Error>> {
+        let failed = |error: &dyn Error| format!("write {}: {error}", path.display());
+        if path.exists() {
+            return Err(format!("{} exists already", path.display()).into());
+        }
+        let absolute = std::path::absolute(path)?;
+        let directory = absolute.parent().unwrap_or(&absolute);
+        let recovered = self.recover(directory)?;
+        let file = tempfile::NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
+        recovered.write_snapshot(file.as_file()).map_err(|error| failed(&error))?;
+        file.as_file().sync_all().map_err(|error| failed(&error))?;
+        file.persist_noclobber(path).map_err(|error| failed(&error))?;
+        rusd_storage::engine::sync_directory(directory).map_err(|error| failed(&error))?;
+        let RestorePoint { point, start, .. } = self.word;
+        let advice = match start - point.revision {
+            0 => String::new(),
+            bump => {
+                format!(" Restore it with --bump-revision={bump}, so that no revision repeats.")
+            }
+        };
+        Ok(format!("Wrote {}, without limits.{advice}\n", path.display()))
+    }
+}

@@ -1,0 +1,73 @@
+//! Continuous backup (`--rusd-backup-to`) in a running member. `crate::backup::continuous` has the
+//! archive that it writes.
+//!
+//! | file | on | job |
+//! |---|---|---|
+//! | `hold.rs` | all members | samples times, and holds what is not uploaded, up to a cap |
+//! | `takeover.rs` | a new leader | finds the timeline to continue, or starts one |
+//! | `uploader.rs` | the leader | uploads segments |
+//! | `bases.rs` | the leader | uploads bases, and applies retention |
+//! | `verifier.rs` | all members | polls the leader's progress, and verifies when it asks |
+//!
+//! Nothing here is in the Raft log, and no write ever waits for it.
+
+mod bases;
+mod hold;
+mod status;
+mod takeover;
+mod uploader;
+mod verifier;
+
+pub use status::ContinuousBackup;
+
+use crate::config::ContinuousConfig;
+use crate::server::Server;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a shutdown waits for the last segment.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs until cancelled.
+pub async fn run(server: &Arc<Server>) {
+    let Some(config) = &server.config.backups.continuous else { return };
+    tokio::join!(hold::run(server, config), verifier::run(server, config), lead(server, config));
+}
+
+/// Uploads whenever this member is the leader.
+async fn lead(server: &Arc<Server>, config: &ContinuousConfig) {
+    loop {
+        server.consensus.wait_until_leader().await;
+        let leadership = server.consensus.believed_leadership();
+        let deposed = async {
+            while server.consensus.believed_leadership() == leadership {
+                tokio::time::sleep(status::TICK).await;
+            }
+        };
+        let tenure = async {
+            let uploader = takeover::run(server, config, leadership.1).await;
+            tokio::join!(uploader.run(), bases::run(&uploader));
+        };
+        tokio::select! {
+            () = deposed => {}
+            () = tenure => {}
+        }
+    }
+}
+
+/// Uploads the last changes before a leader without a successor exits. If that fails, they are
+/// uploaded after the next start.
+pub async fn flush(server: &Server) {
+    let (status, me) = (&server.continuous, server.identity.member_id);
+    if server.config.backups.continuous.is_none() || server.consensus.believed_leader() != me {
+        return;
+    }
+    let last = server.state.with_feed(|feed| feed.head().position.index);
+    status.request_flush();
+    let uploaded = async {
+        while status.progress().index < last && !status.progress().is_failing {
+            tokio::time::sleep(status::TICK / 4).await;
+        }
+    };
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, uploaded).await;
+}

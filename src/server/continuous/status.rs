@@ -1,0 +1,140 @@
+//! What a member knows about continuous backup. The leader is the source: followers poll it, and
+//! report their verifications in the same call.
+
+use crate::backup::continuous::segment::TimeSample;
+use crate::backup::continuous::time::now_ms;
+use crate::backup::continuous::{Archive, ArchiveError, Traffic};
+use crate::config::ContinuousConfig;
+use crate::server::Error;
+use parking_lot::Mutex;
+use rusd_network::pb::{BackupProgress, BackupReport};
+use rusd_storage::measure::Counter;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Interval of the polling loops, and so the resolution of restores to a time.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+/// A follower that has not reported for this long is not asked to verify.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a failed verification, capped at the verification interval.
+const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+
+/// The status of continuous backup.
+#[derive(Debug, Default)]
+pub struct ContinuousBackup {
+    pub(super) progress: Mutex<BackupProgress>,
+    /// The times of entries that are not uploaded, each with the feed's byte count.
+    pub(super) samples: Mutex<VecDeque<(TimeSample, u64)>>,
+    /// On the leader: the start of the current window; `None` until it has a base.
+    pub(super) window_start_ms: Mutex<Option<i64>>,
+    /// On the leader: when each follower last reported.
+    reporters: Mutex<BTreeMap<u64, Instant>>,
+    is_flushing: AtomicBool,
+    /// Roughly the bytes of the writes that are not uploaded.
+    pub pending_bytes: AtomicU64,
+    /// Whether compaction may remove changes that are not uploaded.
+    pub is_over_cap: AtomicBool,
+    /// Gaps that this member has recorded since startup.
+    pub gaps: Counter,
+    /// This member's use of the store.
+    pub traffic: Arc<Traffic>,
+}
+
+impl ContinuousBackup {
+    /// The leader's progress, as far as it is known here.
+    pub fn progress(&self) -> BackupProgress {
+        *self.progress.lock()
+    }
+
+    pub(super) fn request_flush(&self) {
+        self.is_flushing.store(true, Relaxed);
+    }
+
+    pub(super) fn is_flushing(&self) -> bool {
+        self.is_flushing.load(Relaxed)
+    }
+
+    /// On the leader `me`: takes a member's report, and returns the progress. `may_verify` says
+    /// whether followers have had the time to report, so that the leader has to verify without one.
+    pub fn exchange(
+        &self,
+        config: &ContinuousConfig,
+        report: BackupReport,
+        (me, may_verify): (u64, bool),
+    ) -> BackupProgress {
+        let mut reporters = self.reporters.lock();
+        reporters.insert(report.member_id, Instant::now());
+        reporters.retain(|id, at| *id != me && at.elapsed() < REPORT_TIMEOUT);
+        let mut progress = self.progress.lock();
+        if report.timeline == progress.timeline {
+            progress.verified_ms = progress.verified_ms.max(report.verified_ms);
+            progress.verify_failed_ms = progress.verify_failed_ms.max(report.verify_failed_ms);
+        }
+        let is_older =
+            |time_ms: i64, age: Duration| u128::from(now_ms().abs_diff(time_ms)) >= age.as_millis();
+        let is_due = self.window_start_ms.lock().is_some_and(|start_ms| {
+            let interval = config.verify_interval;
+            if progress.verify_failed_ms > progress.verified_ms {
+                is_older(progress.verify_failed_ms, interval.min(VERIFY_RETRY_DELAY))
+            } else {
+                progress.verified_ms < start_ms || is_older(progress.verified_ms, interval)
+            }
+        });
+        let verifier = reporters.keys().next().copied().or(may_verify.then_some(me));
+        BackupProgress { verifier: verifier.filter(|_| is_due).unwrap_or(0), ..*progress }
+    }
+}
+
+/// Why a step of continuous backup failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Server(#[from] Error),
+    #[error("this member is corrupt, and uploads nothing")]
+    Corrupt,
+    #[error("the store is nearly at its quota, and compaction can't wait for the base")]
+    Quota,
+    #[error("the backup has not reached the state to compare it with")]
+    Behind,
+}
+
+/// An open archive for async code. Dropping it interrupts its requests.
+pub(super) struct Session {
+    archive: Arc<Archive>,
+    cancel: CancellationToken,
+    _guard: DropGuard,
+}
+
+impl Session {
+    /// Reads the credentials again, so a new session picks up rotated ones.
+    pub async fn open(
+        config: &ContinuousConfig,
+        status: &ContinuousBackup,
+    ) -> Result<Self, ArchiveError> {
+        let (access, traffic) = (config.access.clone(), status.traffic.clone());
+        let cancel = CancellationToken::new();
+        let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
+        let archive = blocking(move || Archive::open(&access, traffic, token)).await?;
+        Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })
+    }
+
+    /// Runs `work` on a blocking thread. Its second argument says whether it is still wanted.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Archive, &dyn Fn() -> bool) -> Result<T, ArchiveError> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
+        let (archive, cancel) = (self.archive.clone(), self.cancel.clone());
+        blocking(move || work(&archive, &|| !cancel.is_cancelled())).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
+) -> Result<T, ArchiveError> {
+    tokio::task::spawn_blocking(work).await.unwrap_or(Err(ArchiveError::Cancelled))
+}
