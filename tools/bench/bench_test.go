@@ -111,6 +111,16 @@ func TestScaleRunsOnlyByName(t *testing.T) {
 	}
 }
 
+func TestBackupRunsOnRusdAndNeedsMinIO(t *testing.T) {
+	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "before"}, {Name: "rusd"}}, Rounds: 1, Quiet: true, MinIO: t.TempDir() + "/minio"}
+	if turns := env.turns(backingUp()); len(turns) != 1 || turns[0].Name != "rusd" {
+		t.Errorf("%+v", turns)
+	}
+	if measured := env.Run(t.Context(), []Scenario{backingUp()}); len(measured) != 0 {
+		t.Errorf("%d workloads without MinIO", len(measured))
+	}
+}
+
 func TestFlags(t *testing.T) {
 	if o, err := parse([]string{"-quick", "-rounds=3"}); err != nil || o.rounds != 3 || o.scale != 0.4 || o.only != quickWorkloads {
 		t.Errorf("%+v, %v", o, err)

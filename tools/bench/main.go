@@ -35,11 +35,11 @@ func main() {
 }
 
 type options struct {
-	etcd, rusd, before, benchmark, dir, out, reasons, only, command, micro string
-	rounds, pods                                                           int
-	seed                                                                   uint64
-	scale, encrypted                                                       float64
-	list, render, publish, quick, smoke, rusdOnly, bumpRevision            bool
+	etcd, rusd, before, benchmark, minio, dir, out, reasons, only, command, micro string
+	rounds, pods                                                                  int
+	seed                                                                          uint64
+	scale, encrypted                                                              float64
+	list, render, publish, quick, smoke, rusdOnly, bumpRevision                   bool
 }
 
 func parse(args []string) (options, error) {
@@ -50,6 +50,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.before, "before", "", "an earlier rusd binary to measure in the same rounds")
 	f.BoolVar(&o.rusdOnly, "rusd-only", false, "do not run etcd")
 	f.StringVar(&o.benchmark, "benchmark", "tools/bin/benchmark", "etcd's load generator")
+	f.StringVar(&o.minio, "minio", "tools/bin/minio", "S3 server for the backup scenario, which is skipped without it")
 	f.StringVar(&o.dir, "dir", "target/bench", "parent of the data directories; must be on a real disk")
 	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
 	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md}, for -publish and -render")
@@ -230,7 +231,7 @@ func newEnv(o options, only []string) (*Env, error) {
 	}
 	return &Env{
 		Servers:   servers,
-		Benchmark: o.benchmark, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
+		Benchmark: o.benchmark, MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
 		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
 	}, nil
 }

@@ -17,6 +17,7 @@ type Env struct {
 	Servers   []proc.Server // etcd is first, because ratios refer to it
 	Benchmark string        // the load generator
 	Etcdutl   string        // restores etcd's snapshots
+	MinIO     string        // the object store for continuous backup
 	Self      string        // this binary, for helper processes
 	Dir       string        // data directories go below it
 	Rounds    int
@@ -39,6 +40,10 @@ func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workloa
 	for _, s := range scenarios {
 		selected := env.selected(s)
 		if len(selected) == 0 || ctx.Err() != nil {
+			continue
+		}
+		if _, err := os.Stat(env.MinIO); s.NeedsMinIO && err != nil {
+			env.logf("%s: SKIPPED: %s is missing; tools/minio.sh installs it", s.ID, env.MinIO)
 			continue
 		}
 		workloads := map[string]*report.Workload{}
@@ -86,14 +91,22 @@ func (env *Env) rounds(s Scenario) int {
 	return env.Rounds
 }
 
+// servers returns the servers that run a scenario. rusd is the last one.
+func (env *Env) servers(s Scenario) []proc.Server {
+	if s.RusdOnly {
+		return env.Servers[len(env.Servers)-1:]
+	}
+	return env.Servers
+}
+
 // turns returns which server runs when. They alternate, so that a slow drift of the machine affects both. If a single round was asked for,
 // etcd runs again at the end, to measure the noise floor.
 func (env *Env) turns(s Scenario) []proc.Server {
 	var turns []proc.Server
 	for range env.rounds(s) {
-		turns = append(turns, env.Servers...)
+		turns = append(turns, env.servers(s)...)
 	}
-	if env.Rounds == 1 && env.Servers[0].Name == "etcd" && !s.Optional {
+	if env.Rounds == 1 && env.servers(s)[0].Name == "etcd" && !s.Optional {
 		turns = append(turns, env.Servers[0])
 	}
 	return turns
@@ -133,8 +146,8 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 			continue // filling failed
 		}
 		env.listen(ctx, workloads)
-		env.logf("%s: round %d of %d, %s", s.ID, min(i/len(env.Servers)+1, env.rounds(s)), env.rounds(s), server.Name)
-		round := &Round{ctx: ctx, env: env, server: server, turn: i / len(env.Servers)}
+		env.logf("%s: round %d of %d, %s", s.ID, min(i/len(env.servers(s))+1, env.rounds(s)), env.rounds(s), server.Name)
+		round := &Round{ctx: ctx, env: env, server: server, turn: i / len(env.servers(s))}
 		if err := env.turn(round, s, seeds[server.Name], workloads); err != nil && ctx.Err() == nil {
 			env.logf("%s: %s: %v", s.ID, server.Name, err)
 			failAll(server.Name, err)
@@ -182,6 +195,7 @@ func (env *Env) prepare(ctx context.Context, s Scenario, server proc.Server) (*s
 
 func (env *Env) turn(round *Round, s Scenario, from *seed, workloads map[string]*report.Workload) (err error) {
 	ctx, server := round.ctx, round.server
+	defer round.cleanUp()
 	if s.Members > 0 {
 		if from != nil {
 			round.filled = from.filled

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -16,15 +17,17 @@ import (
 // Scenario is the life of one cluster in each round. The cluster starts, either empty or with a copy of what Prepare has filled once per
 // server, runs the selected workloads in order, and is removed.
 type Scenario struct {
-	ID        string
-	Members   int
-	Flags     []string // in addition to names, ports and directories
-	TLS       bool     // adds a client port that requires certificates
-	Long      bool     // a round takes minutes, so a run of everything has only one
-	Optional  bool     // runs only if it is selected by name, and without an extra turn of etcd
-	Prepare   func(*Round) error
-	Setup     func(*Round) error
-	Workloads []Workload
+	ID         string
+	Members    int
+	Flags      []string // in addition to names, ports and directories
+	TLS        bool     // adds a client port that requires certificates
+	Long       bool     // a round takes minutes, so a run of everything has only one
+	Optional   bool     // runs only if it is selected by name, and without an extra turn of etcd
+	RusdOnly   bool     // etcd has no such feature; the workloads measure their own baseline
+	NeedsMinIO bool     // is skipped without it
+	Prepare    func(*Round) error
+	Setup      func(*Round) error
+	Workloads  []Workload
 }
 
 // Workload is one table of the report. Run is called at most once per cluster.
@@ -50,6 +53,16 @@ type Round struct {
 	leaseTTL  time.Duration    // of the leases that an earlier workload has granted
 	kube      *kube.Driver     // the pods of a Kubernetes scenario
 	turn      int              // number of earlier rounds of this server
+	bucket    *bucket          // to which the cluster uploads
+	cleanups  []func()         // of what the workloads have started besides the scenario's cluster
+}
+
+// cleanUp removes what the workloads have started.
+func (r *Round) cleanUp() {
+	for _, remove := range slices.Backward(r.cleanups) {
+		remove()
+	}
+	r.cleanups = nil
 }
 
 // N scales a number of operations for quick runs and smoke tests. The result is never below the number of clients.

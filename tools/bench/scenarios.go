@@ -6,7 +6,7 @@ import "strings"
 func scenarios() []Scenario {
 	return append(kubernetes(),
 		oneMember(), threeMembers(), emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
-		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), atScale(),
+		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), atScale(),
 	)
 }
 

@@ -106,6 +106,17 @@ func (c *Cluster) Secure(flags []string) error {
 	return nil
 }
 
+// AddFlags adds flags for the next start of every member.
+func (c *Cluster) AddFlags(flags []string) {
+	c.flags = slices.Concat(c.flags, flags)
+	for _, m := range c.Members {
+		m.args = slices.Concat(m.args, flags)
+	}
+}
+
+// Args returns the flags with which the member starts.
+func (m *Member) Args() []string { return m.args }
+
 func (c *Cluster) setArgs(m *Member, state string) {
 	clients := m.ClientURL
 	if m.SecureURL != "" {

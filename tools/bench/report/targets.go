@@ -24,7 +24,7 @@ const (
 	OverSync
 	// OverIdle is the ratio of rusd's own value to the same value on an idle server.
 	OverIdle
-	// OverPlain is the ratio of rusd's own value to the same value without TLS or auth.
+	// OverPlain is the ratio of rusd's own value to the baseline, such as the same value without TLS, auth or backup.
 	OverPlain
 	// OverPlainRatio is the ratio to etcd's value, divided by the same ratio without TLS or auth.
 	OverPlainRatio
@@ -143,6 +143,14 @@ func targets() []Target {
 		atMost("time_s", 0.5, w)
 		all = append(all, Target{w, "put_p99_ms", false, 2, OverIdle})
 	}
+
+	for _, w := range []string{"backup-put-64", "backup-put-polite"} {
+		all = append(all, Target{w, "cpu_ms", false, 1.05, OverPlain}, Target{w, "p99_ms", false, 1.1, OverPlain})
+	}
+	own("extra_mib", 64, "backup-put-64", "backup-put-polite", "backup-base")
+	own("lost_s", 5, "backup-loss")
+	all = append(all, Target{"backup-restore", "time_s", false, 1.5, OverPlain})
+	own("store_requests", 1.5, "backup-idle")
 	return all
 }
 
