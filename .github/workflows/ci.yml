@@ -55,7 +55,18 @@ jobs:
         uses: actions/cache@v4
         with:
           path: tools/bin
-          key: tools-${{ runner.os }}-${{ hashFiles('tools/build.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
+          key: tools-${{ runner.os }}-${{ hashFiles('tools/build.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
+
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      # For the tests of continuous backup. The script succeeds even if it cannot install anything.
+      - name: MinIO
+        run: |
+          PATH="$RUNNER_TEMP/bin:$PATH" tools/minio.sh
+          test -x tools/bin/minio
 
       # Network namespaces, loop devices and mounts need root. A skipped test fails the run.
       - name: Lint, build and test

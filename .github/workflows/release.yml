@@ -77,6 +77,15 @@ jobs:
           chmod +x target/package/*/rusd
           scripts/package.sh amd64 arm64
 
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      # For the test of the chart's continuous backup.
+      - name: MinIO
+        run: PATH="$RUNNER_TEMP/bin:$PATH" tools/minio.sh
+
       - name: Test
         run: |
           sudo apt-get update
