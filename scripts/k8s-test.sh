@@ -1,34 +1,40 @@
 #!/usr/bin/env bash
 # Runs a real Kubernetes apiserver and controller-manager on clusters of 1 and 3 members, started as
 # kubeadm does: with mutual TLS for clients and peers. Exercises them with kubectl and an API client
-# (tools/k8s/walk), then kills members under writes. Prints "N passed, N failed" last.
+# (tools/k8s/walk), then kills members under writes. The last stage restores a destroyed cluster from
+# its continuous backup in MinIO (k8s/restore.sh). Prints "N passed, N failed" last.
 #
-# k8s-test.sh [--members 1|3] [--server rusd|etcd] [--keep]
-# RUSD_BIN chooses the binary. --server etcd runs the same tests on the real etcd, which must pass
-# them, too.
+# k8s-test.sh [--members 1|3 | --restore] [--server rusd|etcd] [--keep]
+# --members and --restore run only that stage. KUBE names a directory with Kubernetes' binaries.
+# RUSD_BIN chooses the binary. --server etcd runs the same tests, except the restore, on the real
+# etcd, which must pass them, too.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
-sizes="1 3" server=rusd keep=0
+sizes="1 3" restore=1 server=rusd keep=0
 while [ $# -gt 0 ]; do
     case $1 in
-        --members) sizes=${2:?--members needs a number}; shift 2 ;;
+        --members) sizes=${2:?--members needs a number} restore=0; shift 2 ;;
+        --restore) sizes="" restore=1; shift ;;
         --server) server=${2:?--server needs rusd or etcd}; shift 2 ;;
         --keep) keep=1; shift ;;
-        *) echo "usage: $0 [--members 1|3] [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
+        *) echo "usage: $0 [--members 1|3 | --restore] [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
     esac
 done
 command -v openssl >/dev/null || { echo "$0: openssl is needed for certificates" >&2; exit 1; }
-tools/build.sh kube-apiserver kube-controller-manager kubectl k8swalk etcdctl || exit 1
+[ "$server" = rusd ] || [ -n "$sizes" ] || { echo "$0: only rusd has continuous backup" >&2; exit 2; }
+kube=${KUBE:-tools/bin}
+[ -n "${KUBE:-}" ] || tools/build.sh kube-apiserver kubectl ${sizes:+kube-controller-manager} || exit 1
+tools/build.sh k8swalk etcdctl || exit 1
 case $server in
     rusd) bin=${RUSD_BIN:-target/release/rusd}; [ -n "${RUSD_BIN:-}" ] || make build || exit 1 ;;
-    etcd) tools/build.sh etcd || exit 1; bin=tools/bin/etcd ;;
+    etcd) tools/build.sh etcd || exit 1; bin=tools/bin/etcd restore=0 ;;
     *) echo "$0: no such server: $server" >&2; exit 2 ;;
 esac
 event_ttl=40 compaction=20
 passed=0 failed=0
 dir=$(mktemp -d)
 declare -A pid=()
-clients=() peers=() probes=()
+clients=() peers=() probes=() more_flags=()
 
 say() { echo "=== $*"; }
 check() { # check TEXT COMMAND...
@@ -70,17 +76,21 @@ certificates() { # all that kubeadm puts into /etc/kubernetes/pki/etcd, and the 
 
 url() { echo "https://127.0.0.1:${clients[$1 - 1]}"; }
 urls() { local i s=""; for i in $(seq "$size"); do s+=",$(url "$i")"; done; echo "${s#,}"; }
-start() { # start MEMBER, with the flags of kubeadm's manifest
+member_flags() { # member_flags MEMBER: sets `flags` to those of kubeadm's manifest
     local i=$1 j c=""
     for j in $(seq "$size"); do c+=",m$j=https://127.0.0.1:${peers[$j - 1]}"; done
-    "$bin" --name="m$i" --data-dir="$run/m$i" --listen-client-urls="$(url "$i")" --advertise-client-urls="$(url "$i")" \
-        --listen-peer-urls="https://127.0.0.1:${peers[$i - 1]}" --initial-advertise-peer-urls="https://127.0.0.1:${peers[$i - 1]}" \
-        --initial-cluster="${c#,}" --initial-cluster-state=new --initial-cluster-token="k8s-$$" --snapshot-count=10000 \
-        --cert-file="$run/pki/server-m$i.crt" --key-file="$run/pki/server-m$i.key" --trusted-ca-file="$run/pki/ca.crt" --client-cert-auth=true \
-        --peer-cert-file="$run/pki/peer-m$i.crt" --peer-key-file="$run/pki/peer-m$i.key" --peer-trusted-ca-file="$run/pki/ca.crt" \
-        --peer-client-cert-auth=true --listen-metrics-urls="http://127.0.0.1:${probes[$i - 1]}" \
-        --feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s >>"$run/m$i.log" 2>&1 </dev/null &
-    pid[m$i]=$!
+    flags=(--name="m$i" --data-dir="$run/m$i" --listen-client-urls="$(url "$i")" --advertise-client-urls="$(url "$i")"
+        --listen-peer-urls="https://127.0.0.1:${peers[$i - 1]}" --initial-advertise-peer-urls="https://127.0.0.1:${peers[$i - 1]}"
+        --initial-cluster="${c#,}" --initial-cluster-state=new --initial-cluster-token="k8s-$$" --snapshot-count=10000
+        --cert-file="$run/pki/server-m$i.crt" --key-file="$run/pki/server-m$i.key" --trusted-ca-file="$run/pki/ca.crt" --client-cert-auth=true
+        --peer-cert-file="$run/pki/peer-m$i.crt" --peer-key-file="$run/pki/peer-m$i.key" --peer-trusted-ca-file="$run/pki/ca.crt"
+        --peer-client-cert-auth=true --listen-metrics-urls="http://127.0.0.1:${probes[$i - 1]}"
+        --feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s "${more_flags[@]}")
+}
+start() { # start MEMBER
+    member_flags "$1"
+    "$bin" "${flags[@]}" >>"$run/m$1.log" 2>&1 </dev/null &
+    pid[m$1]=$!
 }
 healthy() { # healthy MEMBER, as the kubelet asks it
     [ "$(curl -s -o /dev/null -w '%{http_code}' --max-time 2 "http://127.0.0.1:${probes[$1 - 1]}/readyz" 2>/dev/null)" = 200 ]
@@ -88,7 +98,7 @@ healthy() { # healthy MEMBER, as the kubelet asks it
 stranger() { # stranger: a client without a certificate, who wants a key
     env -u ETCDCTL_CERT -u ETCDCTL_KEY tools/bin/etcdctl --endpoints="$(url 1)" --command-timeout=3s get /registry/ --prefix --limit=1
 }
-k() { tools/bin/kubectl --kubeconfig "$run/kubeconfig" --cache-dir "$run/cache" "$@"; }
+k() { "$kube/kubectl" --kubeconfig "$run/kubeconfig" --cache-dir "$run/cache" "$@"; }
 ready() { [ "$(k get --raw /readyz 2>/dev/null)" = ok ]; }
 refused() { # refused PATTERN COMMAND...: it fails, and says why
     local pattern=$1 out; shift
@@ -110,9 +120,9 @@ count_walker() { # count_walker OUTPUT STATUS NAME
     if [ "$2" != 0 ] && ! grep -q '^  FAIL' "$1"; then check "$3 came to its end" false; fi
 }
 
-boot() { # boot SIZE: members, apiserver, controller-manager
+boot() { # boot SIZE DIRECTORY: members and apiserver
     local i ports
-    size=$1 run=$dir/$1
+    size=$1 run=$dir/$2
     mkdir -p "$run/certs"
     mapfile -t ports < <(tools/bin/k8swalk ports $((3 * size + 2)))
     clients=("${ports[@]:0:size}") peers=("${ports[@]:size:size}") probes=("${ports[@]:2*size:size}")
@@ -122,20 +132,25 @@ boot() { # boot SIZE: members, apiserver, controller-manager
     # Sometimes the client writes before it reads the rejection, and reports only a broken pipe. The
     # same happens with etcd.
     check "who has no certificate is refused" eventually 30 refused "certificate required" stranger
-    local port=${ports[3 * size]}
-    tools/bin/k8swalk prepare "$run" "$port" || exit 1
+    apiserver_port=${ports[3 * size]} manager_port=${ports[3 * size + 1]}
+    tools/bin/k8swalk prepare "$run" "$apiserver_port" || exit 1
+    start_apiserver
+}
+start_apiserver() {
     # The advertised address is in a range reserved for documentation: nothing connects to it.
-    tools/bin/kube-apiserver --etcd-servers="$(urls)" --etcd-cafile="$run/pki/ca.crt" \
-        --etcd-certfile="$run/pki/apiserver-etcd-client.crt" --etcd-keyfile="$run/pki/apiserver-etcd-client.key" --bind-address=127.0.0.1 --secure-port="$port" --advertise-address=192.0.2.1 \
+    "$kube/kube-apiserver" --etcd-servers="$(urls)" --etcd-cafile="$run/pki/ca.crt" \
+        --etcd-certfile="$run/pki/apiserver-etcd-client.crt" --etcd-keyfile="$run/pki/apiserver-etcd-client.key" --bind-address=127.0.0.1 --secure-port="$apiserver_port" --advertise-address=192.0.2.1 \
         --cert-dir="$run/certs" --token-auth-file="$run/tokens.csv" --authorization-mode=RBAC \
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$run/sa.key" \
         --service-account-signing-key-file="$run/sa.key" --service-cluster-ip-range=10.96.0.0/16 --event-ttl="${event_ttl}s" \
-        --etcd-compaction-interval="${compaction}s" --vmodule=store=4,watcher=4 >"$run/apiserver.log" 2>&1 </dev/null &
+        --etcd-compaction-interval="${compaction}s" --vmodule=store=4,watcher=4 >>"$run/apiserver.log" 2>&1 </dev/null &
     pid[apiserver]=$!
     check "the apiserver is ready" eventually 120 ready
     if ! ready; then tail -5 "$run/apiserver.log"; echo "$passed passed, $((failed + 1)) failed"; exit 1; fi
-    tools/bin/kube-controller-manager --kubeconfig="$run/kubeconfig" --service-account-private-key-file="$run/sa.key" \
-        --root-ca-file="$run/certs/apiserver.crt" --bind-address=127.0.0.1 --secure-port="${ports[3 * size + 1]}" --cert-dir="$run/certs" \
+}
+start_manager() {
+    "$kube/kube-controller-manager" --kubeconfig="$run/kubeconfig" --service-account-private-key-file="$run/sa.key" \
+        --root-ca-file="$run/certs/apiserver.crt" --bind-address=127.0.0.1 --secure-port="$manager_port" --cert-dir="$run/certs" \
         --leader-elect=true --use-service-account-credentials=true >"$run/controller-manager.log" 2>&1 </dev/null &
     pid[controller-manager]=$!
     check "the controller-manager leads" eventually 120 manager_leads
@@ -244,7 +259,8 @@ silent() { # silent PATTERN: the apiserver never said that
 
 for wanted in $sizes; do
     say "$server, $wanted member(s): start"
-    boot "$wanted"
+    boot "$wanted" "$wanted"
+    start_manager
     say "$server, $wanted member(s): a person"
     person
     check "large objects are created" write_large create
@@ -262,6 +278,19 @@ for wanted in $sizes; do
     check "nor an event without what was before" silent "PrevKv=nil"
     for name in "${!pid[@]}"; do slay "$name"; done
 done
+if [ "$restore" = 1 ]; then
+    say "$server, 3 members: restore from continuous backup"
+    # shellcheck source=scripts/k8s/restore.sh
+    . scripts/k8s/restore.sh
+    tools/minio.sh
+    if [ -x tools/bin/minio ]; then
+        restore_stage
+    elif [ -n "${CI:-}" ] || [ -z "$sizes" ]; then
+        check "MinIO is installed" false
+    else
+        echo "  skipped: the restore needs MinIO" | tee -a "${RUSD_SKIPPED:-/dev/null}"
+    fi
+fi
 [ $failed = 0 ] || { echo "--- why"; tail -40 "$dir/check.log"; }
 echo "$passed passed, $failed failed"
 [ $failed = 0 ]
