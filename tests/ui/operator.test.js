@@ -41,6 +41,7 @@ test("root sees leases, locks, users, limits and failing backups", async (t) => 
 	assert.deepEqual(await cells("Limits"), ["Size of prefix", "/shop/", "0 B", "2 KiB", "0"]);
 	await page.getByRole("link", { name: "Backups" }).click();
 	await page.getByText("failed since this member started").waitFor();
+	await page.getByText("Continuous backup is off.").waitFor();
 });
 
 test("other users are denied", async (t) => {

@@ -1,8 +1,8 @@
 // @ts-check
-// Backups view: this member's scheduled backups, from its metrics.
+// Backups view: continuous backup and this member's scheduled backups, from its metrics.
 
 import { metrics, rpc } from "./api.js";
-import { facts, heading, note, quiet } from "./components.js";
+import { facts, heading, note, quiet, section } from "./components.js";
 import { h } from "./dom.js";
 import { count, duration, plural, size } from "./format.js";
 
@@ -18,13 +18,50 @@ export function backups(page) {
 			isLeader = overview.leader_id === overview.member_id;
 			values = await metrics("rusd_backup");
 		},
-		draw: () => [heading("Backups of ", page.about.name), values && h("div", { class: "panel overview" }, status(values, isLeader))],
+		draw: () => [
+			heading("Backups of ", page.about.name),
+			values && section("Continuous backup", continuous(values)),
+			values && section("Scheduled backups", scheduled(values, isLeader)),
+		],
 	};
 }
 
+/** @param {Map<string, number>} values @returns {Child[]} */
+function continuous(values) {
+	const value = (/** @type {string} */ name) => values.get(`rusd_backup_${name}`);
+	const revision = value("uploaded_revision");
+	if (revision === undefined) return [quiet("Continuous backup is off. ", h("code", {}, "--rusd-backup-to"), " turns it on.")];
+	const ago = (/** @type {string} */ name) => {
+		const seconds = value(name);
+		return seconds === undefined ? "none" : `${duration(seconds * 1000)} ago`;
+	};
+	const gaps = value("gaps_total") ?? 0;
+	return [
+		value("upload_failing") === 1 && note("bad", "Uploads are failing. The leader's log has the cause."),
+		value("hold_exceeded") === 1 &&
+			note("bad", "Compaction no longer keeps the changes that are not uploaded, so the backup may get a gap."),
+		value("verification_failing") === 1 &&
+			note("bad", "The latest test restore failed. ", h("code", {}, "rusd backup verify"), " names the object."),
+		gaps > 0 &&
+			note(
+				"bad",
+				`${plural(gaps, "gap")} since this member started. `,
+				h("code", {}, "rusd backup list"),
+				" shows what can be restored.",
+			),
+		facts([
+			["Last upload", ago("upload_age_seconds")],
+			["Last verification", ago("verification_age_seconds")],
+			["Uploaded revision", revision ? String(revision) : "none"],
+			["Not uploaded yet", size(value("pending_bytes") ?? 0)],
+		]),
+	];
+}
+
 /** @param {Map<string, number>} values @param {boolean} isLeader @returns {Child[]} */
-function status(values, isLeader) {
-	if (!values.size) return [quiet("Scheduled backups are off. ", h("code", {}, "--rusd-backup-dir"), " turns them on.")];
+function scheduled(values, isLeader) {
+	if (!values.has("rusd_backup_failing"))
+		return [quiet("Scheduled backups are off. ", h("code", {}, "--rusd-backup-dir"), " turns them on.")];
 	const [made, failed] = ["made", "failed"].map((outcome) => values.get(`rusd_backups_total{outcome="${outcome}"}`) ?? 0);
 	const time = values.get("rusd_backup_timestamp_seconds");
 	return [
