@@ -37,6 +37,7 @@ use crate::server::background::backups::BackupMetrics;
 use crate::server::background::corruption::LocalCorruption;
 use crate::server::consensus::waiters::Waiters;
 use crate::server::consensus::{Consensus, StartError};
+use crate::server::continuous::{is_copy, saved_hold};
 use crate::server::leases::Leases;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::leases::routing::LeaseRouter;
@@ -145,6 +146,8 @@ pub fn store_options(config: &Config) -> raft::Options {
     raft::Options {
         memory_bytes: config.memory_budget_bytes,
         slow_apply: Some(config.warning_apply_duration),
+        held_after: (config.backups.continuous.as_ref())
+            .and_then(|_| saved_hold(&config.data_dir.join("member"))),
         defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20))
             .filter(|bytes| *bytes > 0),
         engine: engine::Options {
@@ -280,6 +283,9 @@ pub async fn start_consensus(
     waiters.recovered(state.applied());
     if config.backups.continuous.is_some() {
         state.enable_feed();
+        if is_copy(&engine.directory()) {
+            state.with_feed(|feed| feed.forget_epochs());
+        }
     }
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);

@@ -152,6 +152,7 @@ pub fn run(config: Config) -> Result<(), BootError> {
     let secured = TlsSetup::new(&config)?;
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
+        Archive::create_directory(&backup.access);
     }
     let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
     if config.socket_reuse_port {

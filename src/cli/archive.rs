@@ -97,6 +97,14 @@ impl Reader {
                  missing.\n"
             ));
         }
+        if let Some(last) = resolved.uncertain_until {
+            let first = resolved.point.revision + 1;
+            print_stderr(&format!(
+                "Warning: revisions {first} to {last} may also be from before {target}. Their \
+                 times are lost, because a member restarted or lagged before it uploaded them. To \
+                 include them, give a revision.\n"
+            ));
+        }
         Ok(resolved)
     }
 
@@ -121,9 +129,10 @@ impl Reader {
 
     fn key_history(&self, key: &[u8], send: &dyn Fn(HistoryStep)) -> Result<i64, ArchiveFailure> {
         let latest = self.resolve(Target::Latest)?;
-        let catalog: Catalog = self.archive.catalog(latest.window.timeline())?;
+        let mut catalogs = self.archive.catalogs()?;
+        catalogs.retain(|catalog| catalog.timeline == latest.window.timeline);
         let (scratch, mut newest) = (std::env::temp_dir(), 0);
-        for window in catalog.windows() {
+        for window in catalogs.iter().flat_map(Catalog::windows) {
             let start = window.start();
             let point = Point { revision: start.revision, index: start.position.index };
             let first =

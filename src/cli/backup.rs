@@ -2,9 +2,9 @@
 
 use super::archive::{self, Reader};
 use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
+use crate::backup::continuous::TargetError;
 use crate::backup::continuous::catalog::{Catalog, Window};
 use crate::backup::continuous::names::{Cut, Kind};
-use crate::backup::continuous::target::TargetError;
 use crate::backup::continuous::time::format_time;
 use crate::backup::continuous::verify::{Depth, Passed, Verification};
 use crate::backup::continuous::{ArchiveError, generate_key};
@@ -69,13 +69,17 @@ fn catalogs(reader: &Reader) -> Result<Vec<Catalog>, ArchiveError> {
     let mut all = reader.archive.catalogs()?;
     all.retain(|catalog| reader.timeline.is_none_or(|timeline| timeline == catalog.timeline));
     match all[..] {
-        [] => Err(reader.timeline.map_or(TargetError::Empty, TargetError::NoTimeline).into()),
+        [] => Err(reader
+            .timeline
+            .map_or(TargetError::Empty, |id| TargetError::NoTimeline(id.to_string()))
+            .into()),
         _ => Ok(all),
     }
 }
 
-fn verified_ms(catalog: &Catalog, window: &Window) -> Option<i64> {
-    window.bases.iter().filter_map(|base| catalog.verified_ms(base)).max()
+/// When each base of a window that has passed a verification last did.
+fn verifications(catalog: &Catalog, window: &Window) -> Vec<i64> {
+    window.bases.iter().filter_map(|base| catalog.verified_ms(base)).collect()
 }
 
 /// The ids of the bases' keys.
@@ -98,9 +102,12 @@ fn describe(catalog: &Catalog) -> String {
     );
     for (at, window) in catalog.windows().iter().enumerate() {
         let (start, end) = (window.start(), window.end());
-        let verified = verified_ms(catalog, window).map_or("never".into(), format_time);
+        let passed = verifications(catalog, window);
+        let last = passed.iter().max().map(|time| format!(", the last at {}", format_time(*time)));
+        let verified =
+            format!("{} of {}{}", passed.len(), window.bases.len(), last.unwrap_or_default());
         text += &format!(
-            "{}  {} to {}, revisions {} to {}, verified {verified}\n",
+            "{}  {} to {}, revisions {} to {}\n    bases verified: {verified}\n",
             if at > 0 { "  gap\n" } else { "" },
             format_time(start.time_ms),
             format_time(end.time_ms),
@@ -114,8 +121,14 @@ fn describe(catalog: &Catalog) -> String {
 fn json(catalog: &Catalog) -> Value {
     let cut = |cut: Cut| json!({"time": format_time(cut.time_ms), "revision": cut.revision});
     let window = |window: &Window| {
-        let verified = verified_ms(catalog, window).map(format_time);
-        json!({"from": cut(window.start()), "to": cut(window.end()), "verified": verified})
+        let passed = verifications(catalog, window);
+        json!({
+            "from": cut(window.start()),
+            "to": cut(window.end()),
+            "bases": window.bases.len(),
+            "verified_bases": passed.len(),
+            "verified": passed.into_iter().max().map(format_time),
+        })
     };
     json!({
         "id": catalog.timeline.to_string(),

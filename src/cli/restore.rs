@@ -290,8 +290,9 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         _ => format!("Start {name} as usual."),
     };
     let (unchecked, limits) = match word {
-        // The backup knows the revisions of every cluster that has used it, and the limits.
-        Some(_) => ("", ""),
+        // The backup knows the revisions of the clusters that upload to it, and has the limits.
+        Some(_) if url(matches) == Some(flags.text("rusd-backup-to")) => ("", ""),
+        Some(_) => (unchecked, ""),
         None => (
             unchecked,
             "Backups don't include limits. If there were any, set them again with `rusd limit`.\n",

@@ -2,10 +2,11 @@
 //! it.
 
 use super::archive::{self, Reader};
-use super::{escape_lines, print};
+use super::{escape_lines, print, print_stderr};
+use crate::backup::continuous::names::Cut;
 use crate::backup::continuous::recover::Recovered;
 use crate::backup::continuous::target::{Resolved, RestorePoint, Target};
-use crate::backup::continuous::time::format_time;
+use crate::backup::continuous::time::{format_time, now_ms};
 use crate::config::Flags;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use rusd_gocompat::quote;
@@ -14,6 +15,8 @@ use std::path::{Path, PathBuf};
 
 /// How many of the changes after the point are shown.
 const NEXT_CHANGES: usize = 5;
+/// A cluster that runs uploads at least once a minute.
+const RUNNING_MS: i64 = 90_000;
 /// A key is cut to this length there.
 const KEY_BYTES_MAX: usize = 200;
 
@@ -61,6 +64,31 @@ pub struct Chosen {
     pub word: RestorePoint,
 }
 
+/// Whether the cluster that has uploaded this may still run.
+fn is_running(newest: Cut) -> bool {
+    newest.time_ms > now_ms() - RUNNING_MS
+}
+
+/// Returns the word's start revision. That may be in use only by the cluster that the other hosts
+/// have started from the same word.
+fn check_unused(word: RestorePoint, highest: Cut) -> Result<i64, String> {
+    if word.start == word.point.revision || highest.revision <= word.start {
+        return Ok(word.start);
+    }
+    let (start, seen, time) = (word.start, highest.revision, format_time(highest.time_ms));
+    let used = format!(
+        "this point starts at revision {start}, but a cluster had reached {seen} by {time}"
+    );
+    let advice = "choose the point again on one host, without --to-point, or revisions will repeat";
+    if !is_running(highest) {
+        return Err(format!("{used}. To restore all members, {advice}"));
+    }
+    print_stderr(&format!(
+        "Warning: {used}. Unless this host is to join that cluster, {advice}.\n"
+    ));
+    Ok(word.start)
+}
+
 impl Chosen {
     /// Chooses the point and prints it. `member` has the flags of the member to restore.
     pub fn new(
@@ -77,23 +105,24 @@ impl Chosen {
         let resolved = reader.resolve(target.unwrap_or(Target::Latest))?;
         let bump = matches.get_one::<i64>("bump-revision").copied().unwrap_or(0);
         let start = match given {
-            Some(word)
-                if word.start > word.point.revision
-                    && word.start <= resolved.window.end().revision =>
-            {
-                return Err(
-                    "the point's start revision has been used; choose the point again".into()
-                );
-            }
-            Some(word) => word.start,
+            Some(word) => check_unused(word, resolved.highest)?,
             None if bump == 0 => resolved.point.revision,
             // Rounded, so that hosts agree even if the old cluster is still uploading.
-            None => (resolved.highest_revision / bump).saturating_add(2).saturating_mul(bump),
+            None => (resolved.highest.revision / bump).saturating_add(2).saturating_mul(bump),
         };
         let word =
-            RestorePoint { timeline: resolved.window.timeline(), point: resolved.point, start };
+            RestorePoint { timeline: resolved.window.timeline, point: resolved.point, start };
         let chosen = Self { reader, resolved, word };
         print(&escape_lines(&chosen.describe()));
+        let end = chosen.resolved.window.end();
+        if given.is_none() && is_running(end) {
+            print_stderr(&format!(
+                "Note: this timeline was written as late as {}. If its cluster still runs, and this \
+                 host is to be part of it, use the --to-point that the other hosts used, or `rusd \
+                 replace`.\n",
+                format_time(end.time_ms)
+            ));
+        }
         Ok(chosen)
     }
 
@@ -120,7 +149,7 @@ impl Chosen {
                 format!("The changes that came next, which are not restored:\n{}", next.concat())
             }
         };
-        format!("Chose revision {} of timeline {}.\n{next}", point.revision, window.timeline())
+        format!("Chose revision {} of timeline {}.\n{next}", point.revision, window.timeline)
     }
 
     /// Downloads the point, with temporary files in `scratch`.

@@ -44,6 +44,10 @@ pub struct Feed {
     queued_bytes: usize,
     /// Consecutive terms, the newest last. That is the head's term, or else there are none.
     epochs: Vec<Epoch>,
+    /// History up to this revision may be gone, whatever the backup holds.
+    erased: i64,
+    /// Whether the stored state has no feed, or deltas without a stamp.
+    needs_image: bool,
     /// During recovery: whether the previous delta was an image.
     follows_image: bool,
 }
@@ -54,10 +58,10 @@ impl Feed {
         self.head
     }
 
-    /// The number that identifies this history at `index`; `None` if it is not known.
-    pub fn fingerprint(&self, index: u64) -> Option<u64> {
+    /// The epoch that identifies this history at `index`; `None` if it is not known.
+    pub fn epoch(&self, index: u64) -> Option<Epoch> {
         let epoch = self.epochs.iter().rfind(|epoch| epoch.first_index <= index)?;
-        (index <= self.head.position.index && epoch.nonce != 0).then_some(epoch.nonce)
+        (index <= self.head.position.index && epoch.nonce != 0).then_some(*epoch)
     }
 
     /// The changes of the entries after `after` and up to `last`; `None` if some are lost.
@@ -65,6 +69,11 @@ impl Feed {
         let wanted = |change: &&Change| after < change.index && change.index <= last;
         (self.complete_after <= after)
             .then(|| self.changes.iter().filter(wanted).cloned().collect())
+    }
+
+    /// Disowns all earlier uploads, in a copy of a member.
+    pub fn forget_epochs(&mut self) {
+        self.epochs.clear();
     }
 
     /// Drops the changes up to `index`, which are uploaded.
@@ -131,12 +140,26 @@ impl Feed {
         self.head = FeedHead { position, revision, bytes: self.head.bytes + bytes };
     }
 
+    /// After recovery: the revision to prune at. It is below `compacted` if the backup holds the
+    /// history after `held_after`, and nothing has written to the store without that hold.
+    pub(crate) fn prunable(&mut self, compacted: i64, held_after: Option<i64>) -> i64 {
+        self.needs_image = self.erased == i64::MAX;
+        self.erased = compacted.min(self.erased.max(held_after.unwrap_or(i64::MAX)));
+        self.erased
+    }
+
+    /// Whether an image must be stored now, so that the next recovery can rely on the hold.
+    pub(crate) fn take_needs_image(&mut self) -> bool {
+        std::mem::take(&mut self.needs_image)
+    }
+
     /// The stored form, for an image.
     pub(crate) fn image(&self) -> state::Feed {
         state::Feed {
             complete_after: self.complete_after,
             changes: self.changes.iter().cloned().collect(),
             epochs: self.epochs.clone(),
+            erased: self.erased,
         }
     }
 
@@ -145,9 +168,15 @@ impl Feed {
         let follows_image = std::mem::take(&mut self.follows_image);
         match &stored.delta {
             Some(delta::Delta::Image(image)) => {
-                *self = Self { complete_after: index, follows_image: true, ..Self::default() };
+                *self = Self {
+                    complete_after: index,
+                    follows_image: true,
+                    erased: i64::MAX,
+                    ..Self::default()
+                };
                 if let Some(feed) = &image.feed {
                     (self.complete_after, self.epochs) = (feed.complete_after, feed.epochs.clone());
+                    self.erased = feed.erased;
                     feed.changes.iter().for_each(|change| self.enqueue(change.clone()));
                 }
             }
@@ -156,7 +185,7 @@ impl Feed {
             _ if !stored.epochs.is_empty() => self.epochs.clone_from(&stored.epochs),
             _ if stored.revision == 0 => {
                 self.release(index);
-                self.complete_after = index;
+                (self.complete_after, self.erased) = (index, i64::MAX);
             }
             _ => self.push(index, stored),
         }
@@ -167,6 +196,12 @@ impl Feed {
 mod tests {
     use super::*;
     use crate::command::state::Image;
+
+    impl Feed {
+        fn fingerprint(&self, index: u64) -> Option<u64> {
+            self.epoch(index).map(|epoch| epoch.nonce)
+        }
+    }
 
     fn revoked(id: i64, revision: i64) -> Delta {
         Delta { revision, ..Delta::of(delta::Delta::RevokedLease(id)) }
@@ -225,6 +260,25 @@ mod tests {
         assert_eq!((indexes(&feed, 4), indexes(&feed, 5)), (None, Some(vec![])));
         image(None).stored().for_each(|delta| feed.recover(8, &delta));
         assert_eq!((indexes(&feed, 7), indexes(&feed, 8)), (None, Some(vec![])));
+    }
+
+    #[test]
+    fn the_hold_counts_only_if_every_writer_has_kept_it() {
+        let prunable = |deltas: &[Delta], held_after| {
+            let mut feed = Feed::default();
+            deltas.iter().for_each(|delta| feed.recover(1, delta));
+            (feed.prunable(50, held_after), feed.take_needs_image())
+        };
+        let image = |erased: Option<i64>| {
+            let feed = erased.map(|erased| state::Feed { erased, ..Default::default() });
+            Delta::of(delta::Delta::Image(Image { feed, ..Image::default() }))
+        };
+        assert_eq!(prunable(&[revoked(7, 2)], Some(10)), (10, false));
+        assert_eq!(prunable(&[revoked(7, 2)], Some(90)), (50, false));
+        assert_eq!(prunable(&[revoked(7, 2)], None), (50, false));
+        assert_eq!(prunable(&[image(Some(30))], Some(10)), (30, false));
+        assert_eq!(prunable(&[image(Some(5)), revoked(7, 0)], Some(10)), (50, true));
+        assert_eq!(prunable(&[image(None), revoked(7, 2)], Some(10)), (50, true));
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl CheckContext<'_> {
             member_checks::space(self),
             member_checks::certificates(self),
             member_checks::backups(self),
-            super::continuous::findings(self),
+            super::continuous_checks::findings(self),
             member_checks::complaints(self),
             self.unstarted(),
             self.versions(),

@@ -13,6 +13,7 @@
 
 mod cluster;
 mod continuous;
+mod continuous_checks;
 mod findings;
 mod foreign;
 mod inspector;

@@ -468,21 +468,19 @@ pub struct DescribeResponse {
     #[prost(uint64, tag = "5")]
     pub live_bytes: u64,
 }
-/// Times are Unix milliseconds, and 0 if there is none.
+/// The sender's latest verification, if `timeline` is not 0. Its clock may differ from the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupReport {
     #[prost(fixed64, tag = "1")]
     pub member_id: u64,
-    /// the one that the times refer to
     #[prost(fixed64, tag = "2")]
     pub timeline: u64,
-    /// when a verification last passed
-    #[prost(int64, tag = "3")]
-    pub verified_ms: i64,
-    /// when one last failed
-    #[prost(int64, tag = "4")]
-    pub verify_failed_ms: i64,
+    #[prost(bool, tag = "3")]
+    pub has_passed: bool,
+    #[prost(uint64, tag = "4")]
+    pub age_ms: u64,
 }
+/// Times are Unix milliseconds, and 0 if there is none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupProgress {
     /// 0 if this member is not uploading
@@ -502,13 +500,18 @@ pub struct BackupProgress {
     pub uploaded_ms: i64,
     #[prost(bool, tag = "6")]
     pub is_failing: bool,
+    /// when a verification last passed
     #[prost(int64, tag = "7")]
     pub verified_ms: i64,
+    /// when one last failed
     #[prost(int64, tag = "8")]
     pub verify_failed_ms: i64,
     /// the member that should verify the backup now
     #[prost(fixed64, tag = "9")]
     pub verifier: u64,
+    /// the leader's
+    #[prost(uint64, tag = "10")]
+    pub applied_index: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -11,7 +11,6 @@ use rusd_etcdfiles::bolt::DigestWriter;
 use rusd_etcdfiles::bolt::read::{Database, Lock};
 use rusd_etcdfiles::bolt::write::WriteError;
 use rusd_storage::command::state::Image;
-use rusd_storage::engine::free_bytes;
 use rusd_storage::transfer::PinnedState;
 use std::io::Write;
 use std::os::fd::AsRawFd;
@@ -64,7 +63,7 @@ impl Archive {
     ) -> Result<(BaseHead, Database), ArchiveError> {
         let mut opener = self.read(vec![base.listed()])?;
         let head: BaseHead = opener.head()?;
-        check_space(scratch, head.file_bytes)?;
+        self.check_space(scratch, head.file_bytes)?;
         let failed = ArchiveError::file("write a temporary file in", scratch);
         let mut file = tempfile::tempfile_in(scratch).map_err(&failed)?;
         while let Some(bytes) = opener.bytes()? {
@@ -77,17 +76,4 @@ impl Archive {
 /// Opens a database whose file has no name, and so is removed even if the process is killed.
 pub(super) fn open_unnamed(file: &std::fs::File) -> Result<Database, ContentsError> {
     Ok(Database::open(Path::new(&format!("/dev/fd/{}", file.as_raw_fd())), Lock::Shared)?)
-}
-
-/// Leaves as much space as it takes, since `scratch` may be a running member's disk.
-pub(super) fn check_space(scratch: &Path, bytes: u64) -> Result<(), ArchiveError> {
-    let needed = bytes.saturating_mul(2);
-    match free_bytes(scratch).filter(|free| *free < needed) {
-        Some(free) => Err(ArchiveError::NoScratchSpace {
-            path: scratch.into(),
-            free: free >> 20,
-            needed: needed.div_ceil(1 << 20),
-        }),
-        None => Ok(()),
-    }
 }

@@ -2,16 +2,14 @@
 //! on the caller's thread, so that signing and TLS never delay consensus or clients.
 
 use super::envelope::ObjectSource;
-use super::{ArchiveError, connect};
+use super::{ArchiveError, Traffic, connect};
 use crate::config::StoreAccess;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
-use rusd_storage::measure::Counter;
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -25,21 +23,8 @@ const PIECE_BYTES: u64 = 1 << 20;
 const PIECES_IN_FLIGHT: usize = 8;
 /// How long a failed upload tries to remove its parts.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limit of a listing; a month of segments is less than a million.
-const LISTED_MAX: usize = 4_000_000;
 /// Limit of a store's error text in a message.
 const REASON_CHARS_MAX: usize = 400;
-
-/// Counts the use of the store.
-#[derive(Debug, Default)]
-pub struct Traffic {
-    /// HTTP requests, including retries.
-    pub requests: Counter,
-    /// Bytes of finished uploads.
-    pub uploaded_bytes: Counter,
-    /// Bytes downloaded.
-    pub downloaded_bytes: Counter,
-}
 
 /// An object in a listing.
 #[derive(Clone, Debug)]
@@ -92,6 +77,11 @@ impl Bucket {
         name: &str,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, ArchiveError> {
+        // The crate would list a missing directory as empty, and create it for an upload. But it
+        // may be on a volume that is not mounted.
+        if let Some(directory) = &self.directory {
+            std::fs::read_dir(directory).map_err(ArchiveError::file("open", directory))?;
+        }
         match self.block_on(self.cancel.run_until_cancelled(request)) {
             None => Err(ArchiveError::Cancelled),
             Some(Err(object_store::Error::NotFound { .. })) if action == "download" => {
@@ -99,7 +89,7 @@ impl Bucket {
             }
             Some(result) => result.map_err(|error| {
                 let reason = error.to_string();
-                let reason = reason.split_whitespace().map(without_query).collect::<Vec<_>>();
+                let reason = reason.split_whitespace().map(without_path).collect::<Vec<_>>();
                 let reason = reason.join(" ").chars().take(REASON_CHARS_MAX).collect();
                 ArchiveError::Request { action, name: name.into(), reason }
             }),
@@ -126,21 +116,15 @@ impl Bucket {
             "" => self.store.list(Some(&prefix)),
             _ => self.store.list_with_offset(Some(&prefix), &prefix.clone().join(after)),
         };
-        let (root, mut count) = (self.root.as_ref(), 0);
-        let listing = objects.take(LISTED_MAX).try_for_each(|object| {
+        let root = self.root.as_ref();
+        let listing = objects.try_for_each(|object| {
             let name = object.location.as_ref().strip_prefix(root).unwrap_or_default();
             let modified_ms = object.last_modified.timestamp_millis();
             let name = name.trim_start_matches('/').into();
             visit(Listed { name, bytes: object.size, modified_ms });
-            count += 1;
             std::future::ready(Ok(()))
         });
-        self.run("list", directory, listing)?;
-        if count == LISTED_MAX {
-            let reason = format!("there are more than {LISTED_MAX} objects");
-            return Err(ArchiveError::Request { action: "list", name: directory.into(), reason });
-        }
-        Ok(())
+        self.run("list", directory, listing)
     }
 
     /// Deletes objects, and stops at the first error. A missing one is none.
@@ -186,9 +170,10 @@ impl Drop for Bucket {
     }
 }
 
-/// Cuts the query from a URL in a message: it may hold a signature.
-fn without_query(word: &str) -> &str {
-    word.split_once('?').filter(|(url, _)| url.contains("://")).map_or(word, |(url, _)| url)
+/// Cuts a URL in a message to its server: the object is named anyway, and a query may be secret.
+fn without_path(word: &str) -> &str {
+    let host = word.find("://").map_or(word.len(), |scheme| scheme + 3);
+    word[host..].find(['/', '?']).map_or(word, |path| &word[..host + path])
 }
 
 /// An object being written: with one request if it is small, or else in parts.
@@ -211,7 +196,7 @@ impl Upload<'_> {
             Some(parts) => bucket.run("upload", name, parts.complete())?,
             None => {
                 let payload = PutPayload::from(std::mem::take(&mut self.buffer));
-                bucket.run("upload", name, bucket.store.put(&self.prepare()?, payload))?
+                bucket.run("upload", name, bucket.store.put(&bucket.path(name), payload))?
             }
         };
         self.parts = None;
@@ -219,20 +204,11 @@ impl Upload<'_> {
         Ok(self.bytes)
     }
 
-    /// Returns the path. A new local directory is created private, which the crate would not do.
-    fn prepare(&self) -> Result<Path, ArchiveError> {
-        if let Some(directory) = &self.bucket.directory {
-            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-            created.map_err(ArchiveError::file("create", directory))?;
-        }
-        Ok(self.bucket.path(&self.name))
-    }
-
     fn send_part(&mut self) -> Result<(), ArchiveError> {
         let (bucket, name) = (self.bucket, &self.name);
         let parts = match self.parts.take() {
             Some(parts) => parts,
-            None => bucket.run("upload", name, bucket.store.put_multipart(&self.prepare()?))?,
+            None => bucket.run("upload", name, bucket.store.put_multipart(&bucket.path(name)))?,
         };
         let (parts, part) = (self.parts.insert(parts), std::mem::take(&mut self.buffer));
         bucket.run("upload", name, async { parts.put_part(part.into()).await })

@@ -8,10 +8,13 @@ use super::names::{Cut, Kind, Object, Position, Timeline};
 use super::{Archive, ArchiveError};
 use std::collections::{HashMap, HashSet};
 
+/// Memory limit of a listing: nine months of a busy cluster's segments, in about 800 MiB.
+const OBJECTS_MAX: usize = 8_000_000;
+
 /// The objects of one timeline, each kind in the order of its cuts.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// The timeline.
+    /// The timeline, or the id of one of its branches.
     pub timeline: Timeline,
     /// The bases.
     pub bases: Vec<Object>,
@@ -24,6 +27,8 @@ pub struct Catalog {
 /// A span of history in which every revision can be restored.
 #[derive(Clone, Debug)]
 pub struct Window {
+    /// The id of its catalog.
+    pub timeline: Timeline,
     /// The bases on the path, oldest first. There is at least one.
     pub bases: Vec<Object>,
     /// The path from the first base on, with the empty segments of idle times.
@@ -42,24 +47,69 @@ impl Archive {
         Ok(found)
     }
 
-    /// Lists a timeline.
+    /// Lists the bases of a timeline and their verifications, without any segment.
     ///
     /// # Errors
     /// The store can't be listed.
-    pub fn catalog(&self, timeline: Timeline) -> Result<Catalog, ArchiveError> {
-        let mut objects = Vec::new();
-        let directory = timeline.to_string();
-        self.bucket.list(&directory, "", |listed| objects.extend(Object::parse(&listed)))?;
-        Ok(Catalog::new(timeline, objects))
+    pub fn bases(&self, timeline: Timeline) -> Result<Catalog, ArchiveError> {
+        let mut found = Vec::new();
+        for directory in ["base", "verified"] {
+            found.extend(self.list(&format!("{timeline}/{directory}"), "")?);
+        }
+        Ok(Catalog::new(timeline, found))
     }
 
-    /// Lists all timelines, the most recent last.
+    /// Lists the part of a timeline from `index` on. A member needs no more, and a week of segments
+    /// takes hundreds of requests to list.
+    ///
+    /// # Errors
+    /// The store can't be listed.
+    pub fn catalog_from(&self, bases: &Catalog, index: u64) -> Result<Catalog, ArchiveError> {
+        let mut objects = self.segments_from(bases.timeline, index)?;
+        let known = bases.bases.iter().chain(&bases.verified);
+        objects.extend(known.filter(|object| object.cut.position.index >= index));
+        Ok(Catalog::new(bases.timeline, objects))
+    }
+
+    /// Whether a base exists.
+    ///
+    /// # Errors
+    /// The store can't be listed.
+    pub fn has(&self, base: &Object) -> Result<bool, ArchiveError> {
+        let after = Position::prefix(base.cut.position.index);
+        Ok(self
+            .list(&format!("{}/base", base.timeline), &after)?
+            .iter()
+            .any(|at| at.cut == base.cut))
+    }
+
+    /// Lists objects. Beyond [`OBJECTS_MAX`] it keeps the newer half.
+    fn list(&self, directory: &str, after: &str) -> Result<Vec<Object>, ArchiveError> {
+        let (mut objects, mut floor) = (Vec::<Object>::new(), 0);
+        self.bucket.list(directory, after, |listed| {
+            objects.extend(Object::parse(&listed).filter(|at| at.cut.position.index >= floor));
+            if objects.len() >= OBJECTS_MAX {
+                let (_, middle, _) =
+                    objects.select_nth_unstable_by_key(OBJECTS_MAX / 2, |at| at.cut);
+                floor = middle.cut.position.index.saturating_add(1);
+                objects.retain(|object| object.cut.position.index >= floor);
+            }
+        })?;
+        if floor > 0 {
+            tracing::warn!(directory, "too many objects; the oldest backups are left out");
+        }
+        Ok(objects)
+    }
+
+    /// Lists all timelines, the most recent last. Each branch of a fork counts as one.
     ///
     /// # Errors
     /// The store can't be listed.
     pub fn catalogs(&self) -> Result<Vec<Catalog>, ArchiveError> {
-        let all = self.timelines()?.into_iter().map(|timeline| self.catalog(timeline));
-        let mut all = all.collect::<Result<Vec<_>, _>>()?;
+        let mut all = Vec::new();
+        for timeline in self.timelines()? {
+            all.extend(Catalog::new(timeline, self.list(&timeline.to_string(), "")?).branches());
+        }
         all.retain(|catalog| catalog.objects().next().is_some());
         all.sort_by_key(|catalog| catalog.objects().map(|object| object.cut.time_ms).max());
         Ok(all)
@@ -74,9 +124,7 @@ impl Archive {
         timeline: Timeline,
         index: u64,
     ) -> Result<Vec<Object>, ArchiveError> {
-        let (mut found, after) = (Vec::new(), Position::prefix(index));
-        let directory = format!("{timeline}/log");
-        self.bucket.list(&directory, &after, |listed| found.extend(Object::parse(&listed)))?;
+        let found = self.list(&format!("{timeline}/log"), &Position::prefix(index))?;
         Ok(Catalog::new(timeline, found).segments)
     }
 }
@@ -97,12 +145,9 @@ impl Catalog {
         self.bases.iter().chain(&self.segments)
     }
 
-    /// When a base last passed a verification.
+    /// When a base last passed a verification, by the store's clock.
     pub fn verified_ms(&self, base: &Object) -> Option<i64> {
-        let passed = |mark: &&Object| {
-            mark.cut.position == base.cut.position && mark.cut.time_ms >= base.cut.time_ms
-        };
-        self.verified.iter().filter(passed).map(|mark| mark.cut.time_ms).max()
+        self.verified.iter().find(|mark| mark.cut == base.cut).map(|mark| mark.modified_ms)
     }
 
     /// The windows, oldest first.
@@ -138,7 +183,7 @@ impl Catalog {
             let segments = self.segments.iter().filter(is_on_path).filter(|segment| {
                 is_idle(segment) || steps.get(&segment.cut.position) == Some(segment)
             });
-            Window { segments: segments.copied().collect(), bases }
+            Window { timeline: self.timeline, segments: segments.copied().collect(), bases }
         };
         heads.into_iter().map(window).collect()
     }
@@ -152,30 +197,25 @@ impl Catalog {
             let from = segment.from();
             from != Position::START && from.index >= oldest && !ends.contains(&from)
         };
-        let pattern = |segment: &Object| format!("{}/log/{}_*", self.timeline, segment.from());
+        let pattern = |segment: &Object| format!("{}/log/{}_*", segment.timeline, segment.from());
         let mut missing: Vec<_> =
             self.segments.iter().filter(is_orphan).map(|at| (pattern(at), at.cut)).collect();
         // The newest chain needs a base, which is uploaded after its first segment.
         let start = self.segments.iter().rfind(|segment| segment.from() == Position::START);
         let newest = self.bases.last().map(|base| base.cut.position);
         if let Some(start) = start.filter(|start| newest < Some(start.cut.position)) {
-            let (timeline, revision) = (self.timeline, start.cut.revision);
+            let (timeline, revision) = (start.timeline, start.cut.revision);
             let name =
                 format!("{timeline}/base/* from revision {revision} on (or still uploading)");
             missing.push((name, start.cut));
         } else if let (None, Some(first)) = (newest, self.segments.first()) {
-            missing = vec![(format!("{}/base/*", self.timeline), first.cut)];
+            missing = vec![(format!("{}/base/*", first.timeline), first.cut)];
         }
         missing
     }
 }
 
 impl Window {
-    /// Its timeline.
-    pub fn timeline(&self) -> Timeline {
-        self.bases[0].timeline
-    }
-
     /// The oldest state.
     pub fn start(&self) -> Cut {
         self.bases[0].cut

@@ -11,6 +11,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use parking_lot::Mutex;
 use rusd_transport::tls::{Connector, Settings};
 use rusd_transport::{Dialer, ForwardProxy};
 use std::collections::BTreeMap;
@@ -134,9 +135,19 @@ fn dialer(variables: &Variables) -> Result<Dialer, ArchiveError> {
     let Some(bundle) = variables.get("AWS_CA_BUNDLE") else {
         return Ok(Dialer::default().with_proxy(proxy));
     };
-    let settings = Settings { trusted_ca: Some(bundle.into()), ..Settings::default() };
-    let tls = Connector::new(&settings).map_err(|error| ArchiveError::Settings(error.to_string()));
-    Ok(Dialer::new(Arc::new(tls?)).with_proxy(proxy))
+    // The connector reloads the file when it changes. A new one would log its warnings again.
+    static LAST: Mutex<Option<(String, Arc<Connector>)>> = Mutex::new(None);
+    let mut last = LAST.lock();
+    let tls = match last.take().filter(|(path, _)| path == bundle) {
+        Some((_, tls)) => tls,
+        None => {
+            Connector::new(&Settings { trusted_ca: Some(bundle.into()), ..Settings::default() })
+                .map_err(|error| ArchiveError::Settings(error.to_string()))?
+                .into()
+        }
+    };
+    *last = Some((bundle.clone(), tls.clone()));
+    Ok(Dialer::new(tls).with_proxy(proxy))
 }
 
 /// The environment, overridden by the credentials file.

@@ -40,7 +40,7 @@ pub enum ArchiveError {
     #[error("object {0} is missing")]
     Missing(String),
     #[error("{0}")]
-    Target(#[from] super::target::TargetError),
+    Target(#[from] TargetError),
     #[error("the state restored from {base} differs from {reference} in its {what}")]
     Mismatch { base: String, reference: String, what: &'static str },
     #[error("{} has {free} MiB free, and the backup needs about {needed} MiB there", path.display())]
@@ -55,6 +55,29 @@ pub enum ArchiveError {
     Export(#[from] ExportError),
     #[error(transparent)]
     Store(#[from] StorageError),
+}
+
+/// Why a target selects no point.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum TargetError {
+    #[error("there is no backup at this URL")]
+    Empty,
+    #[error("there is no timeline {0} at this URL; `rusd backup list` shows them")]
+    NoTimeline(String),
+    #[error("{target} is in no restorable window{}. These can be restored:{windows}",
+            .missing.as_ref().map(|name| format!(": object {name} is missing")).unwrap_or_default())]
+    Outside { target: String, missing: Option<String>, windows: String },
+    #[error(
+        "{target} is ambiguous, because several clusters have used this URL. Choose one with \
+             --timeline:{windows}"
+    )]
+    Ambiguous { target: String, windows: String },
+    #[error(
+        "{target} is ambiguous, because a member's clock was set back: it is near revision \
+             {first} and near revision {second}. Give a revision instead"
+    )]
+    ClockSetBack { target: String, first: i64, second: i64 },
 }
 
 impl ArchiveError {

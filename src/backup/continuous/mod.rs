@@ -15,6 +15,7 @@ mod connect;
 mod digest;
 mod envelope;
 mod error;
+mod fork;
 mod http;
 mod keyring;
 pub mod names;
@@ -25,16 +26,21 @@ pub mod target;
 #[cfg(test)]
 mod tests;
 pub mod time;
+mod traffic;
 pub mod verify;
 
-pub use bucket::Traffic;
-pub use error::ArchiveError;
+pub use error::{ArchiveError, TargetError};
 pub use keyring::generate_key;
+pub use traffic::Traffic;
 
 use crate::config::StoreAccess;
 use bucket::{Bucket, Download, Listed, Upload};
 use envelope::{Opener, Sealer};
 use keyring::Keyring;
+use rusd_storage::engine::free_bytes;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -42,6 +48,8 @@ use tokio_util::sync::CancellationToken;
 pub struct Archive {
     bucket: Bucket,
     access: StoreAccess,
+    /// Free space that temporary files must leave on their disk.
+    pub spare_bytes: u64,
 }
 
 impl Archive {
@@ -54,7 +62,11 @@ impl Archive {
         traffic: Arc<Traffic>,
         cancel: CancellationToken,
     ) -> Result<Self, ArchiveError> {
-        Ok(Self { bucket: Bucket::open(access, traffic, cancel)?, access: access.clone() })
+        Ok(Self {
+            bucket: Bucket::open(access, traffic, cancel)?,
+            access: access.clone(),
+            spare_bytes: 0,
+        })
     }
 
     /// Checks what a member can check before it starts: its keys and credentials.
@@ -64,6 +76,22 @@ impl Archive {
     pub fn check_settings(access: &StoreAccess) -> Result<(), ArchiveError> {
         Keyring::read(access)?;
         connect::store(access, Arc::default()).map(drop)
+    }
+
+    /// Creates the directory of a `file://` URL, for its owner only. Uploads report a failure.
+    pub fn create_directory(access: &StoreAccess) {
+        if access.url.scheme == "file" {
+            let _ = DirBuilder::new().recursive(true).mode(0o700).create(&access.url.path);
+        }
+    }
+
+    /// Fails unless `bytes` of temporary files fit into `scratch`, and as much again.
+    fn check_space(&self, scratch: &Path, bytes: u64) -> Result<(), ArchiveError> {
+        let needed = bytes.saturating_mul(2).saturating_add(self.spare_bytes);
+        free_bytes(scratch).filter(|free| *free < needed).map_or(Ok(()), |free| {
+            let (free, needed) = (free >> 20, needed.div_ceil(1 << 20));
+            Err(ArchiveError::NoScratchSpace { path: scratch.into(), free, needed })
+        })
     }
 
     /// Starts an object. The key file is read again, so that a rotation needs no restart.

@@ -1,9 +1,11 @@
 //! Object names. They hold all metadata, so a listing shows what can be restored, without a key.
 //!
 //! ```text
-//! TIMELINE/base/POSITION_REVISION_TIME_KEYID
-//! TIMELINE/log/POSITION_REVISION_TIME_PREVIOUSPOSITION
-//! TIMELINE/verified/POSITION_TIME          the base there passed a verification
+//! TIMELINE/base/CUT_KEYID
+//! TIMELINE/log/CUT_PREVIOUSPOSITION
+//! TIMELINE/verified/CUT     the base with that cut has passed a verification
+//!
+//! CUT: POSITION_REVISION_TIME_TERMSTART     POSITION: INDEX-FINGERPRINT
 //! ```
 //!
 //! Indexes have a fixed width, so a listing can start after one. Times are Unix milliseconds.
@@ -79,11 +81,13 @@ pub struct Cut {
     pub revision: i64,
     /// When that was the current state, by the uploader's clock.
     pub time_ms: i64,
+    /// The first index of the last entry's term.
+    pub term_start: u64,
 }
 
 impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}_{}_{}", self.position, self.revision, self.time_ms)
+        write!(f, "{}_{}_{}_{}", self.position, self.revision, self.time_ms, self.term_start)
     }
 }
 
@@ -94,7 +98,7 @@ pub enum Kind {
     Base(u64),
     /// The changes since this position.
     Segment(Position),
-    /// Records that the base at the position was verified. Its revision is 0.
+    /// Records that the base with this cut was verified. Each verification writes it again.
     Verified,
 }
 
@@ -125,7 +129,7 @@ impl Object {
         match self.kind {
             Kind::Base(key) => format!("{timeline}/base/{cut}_{key:016x}"),
             Kind::Segment(from) => format!("{timeline}/log/{cut}_{from}"),
-            Kind::Verified => format!("{timeline}/verified/{}_{}", cut.position, cut.time_ms),
+            Kind::Verified => format!("{timeline}/verified/{cut}"),
         }
     }
 
@@ -142,18 +146,18 @@ impl Object {
     pub(super) fn parse(listed: &Listed) -> Option<Self> {
         let number = |text: &str| text.parse::<i64>().ok().filter(|number| *number >= 0);
         let parts: Vec<&str> = listed.name.split(['/', '_']).collect();
-        let (kind, revision, time) = match parts[1..] {
-            ["base", _, revision, time, key] => {
-                (Kind::Base(u64::from_str_radix(key, 16).ok()?), revision, time)
-            }
-            ["log", _, revision, time, from] => {
-                (Kind::Segment(Position::parse(from)?), revision, time)
-            }
-            ["verified", _, time] => (Kind::Verified, "0", time),
+        let [_, directory, position, revision, time, term_start, ref rest @ ..] = parts[..] else {
+            return None;
+        };
+        let kind = match (directory, rest) {
+            ("base", [key]) => Kind::Base(u64::from_str_radix(key, 16).ok()?),
+            ("log", [from]) => Kind::Segment(Position::parse(from)?),
+            ("verified", []) => Kind::Verified,
             _ => return None,
         };
-        let position = Position::parse(parts[2])?;
-        let cut = Cut { position, revision: number(revision)?, time_ms: number(time)? };
+        let position = Position::parse(position)?;
+        let term_start = term_start.parse().ok().filter(|start| *start <= position.index)?;
+        let cut = Cut { position, revision: number(revision)?, time_ms: number(time)?, term_start };
         let (bytes, modified_ms) = (listed.bytes, listed.modified_ms);
         let object = Self { timeline: Timeline::parse(parts[0])?, kind, cut, bytes, modified_ms };
         (object.name() == listed.name && object.from().index <= position.index).then_some(object)

@@ -2,7 +2,7 @@
 //! authenticated before [`Archive::recover`] returns, so what follows can no longer fail because of
 //! the store.
 
-use super::base::{check_space, open_unnamed};
+use super::base::open_unnamed;
 use super::catalog::Window;
 use super::names::Object;
 use super::segment::{SegmentHead, StoredRecord};
@@ -140,7 +140,7 @@ impl Archive {
                 unchecked += encoded.len() as u64;
             }
             if unchecked > SPACE_CHECK_BYTES {
-                check_space(scratch, std::mem::take(&mut unchecked))?;
+                self.check_space(scratch, std::mem::take(&mut unchecked))?;
             }
             Ok(true)
         };

@@ -5,48 +5,68 @@
 //! wrong clock deletes nothing early.
 
 use super::catalog::Catalog;
-use super::names::Object;
+use super::names::{Cut, Object};
 use super::{Archive, ArchiveError};
 use std::time::Duration;
 
-impl Catalog {
-    /// The objects to delete, bases first: an interrupted deletion then leaves no broken window.
-    pub(super) fn expired(&self, retention: Duration) -> Vec<Object> {
-        let now = self.objects().map(|object| object.modified_ms).max().unwrap_or(0);
-        let cutoff = now.saturating_sub(i64::try_from(retention.as_millis()).unwrap_or(i64::MAX));
-        let bases = self.windows().into_iter().flat_map(|window| window.bases);
-        let mut old = bases.filter(|base| base.modified_ms <= cutoff);
-        let Some(kept) = old.rfind(|base| self.verified_ms(base).is_some()) else {
-            return Vec::new();
-        };
-        let is_older = |object: &&Object| {
-            let is_idle = object.from() == kept.cut.position;
-            object.cut.position.index < kept.cut.position.index
-                || (is_idle && object.cut < kept.cut)
-        };
-        let is_expired = |object: &&Object| is_older(object) && object.modified_ms <= cutoff;
-        let is_superseded = |mark: &&Object| {
-            let is_newer = |other: &Object| {
-                other.cut.position == mark.cut.position && other.cut.time_ms > mark.cut.time_ms
-            };
-            mark.cut.position.index < kept.cut.position.index || self.verified.iter().any(is_newer)
-        };
-        let marks = self.verified.iter().filter(is_superseded);
-        self.objects().filter(is_expired).chain(marks).copied().collect()
+/// Segments deleted in one round, which bounds its memory. A busy day has 30,000.
+const SEGMENTS_MAX: usize = 100_000;
+
+/// What is expired.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expiry {
+    /// The oldest base that stays.
+    kept: Cut,
+    /// The start of the retention period.
+    cutoff_ms: i64,
+}
+
+impl Expiry {
+    /// `None` if no base from before the period is verified.
+    pub fn of(catalog: &Catalog, retention: Duration) -> Option<Self> {
+        let now = catalog.objects().map(|object| object.modified_ms).max()?;
+        let cutoff_ms = now.saturating_sub(i64::try_from(retention.as_millis()).ok()?);
+        let is_kept =
+            |base: &&Object| base.modified_ms <= cutoff_ms && catalog.verified_ms(base).is_some();
+        Some(Self { kept: catalog.bases.iter().rfind(is_kept)?.cut, cutoff_ms })
+    }
+
+    pub fn covers(&self, object: &Object) -> bool {
+        let is_older = object.cut.position.index < self.kept.position.index
+            || object.from() == self.kept.position && object.cut < self.kept;
+        is_older && object.modified_ms <= self.cutoff_ms
     }
 }
 
 impl Archive {
-    /// Deletes the expired objects, and returns their number.
+    /// Deletes the expired objects, and returns their number. `catalog` needs all bases, and the
+    /// newest segments. Bases go first: an interrupted deletion then leaves no broken window.
     ///
     /// # Errors
     /// The store refuses. Nothing restorable within the period is lost.
     pub fn expire(&self, catalog: &Catalog, retention: Duration) -> Result<usize, ArchiveError> {
-        let expired = catalog.expired(retention);
-        let bases = expired.iter().take_while(|object| catalog.bases.contains(object)).count();
-        for objects in [&expired[..bases], &expired[bases..]] {
-            self.bucket.delete(&objects.iter().map(Object::name).collect::<Vec<_>>())?;
+        let Some(expiry) = Expiry::of(catalog, retention) else { return Ok(0) };
+        let bases = catalog.bases.iter().filter(|base| expiry.covers(base));
+        let bases: Vec<String> = bases.map(Object::name).collect();
+        self.bucket.delete(&bases)?;
+        // A mark is deleted last, so it shows that its base's segments may be left.
+        let is_left = |mark: &&Object| expiry.covers(&Object { modified_ms: i64::MIN, ..**mark });
+        let marks: Vec<String> =
+            catalog.verified.iter().filter(is_left).map(Object::name).collect();
+        if bases.is_empty() && marks.is_empty() {
+            return Ok(0);
         }
-        Ok(expired.len())
+        let mut segments = Vec::new();
+        self.bucket.list(&format!("{}/log", catalog.timeline), "", |listed| {
+            let expired = Object::parse(&listed).filter(|segment| expiry.covers(segment));
+            segments.extend(expired.filter(|_| segments.len() < SEGMENTS_MAX));
+        })?;
+        for batch in segments.chunks(1000) {
+            self.bucket.delete(&batch.iter().map(Object::name).collect::<Vec<_>>())?;
+        }
+        if segments.len() < SEGMENTS_MAX {
+            self.bucket.delete(&marks)?;
+        }
+        Ok(bases.len() + segments.len())
     }
 }

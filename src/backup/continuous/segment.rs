@@ -26,6 +26,9 @@ pub struct TimeSample {
     /// The revision after it.
     #[prost(int64, tag = "3")]
     pub revision: i64,
+    /// Whether the cluster may have applied the entries since the previous sample much earlier.
+    #[prost(bool, tag = "4")]
+    pub is_late: bool,
 }
 
 /// Everything in a segment but the keys.

@@ -6,7 +6,7 @@ use super::names::{Cut, Object, Timeline};
 use super::recover::Point;
 use super::segment::SegmentHead;
 use super::time::format_time;
-use super::{Archive, ArchiveError};
+use super::{Archive, ArchiveError, TargetError};
 use std::fmt;
 
 /// How long after a timeline's end a time still selects that end. An idle cluster uploads once a
@@ -38,29 +38,6 @@ impl fmt::Display for Target {
     }
 }
 
-/// Why a target selects no point.
-#[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)]
-pub enum TargetError {
-    #[error("there is no backup at this URL")]
-    Empty,
-    #[error("there is no timeline {0} at this URL; `rusd backup list` shows them")]
-    NoTimeline(Timeline),
-    #[error("{target} is in no restorable window{}. These can be restored:{windows}",
-            .missing.as_ref().map(|name| format!(": object {name} is missing")).unwrap_or_default())]
-    Outside { target: Target, missing: Option<String>, windows: String },
-    #[error(
-        "{target} is ambiguous, because several clusters have used this URL. Choose one with \
-             --timeline:{windows}"
-    )]
-    Ambiguous { target: Target, windows: String },
-    #[error(
-        "{target} is ambiguous, because a member's clock was set back: it is near revision \
-             {first} and near revision {second}. Give a revision instead"
-    )]
-    ClockSetBack { target: Target, first: i64, second: i64 },
-}
-
 /// A resolved target.
 #[derive(Clone, Debug)]
 pub struct Resolved {
@@ -70,8 +47,10 @@ pub struct Resolved {
     pub point: Point,
     /// Whether the target time is after the last upload, so that changes before it may be missing.
     pub is_after_end: bool,
-    /// The highest revision of any timeline at the URL.
-    pub highest_revision: i64,
+    /// A later revision that may also be from before the target time, if times were lost.
+    pub uncertain_until: Option<i64>,
+    /// The object with the highest revision of any timeline at the URL.
+    pub highest: Cut,
 }
 
 /// A point, with the revision at which the restored cluster starts: everything that the hosts of a
@@ -109,7 +88,7 @@ impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start(), self.end());
         let (from, to) = (format_time(start.time_ms), format_time(end.time_ms));
-        let (timeline, first, last) = (self.timeline(), start.revision, end.revision);
+        let (timeline, first, last) = (self.timeline, start.revision, end.revision);
         write!(f, "timeline {timeline}: {from} to {to}, revisions {first} to {last}")
     }
 }
@@ -130,7 +109,8 @@ impl Window {
             Target::Revision(revision) => (start.revision..=end.revision).contains(&revision),
             Target::Point(Point { revision, index }) => {
                 self.contains(Target::Revision(revision))
-                    && (start.position.index..=end.position.index).contains(&index)
+                    && (index == u64::MAX
+                        || (start.position.index..=end.position.index).contains(&index))
             }
         }
     }
@@ -147,14 +127,16 @@ impl Archive {
         target: Target,
     ) -> Result<Resolved, ArchiveError> {
         let mut catalogs = self.catalogs()?;
-        let revisions = catalogs.iter().flat_map(Catalog::objects).map(|at| at.cut.revision);
-        let highest_revision = revisions.max().ok_or(TargetError::Empty)?;
+        let cuts = catalogs.iter().flat_map(Catalog::objects).map(|object| object.cut);
+        let highest =
+            cuts.max_by_key(|cut| (cut.revision, cut.time_ms)).ok_or(TargetError::Empty)?;
         if let Some(timeline) = timeline {
             catalogs.retain(|catalog| catalog.timeline == timeline);
-            catalogs.first().ok_or(TargetError::NoTimeline(timeline))?;
+            catalogs.first().ok_or(TargetError::NoTimeline(timeline.to_string()))?;
         }
         let window = choose(&catalogs, target)?;
         let at = |cut: Cut| Point { revision: cut.revision, index: cut.position.index };
+        let mut uncertain_until = None;
         let point = match target {
             Target::Latest => at(window.end()),
             Target::Revision(revision) => Point { revision, index: u64::MAX },
@@ -163,17 +145,26 @@ impl Archive {
                 [] => at(window.end()),
                 [(before, segment)] => {
                     let head: SegmentHead = self.read(vec![segment.listed()])?.head()?;
-                    let sample = head.times.iter().take_while(|at| at.time_ms <= time_ms).last();
+                    let known = head.times.iter().take_while(|at| at.time_ms <= time_ms).count();
+                    let late = head.times[known..].iter().take_while(|at| at.is_late).last();
+                    uncertain_until = late.map(|sample| sample.revision);
+                    let sample = head.times[..known].last();
                     sample.map_or(at(before), |at| Point { revision: at.revision, index: at.index })
                 }
                 [(first, _), .., (second, _)] => {
                     let (first, second) = (first.revision, second.revision);
-                    return Err(TargetError::ClockSetBack { target, first, second }.into());
+                    return Err(TargetError::ClockSetBack {
+                        target: target.to_string(),
+                        first,
+                        second,
+                    }
+                    .into());
                 }
             },
         };
         let is_after_end = !window.contains(target);
-        Ok(Resolved { window, point, is_after_end, highest_revision })
+        let uncertain_until = uncertain_until.filter(|revision| *revision > point.revision);
+        Ok(Resolved { window, point, is_after_end, uncertain_until, highest })
     }
 }
 
@@ -185,7 +176,7 @@ fn choose(catalogs: &[Catalog], target: Target) -> Result<Window, TargetError> {
         if lines.is_empty() { " none".into() } else { lines }
     };
     let outside = |missing| TargetError::Outside {
-        target,
+        target: target.to_string(),
         missing,
         windows: list(&mut all.iter().flatten()),
     };
@@ -207,30 +198,34 @@ fn choose(catalogs: &[Catalog], target: Target) -> Result<Window, TargetError> {
         .collect();
     let lost = catalogs.iter().zip(&all).rev().map(|(catalog, windows)| missing(catalog, windows));
     let lost: Vec<Option<String>> = lost.collect();
-    match target {
+    let is_at_end = match target {
         // An older state must not pass for the latest.
         Target::Latest if lost[0].is_some() => return Err(outside(lost[0].clone())),
-        // A cluster that was restored supersedes its source. A copy or a new cluster does not.
-        Target::Latest => {
-            if let [older @ .., newest] = &found[..]
-                && let Some(first) = all.last().and_then(|windows| windows.first())
-                && older.iter().all(|window| supersedes(first.start(), window.end()))
-            {
-                found = vec![newest];
-            }
-        }
+        Target::Latest => true,
         Target::Time(time_ms) if found.is_empty() && lost.iter().all(Option::is_none) => {
             let is_near = |window: &&Window| {
                 (0..=IDLE_MS_MAX).contains(&time_ms.saturating_sub(window.end().time_ms))
             };
             found = all.iter().filter_map(|windows| windows.last().filter(is_near)).collect();
+            true
         }
-        _ => {}
+        _ => false,
+    };
+    // A cluster that was restored supersedes its source. A copy or a new cluster does not.
+    if let [older @ .., newest] = &found[..]
+        && let Some(first) = all.iter().flatten().find(|at| at.timeline == newest.timeline)
+        && is_at_end
+        && older.iter().all(|window| supersedes(first.start(), window.end()))
+    {
+        found = vec![newest];
     }
     match found[..] {
         [window] => Ok(window.clone()),
         [] => Err(outside(lost.into_iter().flatten().next())),
-        _ => Err(TargetError::Ambiguous { target, windows: list(&mut found.into_iter()) }),
+        _ => Err(TargetError::Ambiguous {
+            target: target.to_string(),
+            windows: list(&mut found.into_iter()),
+        }),
     }
 }
 

@@ -5,6 +5,7 @@ use super::catalog::Catalog;
 use super::envelope::{ObjectSource, Opener, Sealer};
 use super::keyring::{Keyring, generate_key};
 use super::names::{Cut, Kind, Object, Position, Timeline};
+use super::retention::Expiry;
 use crate::config::{StoreAccess, StoreUrl};
 use bytes::Bytes;
 use std::io::Write;
@@ -96,7 +97,7 @@ fn chunks_can_be_neither_dropped_nor_reordered() {
 /// An object at `index`, which is also its revision and, in seconds, its time.
 fn object(kind: Kind, index: u64) -> Object {
     let time_ms = index as i64 * 1000;
-    let cut = Cut { position: position(index), revision: index as i64, time_ms };
+    let cut = Cut { position: position(index), revision: index as i64, time_ms, term_start: 1 };
     Object { modified_ms: time_ms, ..Object::new(Timeline(1), kind, cut) }
 }
 
@@ -135,6 +136,27 @@ fn a_late_upload_of_a_deposed_leader_is_a_dead_end() {
     assert_eq!(catalog.windows()[0].bases.len(), 1, "the base at 25 is beside the path");
 }
 
+/// After index 20, the first term goes on to `last`, and a second begins at 25.
+#[test]
+fn overlapping_terms_are_two_clusters() {
+    let ends = |last| {
+        let mut objects: Vec<_> =
+            catalog(&[10], &[(10, 20), (20, last)], &[]).objects().copied().collect();
+        let mut from = position(20);
+        for (index, fingerprint, term_start) in [(28, 8, 25), (40, 9, 30)] {
+            let mut segment = object(Kind::Segment(from), index);
+            (segment.cut.position.fingerprint, segment.cut.term_start) = (fingerprint, term_start);
+            from = segment.cut.position;
+            objects.push(segment);
+        }
+        let branches = Catalog::new(Timeline(1), objects).branches();
+        assert!(branches.iter().all(|branch| branch.missing().is_empty()));
+        assert!(branches[1..].iter().all(|branch| branch.timeline != branches[0].timeline));
+        branches.iter().flat_map(spans).map(|(_, end, _)| end).collect::<Vec<_>>()
+    };
+    assert_eq!((ends(24), ends(25), ends(50)), (vec![40], vec![40, 25], vec![40, 50]));
+}
+
 #[test]
 fn a_gap_is_told_from_a_missing_object() {
     let with_gap = catalog(&[10, 40], &[(0, 10), (10, 20), (0, 30), (30, 40), (40, 50)], &[]);
@@ -150,8 +172,13 @@ fn a_gap_is_told_from_a_missing_object() {
 fn retention_keeps_a_verified_base_from_before_the_period() {
     let segments = [(0, 10), (10, 20), (20, 30), (30, 40), (40, 50)];
     let expired = |verified: &[u64], seconds| {
-        let expired =
-            catalog(&[10, 20, 30, 40], &segments, verified).expired(Duration::from_secs(seconds));
+        let catalog = catalog(&[10, 20, 30, 40], &segments, verified);
+        let expiry = Expiry::of(&catalog, Duration::from_secs(seconds));
+        let expired: Vec<Object> = catalog
+            .objects()
+            .filter(|at| expiry.is_some_and(|expiry| expiry.covers(at)))
+            .copied()
+            .collect();
         let is_base = |object: &&Object| object.kind == Kind::Base(0);
         assert!(expired.iter().all(|object| object.cut.revision < 30), "{expired:?}");
         expired.iter().filter(is_base).map(|base| base.cut.revision).collect::<Vec<_>>()

@@ -165,13 +165,12 @@ impl Archive {
         passed(report(base, &digest, live.is_some()))
     }
 
-    /// Records that a base has passed at `time_ms`, so that retention may delete older ones.
+    /// Records that a base has passed, so that retention may delete older ones.
     ///
     /// # Errors
     /// The upload failed.
-    pub fn mark_verified(&self, base: &Object, time_ms: i64) -> Result<(), ArchiveError> {
-        let cut = Cut { revision: 0, time_ms: time_ms.max(base.cut.time_ms), ..base.cut };
-        let mark = self.create(&Object::new(base.timeline, Kind::Verified, cut).name())?;
+    pub fn mark_verified(&self, base: &Object) -> Result<(), ArchiveError> {
+        let mark = self.create(&Object::new(base.timeline, Kind::Verified, base.cut).name())?;
         mark.finish().map_err(upload_failed)?.finish().map(drop)
     }
 }

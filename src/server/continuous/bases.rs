@@ -6,13 +6,14 @@
 
 use super::hold::{QUOTA_GRACE, is_near_quota};
 use super::status::{Session, StepError};
-use super::uploader::Uploader;
+use super::uploader::{CHECK_INTERVAL, Uploader, report_gap};
 use crate::backup::continuous::catalog::{Catalog, Window};
 use crate::backup::continuous::key_id;
-use crate::backup::continuous::names::{Cut, Kind, Object};
+use crate::backup::continuous::names::{Cut, Kind, Object, Timeline};
 use crate::backup::continuous::time::now_ms;
+use crate::backup::continuous::{Archive, ArchiveError};
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Interval between checks whether a base is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +23,8 @@ const MIN_SEGMENTS_BYTES: u64 = 256 << 20;
 const FAILED_BASE_AGE: Duration = Duration::from_secs(60 * 60);
 /// First and longest delay after a failure. A base reads the whole state.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The store's clock may be ahead, and an earlier verification must not hide the next one.
+const MARK_AGE_MS_MIN: i64 = 5000;
 /// A larger difference between an uploader's clock and the store's is logged.
 const CLOCK_MS_MAX: u64 = 5 * 60_000;
 
@@ -30,6 +33,7 @@ struct Listing {
     base: Object,
     /// Bytes of the segments after the base, and this member's uploaded bytes then.
     bytes: (u64, u64),
+    /// A later verification may let retention delete more.
     verified_ms: i64,
 }
 
@@ -41,14 +45,14 @@ pub async fn run(uploader: &Uploader<'_>) {
         uploader.is_base_failing.store(result.is_err(), Relaxed);
         let wait = async {
             match result {
-                Ok(listing) => {
+                // A store that does not list new bases must not get one after the other.
+                Ok(None) => {
+                    tokio::time::sleep(delay).await;
+                    delay = (delay * 2).clamp(RETRY_DELAYS.0, RETRY_DELAYS.1);
+                }
+                Ok(Some(listing)) => {
                     delay = Duration::ZERO;
-                    let Some(listing) = listing else { return };
-                    while status.progress().verified_ms <= listing.verified_ms
-                        && !is_due(uploader, &listing).await
-                    {
-                        tokio::time::sleep(POLL_INTERVAL).await;
-                    }
+                    wait_for_change(uploader, &listing).await;
                 }
                 Err(error) => {
                     tracing::error!(%error, "continuous backup has failed to upload a base");
@@ -68,33 +72,61 @@ pub async fn run(uploader: &Uploader<'_>) {
     }
 }
 
-/// Uploads a base if one is due, and returns `None` then. Otherwise applies retention.
+/// Returns when a base is due, a verification has passed, or the newest base is gone.
+async fn wait_for_change(uploader: &Uploader<'_>, listing: &Listing) {
+    let (status, base, mut checked) = (&uploader.server.continuous, listing.base, Instant::now());
+    while status.progress().verified_ms == listing.verified_ms && !is_due(uploader, listing).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if checked.elapsed() > CHECK_INTERVAL.min(uploader.config.verify_interval) {
+            let Ok(session) = Session::open(uploader.config, status).await else { return };
+            // If the store is unreachable, the segments report that.
+            if session.run(move |archive, _| archive.has(&base)).await.is_ok_and(|has| !has) {
+                return;
+            }
+            checked = Instant::now();
+        }
+    }
+}
+
+/// All bases, the segments from the newest on, and the window there that has the tip.
+fn list(
+    archive: &Archive,
+    timeline: Timeline,
+    tip: Cut,
+) -> Result<(Catalog, Option<Window>), ArchiveError> {
+    let all = archive.bases(timeline)?;
+    let from = all.bases.last().map_or(tip, |base| base.cut.min(tip)).position.index;
+    let recent = archive.catalog_from(&all, from)?;
+    let window = recent.windows().into_iter().rfind(|window| reaches(window, tip));
+    Ok((Catalog { segments: recent.segments, ..all }, window))
+}
+
+/// Applies retention. Uploads a base if one is due, and returns `None` then.
 async fn maintain(uploader: &Uploader<'_>) -> Result<Option<Listing>, StepError> {
-    let session = Session::open(uploader.config, &uploader.server.continuous).await?;
-    let (timeline, tip) = uploader.tip().await;
+    let status = &uploader.server.continuous;
+    let session = Session::open(uploader.config, status).await?;
+    let ((timeline, tip), verified_ms) = (uploader.tip().await, status.progress().verified_ms);
     if let Some(tip) = tip {
-        let catalog = session.run(move |archive, _| archive.catalog(timeline)).await?;
-        if uploader.owns(&catalog.segments).await?
-            && let Some(window) = catalog.windows().into_iter().rfind(|at| reaches(at, tip))
-        {
-            let listing = publish(uploader, &catalog, &window).await;
+        let (catalog, window) = session.run(move |archive, _| list(archive, timeline, tip)).await?;
+        if let (true, Some(window)) = (uploader.owns(&catalog.segments).await?, window) {
+            let (base, bytes) = publish(uploader, &catalog, &window).await;
+            let (listing, retention) =
+                (Listing { base, bytes, verified_ms }, uploader.config.retention);
+            match session.run(move |archive, _| archive.expire(&catalog, retention)).await {
+                Ok(0) => {}
+                Ok(objects) => tracing::info!(objects, "deleted expired backups"),
+                // The bucket may forbid deletes on purpose.
+                Err(error) => tracing::warn!(%error, "failed to delete expired backups"),
+            }
             if !is_due(uploader, &listing).await {
-                let retention = uploader.config.retention;
-                match session.run(move |archive, _| archive.expire(&catalog, retention)).await {
-                    Ok(0) => {}
-                    Ok(objects) => tracing::info!(objects, "deleted expired backups"),
-                    // The bucket may forbid deletes on purpose.
-                    Err(error) => tracing::warn!(%error, "failed to delete expired backups"),
-                }
                 return Ok(Some(listing));
             }
-        } else {
-            *uploader.server.continuous.window_start_ms.lock() = None;
+        } else if status.is_base_verified.lock().take().is_some() {
+            tracing::error!(%timeline, "objects of the continuous backup are gone");
+            report_gap(uploader.server, tip.revision);
         }
     }
     upload(uploader, &session).await?;
-    // A store whose listing lags must not cause one base after the other.
-    tokio::time::sleep(POLL_INTERVAL / 4).await;
     Ok(None)
 }
 
@@ -102,7 +134,12 @@ fn reaches(window: &Window, tip: Cut) -> bool {
     window.start().position <= tip.position && tip.position <= window.end().position
 }
 
-async fn publish(uploader: &Uploader<'_>, catalog: &Catalog, window: &Window) -> Listing {
+/// Returns the newest base, and the value of [`Listing::bytes`].
+async fn publish(
+    uploader: &Uploader<'_>,
+    catalog: &Catalog,
+    window: &Window,
+) -> (Object, (u64, u64)) {
     let (status, base) = (&uploader.server.continuous, window.bases[window.bases.len() - 1]);
     if let Some(newest) = window.segments.last()
         && newest.modified_ms.abs_diff(newest.cut.time_ms) > CLOCK_MS_MAX
@@ -113,15 +150,16 @@ async fn publish(uploader: &Uploader<'_>, catalog: &Catalog, window: &Window) ->
             "the uploader's clock differs from the object store's; a restore to a time may choose the wrong state"
         );
     }
-    let is_current = uploader.tip().await.0 == catalog.timeline;
-    *status.window_start_ms.lock() = is_current.then_some(window.start().time_ms);
-    let marked_ms = catalog.verified.iter().map(|mark| mark.cut.time_ms).max().unwrap_or(0);
+    let is_current = uploader.tip().await.1.is_some_and(|tip| window.start() <= tip);
+    *status.is_base_verified.lock() = is_current.then(|| catalog.verified_ms(&base).is_some());
     let mut progress = status.progress.lock();
-    progress.verified_ms = progress.verified_ms.max(marked_ms);
+    if progress.verified_ms == 0 {
+        let marked_ms = catalog.verified.iter().map(|mark| mark.modified_ms).max();
+        progress.verified_ms = marked_ms.unwrap_or(0).min(now_ms() - MARK_AGE_MS_MIN);
+    }
     progress.uploaded_ms = progress.uploaded_ms.max(window.end().time_ms);
     let segments = window.changes_after(base.cut.position).map(|segment| segment.bytes).sum();
-    let bytes = (segments, status.traffic.uploaded_bytes.get());
-    Listing { base, bytes, verified_ms: progress.verified_ms }
+    (base, (segments, status.traffic.uploaded_bytes.get()))
 }
 
 async fn is_due(uploader: &Uploader<'_>, Listing { base, bytes, .. }: &Listing) -> bool {

@@ -2,21 +2,60 @@
 //!
 //! Compaction still hides revisions at once, but does not remove them until the leader has uploaded
 //! them. Held history counts toward the quota, so the hold gives way at a cap, and near the quota.
+//!
+//! The file `BACKUP_HOLD` has the revision after which nothing was removed. It is synced before the
+//! hold moves, so a restart loads the hidden history again. It also has the directory's inode, by
+//! which a copy of the files knows that the uploads are not its own.
 
 use super::status::TICK;
-use crate::backup::continuous::segment::TimeSample;
-use crate::backup::continuous::time::now_ms;
 use crate::config::ContinuousConfig;
 use crate::server::Server;
+use rusd_storage::engine::{sync_directory, write_synced};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Beyond this every second sample is dropped. It lasts for an outage of almost two hours.
-const SAMPLES_MAX: usize = 1 << 16;
+const FILE: &str = "BACKUP_HOLD";
+/// The hold moves this often, or at once if a compaction waits for it.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// From this share of the quota on, compaction waits for an upload only for `QUOTA_GRACE`.
 const QUOTA_PERCENT: u64 = 85;
 /// Longer than a segment takes from a write to a follower's next poll.
 pub const QUOTA_GRACE: Duration = Duration::from_secs(6);
+
+/// Reads the saved hold of a member directory.
+pub fn saved_hold(member: &Path) -> Option<i64> {
+    load(member).map(|(revision, _)| revision)
+}
+
+/// Whether a member directory is a copy of the one that has saved the hold.
+pub fn is_copy(member: &Path) -> bool {
+    load(member).is_some_and(|(_, saved)| inode(member).is_ok_and(|inode| inode != saved))
+}
+
+fn load(member: &Path) -> Option<(i64, String)> {
+    let text = std::fs::read_to_string(member.join(FILE)).ok()?;
+    let (revision, inode) = text.strip_suffix('\n')?.split_once(' ')?;
+    Some((revision.parse().ok()?, inode.into()))
+}
+
+fn inode(member: &Path) -> io::Result<String> {
+    Ok(format!("{:016x}", std::fs::metadata(member)?.ino()))
+}
+
+fn save(member: &Path, revision: i64) -> io::Result<()> {
+    let (new, path) = (member.join(format!("{FILE}.new")), member.join(FILE));
+    // A full disk needs its compaction. Without the file, a restart keeps no hidden history.
+    write_synced(&new, format!("{revision} {}\n", inode(member)?).as_bytes())
+        .and_then(|()| std::fs::rename(&new, &path))
+        .or_else(|_| std::fs::remove_file(&path))
+        .or_else(
+            |error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) },
+        )?;
+    sync_directory(member)
+}
 
 /// Whether the store is so full that compaction should not wait.
 pub fn is_near_quota(server: &Server) -> bool {
@@ -26,34 +65,25 @@ pub fn is_near_quota(server: &Server) -> bool {
 
 /// Runs until cancelled.
 pub async fn run(server: &Server, config: &ContinuousConfig) {
+    tokio::join!(track(server, config), advance(server));
+}
+
+/// Samples the applied position, releases what is uploaded, and watches the cap.
+async fn track(server: &Server, config: &ContinuousConfig) {
     let status = &server.continuous;
-    let (mut sampled, mut released_bytes) = (None, 0);
     // The uploaded revision, and since when a compaction has been waiting beyond it.
     let mut waiting: Option<(i64, Instant)> = None;
     loop {
         tokio::time::sleep(TICK).await;
-        let (progress, store) = (status.progress(), server.state.store());
+        let progress = status.progress();
         let head = server.state.with_feed(|feed| {
             feed.release(progress.index);
             feed.head()
         });
-        let mut samples = status.samples.lock();
-        if sampled.replace(head.position) != Some(head.position) {
-            // The time is read last, so a sample never has a change from after its time.
-            let (index, revision) = (head.position.index, head.revision);
-            samples.push_back((TimeSample { index, revision, time_ms: now_ms() }, head.bytes));
-        }
-        if samples.len() > SAMPLES_MAX {
-            *samples = samples.iter().skip(1).step_by(2).copied().collect();
-        }
-        while let Some((_, bytes)) = samples.pop_front_if(|(at, _)| at.index <= progress.index) {
-            released_bytes = bytes;
-        }
-        drop(samples);
-        // A snapshot install restarts the count.
-        released_bytes = released_bytes.min(head.bytes);
-        let pending = head.bytes - released_bytes;
+        status.times.lock().sample(head);
+        let pending = status.times.lock().release(progress.index, head);
         status.pending_bytes.store(pending, Relaxed);
+        let store = server.state.store();
         waiting = (store.compact_revision() > progress.revision).then(|| {
             let unchanged = waiting.filter(|(revision, _)| *revision == progress.revision);
             unchanged.unwrap_or((progress.revision, Instant::now()))
@@ -63,7 +93,6 @@ pub async fn run(server: &Server, config: &ContinuousConfig) {
                 || since.elapsed() > QUOTA_GRACE
                     && (is_near_quota(server) || status.is_over_cap.load(Relaxed))
         });
-        store.hold_after(if is_over_cap { i64::MAX } else { progress.revision });
         if !status.is_over_cap.swap(is_over_cap, Relaxed) && is_over_cap {
             tracing::error!(
                 pending_bytes = pending,
@@ -71,5 +100,32 @@ pub async fn run(server: &Server, config: &ContinuousConfig) {
                 "continuous backup is too far behind: compaction resumes, and will leave a gap"
             );
         }
+    }
+}
+
+/// Moves the hold forward. It has a loop of its own, because a slow disk must not delay samples.
+async fn advance(server: &Server) {
+    let (status, mut saved) = (&server.continuous, None::<(i64, Instant)>);
+    loop {
+        let store = server.state.store();
+        let given_up = if status.is_over_cap.load(Relaxed) { store.compact_revision() } else { 0 };
+        let hold = status.progress().revision.max(given_up).max(store.oldest());
+        let is_due = saved.is_none_or(|(revision, at)| {
+            hold > revision && (store.compact_revision() > revision || at.elapsed() > SAVE_INTERVAL)
+        });
+        drop(store);
+        if is_due {
+            let member = server.engine.directory();
+            match tokio::task::spawn_blocking(move || save(&member, hold)).await {
+                Ok(Ok(())) => saved = Some((hold, Instant::now())),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to write {FILE}; compaction waits")
+                }
+                Err(_) => return,
+            }
+        }
+        // Each time, because a snapshot install may have replaced the store meanwhile.
+        saved.into_iter().for_each(|(revision, _)| server.state.store().hold_after(revision));
+        tokio::time::sleep(TICK).await;
     }
 }

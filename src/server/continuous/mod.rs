@@ -3,7 +3,8 @@
 //!
 //! | file | on | job |
 //! |---|---|---|
-//! | `hold.rs` | all members | samples times, and holds what is not uploaded, up to a cap |
+//! | `hold.rs` | all members | holds what is not uploaded, up to a cap |
+//! | `times.rs` | all members | samples when entries are applied |
 //! | `takeover.rs` | a new leader | finds the timeline to continue, or starts one |
 //! | `uploader.rs` | the leader | uploads segments |
 //! | `bases.rs` | the leader | uploads bases, and applies retention |
@@ -15,9 +16,11 @@ mod bases;
 mod hold;
 mod status;
 mod takeover;
+mod times;
 mod uploader;
 mod verifier;
 
+pub use hold::{is_copy, saved_hold};
 pub use status::ContinuousBackup;
 
 use crate::config::ContinuousConfig;

@@ -1,7 +1,7 @@
 //! What a member knows about continuous backup. The leader is the source: followers poll it, and
 //! report their verifications in the same call.
 
-use crate::backup::continuous::segment::TimeSample;
+use super::times::Times;
 use crate::backup::continuous::time::now_ms;
 use crate::backup::continuous::{Archive, ArchiveError, Traffic};
 use crate::config::ContinuousConfig;
@@ -9,7 +9,7 @@ use crate::server::Error;
 use parking_lot::Mutex;
 use rusd_network::pb::{BackupProgress, BackupReport};
 use rusd_storage::measure::Counter;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -19,6 +19,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// A follower that has not reported for this long is not asked to verify.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same report arrives every second, with a different delay.
+const REPORT_JITTER_MS: i64 = 2000;
+/// Verification leaves this much free on the member's disk: twice the threshold of NOSPACE.
+const SPARE_BYTES: u64 = 256 << 20;
 /// Delay after a failed verification, capped at the verification interval.
 const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 
@@ -26,10 +30,9 @@ const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 #[derive(Debug, Default)]
 pub struct ContinuousBackup {
     pub(super) progress: Mutex<BackupProgress>,
-    /// The times of entries that are not uploaded, each with the feed's byte count.
-    pub(super) samples: Mutex<VecDeque<(TimeSample, u64)>>,
-    /// On the leader: the start of the current window; `None` until it has a base.
-    pub(super) window_start_ms: Mutex<Option<i64>>,
+    pub(super) times: Mutex<Times>,
+    /// On the leader: whether the newest base is verified; `None` until the tip has a base.
+    pub(super) is_base_verified: Mutex<Option<bool>>,
     /// On the leader: when each follower last reported.
     reporters: Mutex<BTreeMap<u64, Instant>>,
     is_flushing: AtomicBool,
@@ -69,18 +72,32 @@ impl ContinuousBackup {
         reporters.insert(report.member_id, Instant::now());
         reporters.retain(|id, at| *id != me && at.elapsed() < REPORT_TIMEOUT);
         let mut progress = self.progress.lock();
-        if report.timeline == progress.timeline {
-            progress.verified_ms = progress.verified_ms.max(report.verified_ms);
-            progress.verify_failed_ms = progress.verify_failed_ms.max(report.verify_failed_ms);
+        let (now, mut is_base_verified) = (now_ms(), self.is_base_verified.lock());
+        let latest = progress.verified_ms.max(progress.verify_failed_ms);
+        let reported = now.saturating_sub_unsigned(report.age_ms);
+        // A time in the future is from a wrong clock, and would hide all later results.
+        if latest > now + REPORT_JITTER_MS {
+            (progress.verified_ms, progress.verify_failed_ms) = (0, 0);
+        } else if report.timeline == progress.timeline
+            && report.timeline != 0
+            && reported > latest + REPORT_JITTER_MS
+        {
+            if report.has_passed {
+                progress.verified_ms = reported;
+                // Until the next listing shows which bases that has covered.
+                *is_base_verified = is_base_verified.map(|_| true);
+            } else {
+                progress.verify_failed_ms = reported;
+            }
         }
         let is_older =
-            |time_ms: i64, age: Duration| u128::from(now_ms().abs_diff(time_ms)) >= age.as_millis();
-        let is_due = self.window_start_ms.lock().is_some_and(|start_ms| {
+            |time_ms: i64, age: Duration| u128::from(now.abs_diff(time_ms)) >= age.as_millis();
+        let is_due = is_base_verified.is_some_and(|is_verified| {
             let interval = config.verify_interval;
             if progress.verify_failed_ms > progress.verified_ms {
                 is_older(progress.verify_failed_ms, interval.min(VERIFY_RETRY_DELAY))
             } else {
-                progress.verified_ms < start_ms || is_older(progress.verified_ms, interval)
+                !is_verified || is_older(progress.verified_ms, interval)
             }
         });
         let verifier = reporters.keys().next().copied().or(may_verify.then_some(me));
@@ -119,7 +136,8 @@ impl Session {
         let (access, traffic) = (config.access.clone(), status.traffic.clone());
         let cancel = CancellationToken::new();
         let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
-        let archive = blocking(move || Archive::open(&access, traffic, token)).await?;
+        let mut archive = blocking(move || Archive::open(&access, traffic, token)).await?;
+        archive.spare_bytes = SPARE_BYTES;
         Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })
     }
 

@@ -25,7 +25,7 @@ pub async fn run<'a>(
     config: &'a ContinuousConfig,
     term: u64,
 ) -> Uploader<'a> {
-    *server.continuous.window_start_ms.lock() = None;
+    *server.continuous.is_base_verified.lock() = None;
     let mut backoff = Backoff::default();
     loop {
         match find(server, config, term).await {
@@ -67,6 +67,9 @@ async fn find(
     });
     let Some((tip, is_own)) = own.max_by_key(|(tip, _)| tip.cut) else {
         let timeline = Timeline::random(lineage);
+        if heard.timeline != 0 {
+            report_gap(server, heard.revision);
+        }
         if found.is_empty() {
             tracing::info!(%timeline, "continuous backup starts a timeline");
         } else {
@@ -75,7 +78,7 @@ async fn find(
         return Ok(Chain::new(timeline, None, session));
     };
     if !is_own {
-        report_gap(server, tip.cut);
+        report_gap(server, tip.cut.revision);
     }
     Ok(Chain::new(tip.timeline, is_own.then_some(tip.cut), session))
 }

@@ -26,8 +26,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A clock that is at most this far behind the previous segment's is skew, and times do not
 /// decrease. A larger step is kept, or one wrong clock would spoil all later times.
 const SKEW_MS_MAX: i64 = 60_000;
-/// The timeline is checked for other writers after 1, 4, 16, ... segments, and with each base.
+/// The timeline is checked for other writers after 1, 4, 16, ... segments, with each base, and at
+/// least this often.
 const CHECK_FACTOR: u64 = 4;
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// First and longest delay after a failure.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
@@ -63,12 +65,21 @@ pub struct Chain {
     uploads: u64,
     /// Other writers' segments before this index would have been seen.
     checked_index: u64,
+    checked_at: Instant,
 }
 
 impl Chain {
     pub fn new(timeline: Timeline, tip: Option<Cut>, session: Session) -> Self {
         let checked_index = tip.map_or(0, |tip| tip.position.index);
-        Self { timeline, tip, session: Some(session), last_cut: None, uploads: 0, checked_index }
+        Self {
+            timeline,
+            tip,
+            session: Some(session),
+            last_cut: None,
+            uploads: 0,
+            checked_index,
+            checked_at: Instant::now(),
+        }
     }
 }
 
@@ -90,14 +101,13 @@ pub fn judge(server: &Server, segment: &Object) -> Option<bool> {
     let Position { index, fingerprint } = segment.cut.position;
     server.state.with_feed(|feed| match index > feed.head().position.index {
         true => Some(false),
-        false => feed.fingerprint(index).map(|own| own == fingerprint),
+        false => feed.epoch(index).map(|own| own.nonce == fingerprint),
     })
 }
 
-/// Reports that the changes after `tip` are lost to the backup.
-pub fn report_gap(server: &Server, tip: Cut) {
+/// Reports that the changes after a revision are lost to the backup.
+pub fn report_gap(server: &Server, after_revision: i64) {
     server.continuous.gaps.inc();
-    let after_revision = tip.revision;
     tracing::error!(after_revision, "continuous backup has a gap, and continues with a new base");
 }
 
@@ -141,7 +151,7 @@ impl<'a> Uploader<'a> {
             return true;
         };
         let head = self.server.state.with_feed(|feed| feed.head());
-        // Compacted history is held only until a restart.
+        // A compaction waits for the upload.
         let is_urgent = head.bytes.saturating_sub(bytes) >= SEGMENT_BYTES
             || self.server.state.store().compact_revision() > tip.revision
             || self.server.continuous.is_flushing();
@@ -158,7 +168,10 @@ impl<'a> Uploader<'a> {
             uploaded => uploaded?,
         };
         chain.uploads += 1;
-        if CHECK_FACTOR.pow(chain.uploads.ilog(CHECK_FACTOR)) == chain.uploads {
+        if CHECK_FACTOR.pow(chain.uploads.ilog(CHECK_FACTOR)) == chain.uploads
+            || chain.checked_at.elapsed() > CHECK_INTERVAL
+        {
+            chain.checked_at = Instant::now();
             self.check_for_other_writers(chain).await?;
         }
         Ok(())
@@ -179,7 +192,7 @@ impl<'a> Uploader<'a> {
         match &result {
             Ok(cut) => self.publish(chain.timeline, *cut),
             Err(StepError::Archive(ArchiveError::HistoryLost)) => {
-                chain.tip.into_iter().for_each(|tip| report_gap(self.server, tip));
+                chain.tip.into_iter().for_each(|tip| report_gap(self.server, tip.revision));
                 self.restart(chain);
             }
             Err(_) => self.server.continuous.progress.lock().is_failing = true,
@@ -197,10 +210,11 @@ impl<'a> Uploader<'a> {
         if self.server.local_corruption.is_corrupt() {
             return Err(StepError::Corrupt);
         }
-        let (head, fingerprint) = state.with_feed(|feed| (feed.head(), feed.fingerprint(index)));
+        let (head, epoch) = state.with_feed(|feed| (feed.head(), feed.epoch(index)));
         // A deposed leader may already have applied its successor's entries.
-        let fingerprint = fingerprint.filter(|_| head.position.term == self.term);
-        let position = Position { index, fingerprint: fingerprint.ok_or(Error::NotLeader)? };
+        let epoch = epoch.filter(|_| head.position.term == self.term).ok_or(Error::NotLeader)?;
+        let position = Position { index, fingerprint: epoch.nonce };
+        self.server.continuous.times.lock().polled(head.position.index, head.position.index);
         // A leader without a quorum can't know whether its state is still the current one.
         if chain.tip.is_some_and(|tip| tip.position == position) {
             self.server.read.linearizable().await?;
@@ -208,7 +222,8 @@ impl<'a> Uploader<'a> {
         let earliest = chain.tip.map(|tip| tip.time_ms + 1);
         let earliest = earliest.filter(|time_ms| time_ms - now_ms() < SKEW_MS_MAX).unwrap_or(0);
         let elapsed_ms = began.elapsed().as_millis() as i64;
-        let cut = Cut { position, revision, time_ms: (now_ms() - elapsed_ms).max(earliest) };
+        let time_ms = (now_ms() - elapsed_ms).max(earliest);
+        let cut = Cut { position, revision, time_ms, term_start: epoch.first_index };
         let head_of_segment = match chain.tip {
             Some(tip) => self.head(tip, cut).ok_or(ArchiveError::HistoryLost)?,
             None => SegmentHead { after_revision: revision, ..SegmentHead::default() },
@@ -236,14 +251,14 @@ impl<'a> Uploader<'a> {
     fn head(&self, from: Cut, to: Cut) -> Option<SegmentHead> {
         let (after, last) = (from.position.index, to.position.index);
         let changes = self.server.state.with_feed(|feed| feed.changes(after, last))?;
-        let samples = self.server.continuous.samples.lock();
-        let times = samples.iter().filter(|(at, _)| after < at.index && at.index <= last);
-        let times = times.map(|(at, _)| TimeSample { time_ms: at.time_ms.min(to.time_ms), ..*at });
-        Some(SegmentHead { after_revision: from.revision, times: times.collect(), changes })
+        let end =
+            TimeSample { time_ms: to.time_ms, index: last, revision: to.revision, is_late: false };
+        let times = self.server.continuous.times.lock().between(after, end);
+        Some(SegmentHead { after_revision: from.revision, times, changes })
     }
 
     fn publish(&self, timeline: Timeline, cut: Cut) {
-        let has_base = self.server.continuous.window_start_ms.lock().is_some();
+        let has_base = self.server.continuous.is_base_verified.lock().is_some();
         let mut progress = self.server.continuous.progress.lock();
         if progress.timeline != timeline.0 {
             *progress = BackupProgress { timeline: timeline.0, ..BackupProgress::default() };
@@ -258,7 +273,7 @@ impl<'a> Uploader<'a> {
 
     fn restart(&self, chain: &mut Chain) {
         chain.tip = None;
-        *self.server.continuous.window_start_ms.lock() = None;
+        *self.server.continuous.is_base_verified.lock() = None;
         self.needs_base.notify_one();
     }
 
@@ -273,7 +288,7 @@ impl<'a> Uploader<'a> {
             return Ok(());
         }
         // A slow copy may still upload below the tip, so the first checks cover the whole term.
-        if chain.uploads > CHECK_FACTOR.pow(3) {
+        if chain.uploads > CHECK_FACTOR.pow(2) {
             chain.checked_index = chain.tip.map_or(from, |tip| tip.position.index);
         }
         Ok(())

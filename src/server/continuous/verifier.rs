@@ -4,9 +4,8 @@
 //! verified one, with all segments, and ends with a comparison with this member's own state.
 
 use super::status::{Session, StepError, TICK};
+use crate::backup::continuous::TargetError;
 use crate::backup::continuous::names::Timeline;
-use crate::backup::continuous::target::TargetError;
-use crate::backup::continuous::time::now_ms;
 use crate::backup::continuous::verify::{Depth, StateDigest, Verification};
 use crate::backup::continuous::{Archive, ArchiveError};
 use crate::config::ContinuousConfig;
@@ -38,40 +37,42 @@ impl super::status::ContinuousBackup {
         };
         let may_verify = server.consensus.leader_since().elapsed() > FOLLOWER_WAIT
             || server.consensus.single_member_term().is_some();
-        self.exchange(config, report, (me, may_verify))
+        let applied_index = server.state.with_feed(|feed| feed.head().position.index);
+        BackupProgress { applied_index, ..self.exchange(config, report, (me, may_verify)) }
     }
 }
 
 /// Runs until cancelled.
 pub async fn run(server: &Server, config: &ContinuousConfig) {
     let me = server.identity.member_id;
-    let report = Mutex::new(BackupReport { member_id: me, ..BackupReport::default() });
+    // The latest verification: its timeline, whether it passed, and when.
+    let latest = Mutex::new((0, false, Instant::now()));
     let (ask, mut asked) = tokio::sync::watch::channel(BackupProgress::default());
     let verifying = async {
         while let Ok(progress) = asked.wait_for(|at| at.verifier == me).await.map(|at| *at) {
-            let result = verify(server, config, progress).await;
-            let mut done =
-                BackupReport { member_id: me, timeline: progress.timeline, ..Default::default() };
-            match result {
-                Ok(()) => done.verified_ms = now_ms(),
+            match verify(server, config, progress).await {
+                Ok(()) => *latest.lock() = (progress.timeline, true, Instant::now()),
                 // That is the uploader's failure, which is reported as such.
                 Err(StepError::Behind | StepError::Server(_)) => {}
                 Err(error) => {
                     tracing::error!(%error, "continuous backup has failed its verification");
-                    done.verify_failed_ms = now_ms();
+                    *latest.lock() = (progress.timeline, false, Instant::now());
                 }
             }
-            *report.lock() = done;
             tokio::time::sleep(VERIFY_PAUSE).await;
         }
     };
     let polling = async {
         let mut heard = Instant::now();
         loop {
-            let sent = *report.lock();
-            let progress = poll(server, sent).await;
+            let (timeline, has_passed, at) = *latest.lock();
+            let age_ms = at.elapsed().as_millis() as u64;
+            let progress =
+                poll(server, BackupReport { member_id: me, timeline, has_passed, age_ms }).await;
             ask.send_replace(progress);
-            if server.consensus.believed_leader() == me || progress != BackupProgress::default() {
+            if progress != BackupProgress::default() {
+                let own = server.state.with_feed(|feed| feed.head().position.index);
+                server.continuous.times.lock().polled(own, progress.applied_index);
                 heard = Instant::now();
             }
             if server.consensus.believed_leader() != me {
@@ -131,23 +132,32 @@ fn verify_timeline(
     is_retry: bool,
     scratch: &Path,
 ) -> Result<bool, ArchiveError> {
-    let (catalog, index) = (archive.catalog(timeline)?, live.point.index);
+    let (all, index) = (archive.bases(timeline)?, live.point.index);
+    let older = &all.bases[..all.bases.partition_point(|base| base.cut.position.index <= index)];
+    let verified = older.iter().rfind(|base| is_retry || all.verified_ms(base).is_some());
+    let catalog = archive.catalog_from(&all, verified.map_or(0, |base| base.cut.position.index))?;
     let windows = catalog.windows();
     let Some(window) = windows.iter().rfind(|window| {
         (window.start().position.index..=window.end().position.index).contains(&index)
     }) else {
         return match catalog.missing().pop() {
             Some((name, _)) => Err(ArchiveError::Missing(name)),
-            None if windows.is_empty() => Err(TargetError::NoTimeline(timeline).into()),
+            None if windows.is_empty() => Err(TargetError::NoTimeline(timeline.to_string()).into()),
             None => Ok(false),
         };
     };
     let bases = &window.bases[..window.bases.partition_point(|at| at.cut.position.index <= index)];
-    let verified = bases.iter().rposition(|base| catalog.verified_ms(base).is_some());
-    let bases = &bases[if is_retry { bases.len() - 1 } else { verified.unwrap_or(0) }..];
+    let verified = bases.iter().rposition(|base| is_retry || catalog.verified_ms(base).is_some());
+    let bases = &bases[verified.unwrap_or(0)..];
+    // A newer base must not hide a segment that is missing before it.
+    if let Some((name, _)) =
+        catalog.missing().into_iter().find(|(_, next)| next.position.index <= index)
+    {
+        return Err(ArchiveError::Missing(name));
+    }
     let verification =
         Verification { window, bases, live: Some(live), depth: Depth::Records, scratch };
-    archive.verify(verification, &mut |passed| archive.mark_verified(passed.base, now_ms()))?;
+    archive.verify(verification, &mut |passed| archive.mark_verified(passed.base))?;
     let (revision, bases) = (live.point.revision, bases.len());
     tracing::info!(%timeline, revision, bases, "verified the continuous backup");
     Ok(true)

@@ -330,7 +330,7 @@ impl State {
         let parts = self.parts();
         parts.log.begin(position);
         // The image holds the state before this entry; the entry's changes follow it.
-        if parts.image_is_due() {
+        if parts.feed().is_some_and(|mut feed| feed.take_needs_image()) || parts.image_is_due() {
             parts.image().stored().for_each(|delta| parts.log.delta(&delta));
             parts.deltas.store(0, Ordering::Relaxed);
         }

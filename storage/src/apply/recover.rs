@@ -81,11 +81,13 @@ impl StateRecovery {
         let _ = self.sender.send(std::mem::take(&mut self.batch));
     }
 
-    /// Replays the deltas, which are in log order, and returns the state.
+    /// Replays the deltas, which are in log order, and returns the state. See
+    /// [`crate::raft::Options::held_after`] for `held_after`.
     pub fn finish(
         mut self,
         log: StateLog,
         deltas: Vec<(LogPosition, Delta)>,
+        held_after: Option<i64>,
     ) -> Result<StateParts, StorageError> {
         let count = deltas.len();
         let mut non_key = NonKeyState::default();
@@ -98,8 +100,10 @@ impl StateRecovery {
         drop(self.sender);
         let builder = self.builder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let (log, leased) = (Arc::new(log), builder.has_leases());
+        let compacted = non_key.compact_revision.unwrap_or(-1);
         let store =
-            Arc::new(builder.finish(Arc::clone(&log), non_key.compact_revision.unwrap_or(-1)));
+            Arc::new(builder.finish(Arc::clone(&log), feed.prunable(compacted, held_after)));
+        store.resume_compaction(compacted);
         if store.revision() > REVISION_MAX {
             return Err(revision_overflow(store.revision()));
         }

@@ -31,8 +31,8 @@ pub(super) type Pins = BTreeMap<i64, usize>;
 #[derive(Clone, Copy)]
 struct PendingCompaction {
     revision: i64,
-    /// The compact revision before this compaction.
-    before: i64,
+    /// The compact revision before this compaction; `None` if it is not known, and so not hashed.
+    before: Option<i64>,
 }
 
 enum CompactionPhase {
@@ -104,8 +104,15 @@ impl Store {
         let mut work = self.work.lock();
         let _pins = self.pins.lock();
         self.compacted.store(revision, Ordering::Release);
-        work.queue.push_back(PendingCompaction { revision, before });
+        work.queue.push_back(PendingCompaction { revision, before: Some(before) });
         Ok(())
+    }
+
+    /// Hides the history up to `revision` again, if recovery has loaded more than that.
+    pub(crate) fn resume_compaction(&self, revision: i64) {
+        if self.compacted.fetch_max(revision, Ordering::AcqRel) < revision {
+            self.work.lock().queue.push_back(PendingCompaction { revision, before: None });
+        }
     }
 
     /// Runs [`Self::compact_some`] with the default step size.
@@ -171,13 +178,10 @@ impl Store {
             }
             CompactionPhase::NextHash => match round.hashes.pop_front() {
                 None => CompactionPhase::Prune(Vec::new()),
-                Some(pending) => {
+                Some(PendingCompaction { before: None, .. }) => CompactionPhase::NextHash,
+                Some(PendingCompaction { revision, before: Some(before) }) => {
                     let cached = round.live_segments.take();
-                    CompactionPhase::Hash(self.begin_compaction_hash(
-                        pending.revision,
-                        pending.before,
-                        cached,
-                    ))
+                    CompactionPhase::Hash(self.begin_compaction_hash(revision, before, cached))
                 }
             },
             CompactionPhase::Hash(hashing) => self.hash_step(hashing, &mut round)?,

@@ -65,6 +65,9 @@ pub struct Options {
     /// The store is rewritten before it is opened, if that gives back at least this
     /// many bytes of disk.
     pub defragment_from_bytes: Option<u64>,
+    /// No earlier run has removed history after this revision: see `Store::hold_after`. What a
+    /// compaction hides there is loaded too.
+    pub held_after: Option<i64>,
 }
 
 /// The opened store, with the two parts that openraft works on: the log store and
@@ -164,7 +167,8 @@ fn verify(
     let vote = vote_of_import(vote, recovered.last);
     check_terms(directory, applied, vote, recovered.last, engine)?;
     let log = StateLog::new(engine.clone(), frames, applied);
-    let state = Arc::new(State::new(parts.finish(log, deltas)?, options.slow_apply));
+    let state =
+        Arc::new(State::new(parts.finish(log, deltas, options.held_after)?, options.slow_apply));
     Ok((verified, state, vote))
 }
 

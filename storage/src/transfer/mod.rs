@@ -451,9 +451,11 @@ impl Receiver {
     /// # Errors
     /// The end is missing, or the disk fails.
     pub fn finish(mut self) -> Result<SnapshotPayload, StorageError> {
-        let (Some((position, image)), true) = (self.head.take(), self.done) else {
+        let (Some((position, mut image)), true) = (self.head.take(), self.done) else {
             return Err(malformed("end of the snapshot"));
         };
+        // The sender may hold hidden history, but has not sent it.
+        image.feed.iter_mut().for_each(|feed| feed.erased = image.compact_revision);
         let mut open = OpenFrame::new(None);
         open.begin(position);
         image.stored().for_each(|delta| open.delta(&delta));
@@ -467,7 +469,7 @@ impl Receiver {
         measures.snapshots.received.took(self.watch.elapsed());
         let (applied, deltas, directory) = self.recovery.finish()?;
         let log = StateLog::new(self.engine.clone(), directory, applied);
-        let parts = self.state.finish(log, deltas)?;
+        let parts = self.state.finish(log, deltas, None)?;
         Ok(SnapshotPayload::Received(Box::new(Received {
             incoming: self.incoming,
             parts,

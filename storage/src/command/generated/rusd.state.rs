@@ -195,6 +195,9 @@ pub struct Feed {
     pub changes: ::prost::alloc::vec::Vec<Change>,
     #[prost(message, repeated, tag = "3")]
     pub epochs: ::prost::alloc::vec::Vec<Epoch>,
+    /// history up to this revision may be gone, whatever the backup holds
+    #[prost(int64, tag = "4")]
+    pub erased: i64,
 }
 /// Everything except keys and values, at one log position. It supersedes older deltas.
 #[derive(Clone, PartialEq, ::prost::Message)]
