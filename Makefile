@@ -48,8 +48,9 @@ fix: ## format, and apply what clippy can fix
 	$(CARGO) fmt --all
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-tools: ## the real etcd tools, built into tools/bin
+tools: ## the real etcd tools, built into tools/bin, and MinIO
 	tools/build.sh
+	-tools/minio.sh
 
 single-node: ## smoke test of a single member on the default ports
 	tools/build.sh etcdctl

@@ -3,6 +3,7 @@
 //! Each module's head comment describes it; `cargo test --test clusters cluster::` runs a single
 //! module.
 
+mod backup;
 mod cluster;
 mod go_client;
 mod harness;

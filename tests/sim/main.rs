@@ -9,6 +9,7 @@
 //! faults       injecting and healing
 //! membership   an operator who adds, removes and replaces members
 //! checks       progress, recovery, one leader in a term, equal hashes
+//! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
 
 #[path = "../harness/mod.rs"]
@@ -35,10 +36,15 @@ mod linearizability {
     pub mod workload;
 }
 
+#[path = "../backup/witness.rs"]
+mod witness;
+
+mod backup;
 mod checks;
 mod cluster;
 mod faults;
 mod membership;
+mod object_store;
 mod runner;
 mod scenario;
 mod world;

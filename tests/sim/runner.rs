@@ -31,6 +31,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("membership change", "the change is complete"),
     ("new cluster forced", "CHANGE ForceNewCluster"),
     ("restore", "CHANGE Restore"),
+    ("continuous backup restored", "backup restored"),
+    ("upload retried", "continuous backup failed, and is retried"),
     ("proposal resubmitted", "resubmitting a proposal"),
     ("leader cannot be dialed", "a quorum cannot connect to this leader"),
     ("snapshot installed", "snapshot installed"),
@@ -52,7 +54,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
 ];
 
 /// Phrases that fail a run, the most important first.
-const FAILURES: [&str; 3] = ["SIMULATOR FAILURE", "VIOLATION", "panicked at"];
+const FAILURES: [&str; 4] =
+    ["SIMULATOR FAILURE", "VIOLATION", "panicked at", "differs from the live state"];
 /// Where sled panics if the sync at its close fails. The engine catches that.
 const CAUGHT_PANIC: &str = "src/pagecache/logger.rs:467";
 
@@ -201,7 +204,12 @@ fn unknown_flags() -> String {
         let output = Command::new(harness::rusd()).arg("--help").output();
         String::from_utf8_lossy(&output.expect("the server is built").stdout).into_owned()
     });
-    OPTIONAL_FLAGS.into_iter().filter(|flag| !HELP.contains(flag)).collect::<Vec<_>>().join(",")
+    OPTIONAL_FLAGS
+        .into_iter()
+        .chain([crate::backup::FLAG])
+        .filter(|flag| !HELP.contains(flag))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// The cores that this process may use.

@@ -1,12 +1,14 @@
 //! One run, inside the simulation: episodes of faults under load, then recovery and the checks of
 //! the history. What it prints becomes part of the timeline.
 
+use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
 use crate::linearizability::clients::Shared;
 use crate::linearizability::history::render;
 use crate::linearizability::recording::{Recording, Verdict};
 use crate::world::World;
 use crate::{checks, faults, membership};
+use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::fmt::Write as _;
@@ -22,7 +24,8 @@ const PRINTED_VIOLATIONS_MAX: usize = 10;
 /// Returns whether the run has passed. No member gets one of `unknown_flags`.
 pub fn run(seed: u64, unknown_flags: &str) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
-    let world = World::draw(&mut random);
+    let mut world = World::draw(&mut random);
+    let backup = Backup::add_to(&mut world, seed, unknown_flags);
     world.describe();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let cluster = Cluster::start(world, random, unknown_flags);
@@ -30,19 +33,43 @@ pub fn run(seed: u64, unknown_flags: &str) -> bool {
         tokio::select! {
             () = cluster.supervise() => {}
             () = checks::monitor(&cluster) => {}
-            () = drive(&cluster, seed) => {}
+            Some(()) = OptionFuture::from(backup.as_ref().map(Backup::serve)) => {}
+            () = drive(&cluster, backup.as_ref(), seed) => {}
         }
     });
     !cluster.has_violations()
 }
 
-async fn drive(cluster: &Cluster, seed: u64) {
+async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     let world = &cluster.world;
     if !world.has_early_faults {
         checks::recovery(cluster).await;
     }
     let shared = Shared::new((0..cluster.seats.len()).map(client_url).collect(), Arc::default());
     let recording = Recording::begin(shared.clone(), world.load, seed);
+    tokio::select! {
+        () = episodes(cluster, &shared) => {}
+        Some(()) = OptionFuture::from(backup.map(|backup| backup.disturb(cluster))) => {}
+    }
+    if !cluster.has_violations() {
+        checks::recovery(cluster).await;
+    }
+    if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
+        backup.heal(cluster).await;
+    }
+    if !cluster.has_violations() {
+        report(cluster, &recording.verify(&cluster.member_urls()).await);
+    }
+    if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
+        backup.check(cluster).await;
+    }
+    if !cluster.has_violations() {
+        checks::equal_state(cluster).await;
+    }
+}
+
+async fn episodes(cluster: &Cluster, shared: &Shared) {
+    let world = &cluster.world;
     let started = Instant::now();
     while started.elapsed() < world.duration && !cluster.has_violations() {
         // Load costs real time, so it is mostly light.
@@ -53,15 +80,6 @@ async fn drive(cluster: &Cluster, seed: u64) {
         } else {
             episode(cluster).await;
         }
-    }
-    if !cluster.has_violations() {
-        checks::recovery(cluster).await;
-    }
-    if !cluster.has_violations() {
-        report(cluster, &recording.verify(&cluster.member_urls()).await);
-    }
-    if !cluster.has_violations() {
-        checks::equal_state(cluster).await;
     }
 }
 
