@@ -136,6 +136,39 @@ back_up_and_restore() {
     [ -d "$WORK/a/var/lib/etcd/default/member.before-restore" ] || fail "the old data was not kept"
 }
 
+is_uploaded() { on admin "rusd restore file://$WORK/bucket --to-revision=$1 --backup-key-file=backup.key --dry-run"; }
+
+back_up_continuously() {
+    local step host
+    run continuous-backup#turn-it-on.1
+    run continuous-backup#turn-it-on.2
+    admin "etcdctl put /config/limit 9"
+    eventually is_uploaded "$(current_revision)"
+    moment=$(date +%s.%3N)
+    admin "etcdctl del --prefix /config/"
+    revision=$(current_revision)
+    admin "etcdctl compact $revision"
+    eventually is_uploaded "$revision"
+    run continuous-backup#list-and-verify.1
+    expect 'the newest state'
+    run continuous-backup#bring-back-a-prefix.1
+    has_value /config/limit 9
+
+    admin "etcdctl put /config/limit 10"
+    run backup-restore#restore-a-cluster-to-any-second.1
+    for host in a b c; do on "$host" "rm -r /var/lib/etcd/default"; done
+    run backup-restore#restore-a-cluster-to-any-second.2
+    expect 'delete "/config/limit"'
+    point=$(sed -n 's/.*--to-point=\([0-9a-f].*\)/\1/p' "$WORK/output")
+    for step in 3 4; do run "backup-restore#restore-a-cluster-to-any-second.$step"; done
+    healthy a b c
+    has_value /config/limit 9
+    for host in a b c; do
+        on "$host" "sed -i -E '/^ETCD_RUSD_BACKUP_(TO|KEY_FILE)=/d' /etc/default/rusd && sudo systemctl restart rusd"
+        healthy a b c
+    done
+}
+
 alarms_and_limits() {
     run quotas#nospace-alarm.1
     expect '^Finished defragmenting' 3
@@ -291,6 +324,7 @@ enable_tls
 restart_and_upgrade
 lose_members
 back_up_and_restore
+back_up_continuously
 alarms_and_limits
 change_members
 proxy_and_discovery

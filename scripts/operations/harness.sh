@@ -80,6 +80,7 @@ translate() { # translate HOST: from stdin to stdout
         -e "s#http://([0-9\$])#$scheme://\1#g; s/ -o etcd / /" \
         -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
+        -e "s#^URL=s3:.*#URL=file://$WORK/bucket#; s/^TIME=.*/TIME=@${moment:-}/; s/^POINT=.*/POINT=${point:-}/" \
         -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
 }
 
