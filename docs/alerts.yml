@@ -178,6 +178,74 @@ groups:
         annotations:
           summary: etcd backups are failing.
           description: '{{ $labels.instance }} of {{ $labels.job }} failed to write a backup. Its log has the cause.'
+      - alert: rusdBackupUploadFails
+        expr: max without (instance) (rusd_backup_upload_failing{job=~".*etcd.*"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup is failing.
+          description: '{{ $labels.job }} cannot upload to its object store. The log of the leader has the cause.'
+      - alert: rusdBackupUploadTooOld
+        # An idle cluster uploads once a minute. The age is absent until the first base is uploaded.
+        expr: |
+          min without (instance) (rusd_backup_upload_age_seconds{job=~".*etcd.*"}) > 5 * 60
+          or
+          (max without (instance) (rusd_backup_upload_failing{job=~".*etcd.*"})
+            unless min without (instance) (rusd_backup_upload_age_seconds{job=~".*etcd.*"}))
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd continuous backup is out of date.
+          description: 'The writes of at least the last 15 minutes of {{ $labels.job }} cannot be restored.'
+      - alert: rusdBackupVerificationFails
+        # Long enough for the first retry.
+        expr: max without (instance) (rusd_backup_verification_failing{job=~".*etcd.*"}) == 1
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd continuous backup has failed its test restore.
+          description: 'The backup of {{ $labels.job }} may not be restorable. `rusd backup verify` names the object.'
+      - alert: rusdBackupVerificationTooOld
+        # Twice the default of --rusd-backup-verify-interval. Change it with the flag.
+        expr: min without (instance) (rusd_backup_verification_age_seconds{job=~".*etcd.*"}) > 2 * 24 * 60 * 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup verification is overdue.
+          description: 'The last test restore of {{ $labels.job }} was {{ $value | humanizeDuration }} ago. Old backups do not expire.'
+      - alert: rusdBackupNeverVerified
+        expr: |
+          min without (instance) (rusd_backup_upload_age_seconds{job=~".*etcd.*"})
+            unless min without (instance) (rusd_backup_verification_age_seconds{job=~".*etcd.*"})
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup has never been verified.
+          description: 'The backup of {{ $labels.job }} has not passed a test restore, which is due right after the first base.'
+      - alert: rusdBackupHoldExceeded
+        expr: max without (instance) (rusd_backup_hold_exceeded{job=~".*etcd.*"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd continuous backup is too far behind.
+          description: 'Compaction of {{ $labels.job }} no longer keeps the changes that are not uploaded, so the backup gets a gap.'
+      - alert: rusdBackupGap
+        # A gap right after a start is counted before the first scrape.
+        expr: |
+          increase(rusd_backup_gaps_total{job=~".*etcd.*"}[1h]) > 0
+          or
+          (rusd_backup_gaps_total{job=~".*etcd.*"} > 0 unless rusd_backup_gaps_total{job=~".*etcd.*"} offset 1h)
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup has a gap.
+          description: '{{ $labels.instance }} of {{ $labels.job }} had to start again with a base. `rusd backup list` shows what can be restored.'
       - alert: rusdWatchEventsLate
         expr: |
           histogram_quantile(0.99, rate(rusd_watch_delay_seconds_bucket{job=~".*etcd.*", watch="kept_up"}[5m])) > 1

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Tests docs/alerts.yml with promtool on metrics scraped from real members: three under load (no
-# alert), with one and two of them killed, and one whose database or disk is nearly full. Prints "N
-# passed, N failed" last.
+# alert), with one and two of them killed, and one whose database or disk is nearly full. The alerts
+# of continuous backup are also tested on made-up series. Prints "N passed, N failed" last.
 #
 # alerts-test.sh [--server rusd|etcd] [--keep]
 #
-# RUSD_BIN chooses the binary. The first group of rules must hold for the real etcd, too.
+# RUSD_BIN chooses the binary, and PROMTOOL an installed promtool. The first group of rules must
+# hold for the real etcd, too.
 #
 # Alerts take many minutes to fire, so each scrape stands for a minute: counter rates between two
 # scrapes are extrapolated to that minute.
@@ -20,14 +21,15 @@ while [ $# -gt 0 ]; do
         *) echo "usage: $0 [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
     esac
 done
-tools/build.sh promtool etcdctl benchmark || exit 1
+tools/build.sh etcdctl benchmark || exit 1
+[ -n "${PROMTOOL:-}" ] || tools/build.sh promtool || exit 1
 case $server in
     rusd) bin=${RUSD_BIN:-target/release/rusd}; [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build || exit 1 ;;
     etcd) tools/build.sh etcd || exit 1; bin=tools/bin/etcd ;;
     *) echo "$0: no such server: $server" >&2; exit 2 ;;
 esac
 minutes=30
-rules=$PWD/docs/alerts.yml promtool=$PWD/tools/bin/promtool dir=$(mktemp -d)
+rules=$PWD/docs/alerts.yml promtool=${PROMTOOL:-$PWD/tools/bin/promtool} dir=$(mktemp -d)
 passed=0 failed=0 load="" mounted=""
 declare -A pid=()
 unset "${!ETCD_@}" "${!ETCDCTL_@}"
@@ -121,15 +123,24 @@ series() { # series DIRECTORY
 }
 busy() { awk -v cores="$(nproc)" '{ exit !($1 > 4 * cores) }' /proc/loadavg; }
 fires() { # fires DIRECTORY ALERTS...: after all those minutes exactly these alerts are on
-    local test="$dir/$1.yml" alert
+    series "$1" | fires_on "$dir/$1.yml" $((minutes - 1)) "${@:2}"
+}
+fires_on() { # fires_on FILE MINUTE ALERTS...: the same for the series on stdin
+    local test=$1 alert
     {
         printf 'rule_files: [%s]\nevaluation_interval: 1m\ntests:\n  - interval: 1m\n    input_series:\n' "$rules"
-        series "$1"
-        printf '    promql_expr_test:\n      - expr: group by (alertname) (ALERTS{alertstate="firing"})\n        eval_time: %dm\n' $((minutes - 1))
-        [ $# -gt 1 ] && echo "        exp_samples:"
-        for alert in "${@:2}"; do printf "          - {labels: '{alertname=\"%s\"}', value: 1}\n" "$alert"; done
+        cat
+        printf '    promql_expr_test:\n      - expr: group by (alertname) (ALERTS{alertstate="firing"})\n        eval_time: %dm\n' "$2"
+        [ $# -gt 2 ] && echo "        exp_samples:"
+        for alert in "${@:3}"; do printf "          - {labels: '{alertname=\"%s\"}', value: 1}\n" "$alert"; done
     } >"$test"
     "$promtool" test rules "$test"
+}
+backup_fires() { # backup_fires 'METRIC=VALUES ...' ALERTS...: after two hours with these rusd_backup_* series
+    local each
+    for each in $1; do
+        printf "      - {series: 'rusd_backup_%s{job=\"etcd\",instance=\"m1\"}', values: '%s'}\n" "${each%=*}" "$(tr , ' ' <<<"${each#*=}")"
+    done | fires_on "$dir/made-up.yml" 120 "${@:2}"
 }
 # etcd's metric names predate these naming rules.
 ours_are_well_named() { ! curl -fsS "$(url 1)/metrics" | "$promtool" check metrics 2>&1 | grep -E '^rusd_|^error|^panic'; }
@@ -171,6 +182,39 @@ check "it is filled" fill
 scrape quota 4
 check "it is told" fires quota etcdDatabaseQuotaLowSpace
 slay 4
+
+if [ "$server" = rusd ]; then
+    echo "=== continuous backup"
+    backup=(--rusd-backup-to="file://$dir/bucket/backups" --rusd-backup-plaintext --rusd-backup-hold-bytes=100000)
+    start 6 6 6 "${backup[@]}"
+    check "it is verified" eventually 60 eval '[ -n "$(metric 6 rusd_backup_verification_age_seconds)" ]'
+    scrape uploading 6
+    check "there is no alert" fires uploading
+    mv "$dir/bucket" "$dir/bucket.away" && touch "$dir/bucket"
+    check "without its store it is written and compacted" eval 'e 6 put k <"$dir/value" && e 6 del k && e 6 compact 3'
+    check "which exceeds the hold" eventually 60 eval '[ "$(metric 6 rusd_backup_hold_exceeded)$(metric 6 rusd_backup_upload_failing)" = 11 ]'
+    check "and leaves a gap" eventually 60 eval '[ "$(metric 6 rusd_backup_gaps_total)" = 1 ]'
+    scrape unreachable 6
+    check "all that is told" fires unreachable rusdBackupGap rusdBackupHoldExceeded rusdBackupUploadFails
+    slay 6
+    start 7 7 7 "${backup[@]}"
+    check "another never reaches its store" eventually 60 eval '[ "$(metric 7 rusd_backup_upload_failing)" = 1 ]'
+    scrape never 7
+    check "that is told" fires never rusdBackupUploadFails rusdBackupUploadTooOld
+    slay 7
+
+    # These take hours or days.
+    current="upload_age_seconds=60x120" verified="verification_age_seconds=80000+60x120"
+    check "an idle cluster, verified a day ago, has no alert" backup_fires "$current $verified upload_failing=0x120 gaps_total=0x120"
+    check "nor has a short outage" backup_fires "$current $verified upload_failing=0x117,1x2"
+    check "uploads have stopped" backup_fires "upload_age_seconds=0+60x120 $verified" rusdBackupUploadTooOld
+    check "a verification has failed" backup_fires "$current $verified verification_failing=1x120" rusdBackupVerificationFails
+    check "it is overdue" backup_fires "$current verification_age_seconds=170000+60x120" rusdBackupVerificationTooOld
+    check "there never was one" backup_fires "$current" rusdBackupNeverVerified
+    check "a gap" backup_fires "gaps_total=0x100,1x19" rusdBackupGap
+    check "a gap before the first scrape" backup_fires "gaps_total=_x100,1x20" rusdBackupGap
+    check "an old gap is no longer told" backup_fires "gaps_total=0x10,1x109"
+fi
 
 # etcd exits when its disk is full.
 if [ "$server" = rusd ]; then
