@@ -17,8 +17,8 @@
 #             processes (packaging/test/pods.py); upgraded against a real apiserver (upgrades.sh)
 #
 # Needs root: each test has its own network and mount namespaces, so it uses no host port. `chart`
-# needs Python with PyYAML, helm (or HELM=PATH) and Go, to fetch the schemas. Skipped tests are
-# listed at the end, and fail in CI.
+# needs Python with PyYAML, helm (or HELM=PATH), Go to fetch the schemas, and MinIO
+# (tools/minio.sh). Skipped tests are listed at the end, and fail in CI.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${RUSD_ALONE:-}" != yes ]; then
@@ -392,7 +392,7 @@ test_kubeadm() {
 }
 
 test_chart() {
-    local helm=${HELM:-$(command -v helm || true)} chart=dist/rusd-chart-$version.tgz members
+    local helm=${HELM:-$(command -v helm || true)} chart=dist/rusd-chart-$version.tgz members settings minio=$PWD/tools/bin/minio
     if [ -z "$helm" ] || ! python3 -c 'import yaml' 2>/dev/null; then skipped+=("chart: helm or PyYAML isn't installed"); return; fi
     "$helm" lint --quiet "$chart"
     for members in 1 3 9; do
@@ -403,13 +403,21 @@ test_chart() {
     [ "$(grep -c 'runAsNonRoot: true\|readOnlyRootFilesystem: true' "$WORK/reused.yaml")" = 4 ] ||
         { echo "package-test: a pod loses its security context" >&2; exit 1; }
     if "$helm" template rusd "$chart" --set members=4 >/dev/null 2>&1; then echo "package-test: four members are accepted" >&2; exit 1; fi
+    settings=backup.url=s3://b/p,backup.keySecret=k,backup.credentialsSecret=c,backup.retention=0,backup.baseInterval=6h
+    "$helm" template rusd "$chart" --set "$settings,backup.restore.point=1f-2-3-4,serviceAccountName=s" >"$WORK/backup.yaml"
+    has "a retention of 0 is passed on" 'rusd-backup-retention=0"' "$(cat "$WORK/backup.yaml")"
+    "$helm" template rusd "$chart" --set backup=null >/dev/null
+    for settings in backup.url=s3://b backup.url=file:///b,backup.plaintext=true backup.restore.point=1f-2-3-4 "$settings,backup.restore.point=latest"; do
+        has "refused: $settings" 'execution error.*: backup\.' "$("$helm" template rusd "$chart" --set "$settings" 2>&1)"
+    done
     if [ -n "${KUBERNETES:-}" ]; then
-        python3 packaging/test/schema.py "$KUBERNETES/api/openapi-spec/swagger.json" packaging/kubeadm/etcd.yaml "$WORK"/[139].yaml
+        python3 packaging/test/schema.py "$KUBERNETES/api/openapi-spec/swagger.json" packaging/kubeadm/etcd.yaml "$WORK"/[139].yaml "$WORK/backup.yaml"
     else
         skipped+=("the schemas of Kubernetes: Go isn't installed")
     fi
     unpack_image "$WORK/chart"
-    unshare --net --mount python3 packaging/test/pods.py "$helm" "$chart" "$WORK/chart/rootfs"
+    [ -x "$minio" ] || { minio=""; skipped+=("the chart's continuous backup: tools/minio.sh installs MinIO"); }
+    MINIO=$minio unshare --net --mount python3 packaging/test/pods.py "$helm" "$chart" "$WORK/chart/rootfs"
     if [ -x "${KUBE:=tools/bin}/kube-controller-manager" ]; then
         unshare --net --pid --fork --kill-child packaging/test/upgrades.sh "$helm" "$chart" "$WORK/chart/rootfs/usr/local/bin/rusd" "$KUBE"
     else

@@ -34,6 +34,29 @@ auth:
   # common name. If yours cannot have it, name a secret with root's password in the key `password`.
   rootPasswordSecret: ""
 
+# Continuous backup to object storage; see README.md.
+backup:
+  # Such as s3://bucket/path, gs://bucket/path or az://container/path. If empty, it is off.
+  url: ""
+  # Name of a secret with the output of `rusd backup key` in the key `key`.
+  keySecret: ""
+  # Upload without encryption, including all secrets in the store.
+  plaintext: false
+  # Name of a secret with the object store's credentials file in the key `credentials`.
+  credentialsSecret: ""
+  # Use the cloud identity of the node, or of serviceAccountName, instead.
+  instanceRole: false
+  # Durations such as 72h. If empty, the server's defaults apply.
+  retention: ""
+  baseInterval: ""
+  verifyInterval: ""
+  restore:
+    # Start a new cluster from this --to-point, which `rusd restore URL --dry-run` prints. A pod that
+    # has data, or finds a running cluster, ignores it.
+    point: ""
+    # The backup that has the point. Defaults to backup.url.
+    url: ""
+
 # Extra server flags, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
 flags: []
 
@@ -50,6 +73,8 @@ affinity: {}
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""
+# An existing service account for the members, for backup.instanceRole.
+serviceAccountName: ""
 
 # On OpenShift, which assigns the IDs, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:

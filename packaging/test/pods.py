@@ -1,5 +1,6 @@
 """Runs the pods of the chart as processes, with the commands, variables, volumes and probes that helm renders, and does to them what happens
-to pods: a volume is lost, members are added and taken away, a new version comes.
+to pods: a volume is lost, members are added and taken away, a new version comes. With MINIO=PATH, a new cluster then starts from a continuous
+backup.
 
 usage: unshare -nm python3 pods.py HELM CHART ROOT [ROOT_OF_NEWER]     a ROOT is an unpacked image
 
@@ -8,7 +9,9 @@ addresses, restarts of what ended, probes, the order of an upgrade, and the job 
 """
 
 import base64
+import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -213,7 +216,90 @@ def greeting_is_there():
     return all(pod.execute("etcdctl", "get", "greeting", "--print-value-only").stdout == "hello\n" for pod in cluster.pods.values())
 
 
-begin = time.monotonic()
+def start_minio():
+    """Returns the URL of an empty bucket, and adds the secret rusd-backup for it."""
+    global minio
+    os.makedirs(f"{work}/minio/backups")
+    variables = {"HOME": work, "MINIO_ROOT_USER": "testkey", "MINIO_ROOT_PASSWORD": "testsecret123"}
+    variables.update({name: "off" for name in ("MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER")})
+    minio = subprocess.Popen([os.environ["MINIO"], "server", "--quiet", "--address=10.77.0.1:9000", f"{work}/minio"], env=variables)
+    files = {
+        "key": cluster.pods["rusd-0"].execute("rusd", "backup", "key").stdout,
+        "credentials": "AWS_ACCESS_KEY_ID=testkey\nAWS_SECRET_ACCESS_KEY=testsecret123\n",
+    }
+    cluster.objects["Secret", "rusd-backup"] = {"data": {name: base64.b64encode(text.encode()) for name, text in files.items()}}
+    return "s3://backups/rusd?endpoint=http://10.77.0.1:9000"
+
+
+def take_down(pods, lose_volumes):
+    for pod in pods:
+        if pod.process:
+            pod.stop(signal.SIGKILL)
+        if lose_volumes:
+            run("umount", "-R", pod.root)
+            pod.lose_volume()
+        open(pod.log, "w").close()
+
+
+def test_continuous_backup():
+    url, pods = start_minio(), list(cluster.pods.values())
+    access = ["--backup-key-file=/etc/rusd/backup-key/key", "--backup-credentials-file=/etc/rusd/backup-credentials/credentials"]
+
+    def install(*more):
+        settings = [f"backup.url={url}", "backup.keySecret=rusd-backup", "backup.credentialsSecret=rusd-backup", "tls.secret=rusd-tls", *more]
+        cluster.apply(cluster.render(3, *(f"--set={setting}" for setting in settings)))
+
+    def put(key, value):
+        """Returns once the backup has it."""
+        done = pods[0].execute("etcdctl", "put", key, value, "-w", "json")
+        assert done.returncode == 0, done
+        revision = json.loads(done.stdout)["header"]["revision"]
+        until(f"{key} is uploaded", lambda: dry_run(f"--to-revision={revision}").returncode == 0)
+
+    def dry_run(*target):
+        return pods[0].execute("rusd", "restore", url, *target, "--dry-run", *access)
+
+    def has(key):
+        return all(pod.execute("etcdctl", "get", key, "--print-value-only").stdout == "x\n" for pod in pods)
+
+    def logged(text, some):
+        return [text in open(pod.log).read() for pod in some]
+
+    install()
+    take_down(pods, False)
+    for pod in pods:
+        pod.start()
+    until("the members are ready with continuous backup", cluster.is_ready)
+    put("before", "x")
+    point = re.search(r"--to-point=(\S+)", dry_run().stdout)[1]
+    put("greeting", "a mistake")
+
+    take_down(pods, True)
+    install(f"backup.restore.point={point}")
+    for pod in pods[:2]:
+        pod.start()
+    until("two pods without data have restored the point", lambda: all(pod.probe("readinessProbe") for pod in pods[:2]))
+    put("after", "x")
+    pods[2].start()
+    until("a late pod joins them", lambda: cluster.is_ready() and greeting_is_there() and has("before") and has("after"))
+    assert logged("rusd join: restoring", pods) == [True, True, False]
+
+    take_down(pods[1:2], True)
+    pods[1].start()
+    until("a pod that lost its volume joins, although the point is still set", lambda: cluster.is_ready() and has("after"))
+    assert logged("rusd join: restoring", pods[1:2]) == [False]
+
+    take_down(pods[:2], False)
+    take_down(pods[2:], True)
+    pods[2].start()
+    until("while the others are down it refuses the point", lambda: all(logged("has already reached its start revision", pods[2:])))
+    for pod in pods[:2]:
+        pod.start()
+    until("all are back with the later write", lambda: cluster.is_ready() and has("after"))
+    assert not any(logged("rusd join: restoring", pods))
+
+
+begin, minio = time.monotonic(), None
 try:
     run("mount", "--make-rprivate", "/")
     os.makedirs("/run/netns", exist_ok=True)
@@ -317,8 +403,12 @@ try:
         pod.start()
         until(f"{pod.name} is ready with the new image", cluster.is_ready)
     until("nothing was lost", greeting_is_there)
+    if os.environ.get("MINIO"):
+        test_continuous_backup()
     print("the chart's pods pass")
 finally:
+    if minio:
+        minio.kill()
     for pod in cluster.pods.values():
         if pod.process:
             pod.process.kill()

@@ -8,6 +8,7 @@
 //! | | and a staged snapshot | | restores it first (`pod_snapshots.rs`) |
 //! | | of a removed member | | moves it aside, continues without data |
 //! | | no | appears never to have run | bootstraps once all initial members are up, empty |
+//! | | no, with a restore point | appears never to have run | restores that instead |
 //! | | no | is unreachable | waits, and logs why |
 //! | | no | doesn't list these peer URLs | adds this member and starts it |
 //! | | no | lists it as started (volume lost) | removes it, adds it again, starts it |
@@ -62,6 +63,9 @@ const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
 /// The client URLs of all members. The chart sets it.
 const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
+/// The URL of a continuous backup and a `--to-point` in it, from which a new cluster starts.
+const RESTORE_URL_VARIABLE: &str = "RUSD_JOIN_RESTORE_URL";
+const RESTORE_POINT_VARIABLE: &str = "RUSD_JOIN_RESTORE_POINT";
 /// Marker file in the data directory of a member that started without finding a cluster. If a
 /// cluster does exist, it rejects the member, whose data is then worthless.
 const BOOTSTRAP_MARKER: &str = "FOUNDING";
@@ -236,7 +240,7 @@ fn prepare(config: &Config, flags: &[String]) -> Result<(), String> {
     pod_snapshots::restore_staged(&config.data_dir, flags)
         .map_err(|error| format!("failed to delete the staged snapshot: {error}"))?;
     set_aside_removed(config)?;
-    if has_data(config) { Ok(()) } else { ensure_membership(config) }
+    if has_data(config) { Ok(()) } else { ensure_membership(config, flags) }
 }
 
 fn endpoints() -> Option<String> {
@@ -328,11 +332,10 @@ fn has_no_raft_state(member: &Path) -> bool {
 }
 
 /// Adds or replaces this member, which has no data, if the cluster is running.
-fn ensure_membership(config: &Config) -> Result<(), String> {
+fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
     let name = &config.name;
     let Some(members) = find_cluster(config) else {
-        mark_bootstrapping(&config.data_dir);
-        return Ok(());
+        return bootstrap(config, flags);
     };
     let urls: BTreeSet<String> = config.advertise_peer_urls.iter().cloned().collect();
     let former = members.iter().find(|member| member.peer_urls == urls);
@@ -389,6 +392,26 @@ fn ensure_membership(config: &Config) -> Result<(), String> {
     retry_until(&["member", "add", name, &urls_flag], |members| {
         members.iter().any(|member| member.peer_urls == urls)
     })
+}
+
+/// Prepares an initial member: empty, or with a point of a continuous backup. If that can't be
+/// restored, the member must not start empty.
+fn bootstrap(config: &Config, flags: &[String]) -> Result<(), String> {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    let point = variable(RESTORE_POINT_VARIABLE);
+    if point.is_empty() {
+        mark_bootstrapping(&config.data_dir);
+        return Ok(());
+    }
+    // `find_cluster` does not wait if this is the only member.
+    if is_true(BOOTSTRAPPED_VARIABLE) {
+        return Err(format!(
+            "{} has no data, but this cluster has run before, so {point} is not restored. To \
+             restore it, install the chart again",
+            config.name
+        ));
+    }
+    pod_snapshots::restore_point(config, flags, &variable(RESTORE_URL_VARIABLE), &point)
 }
 
 /// Records that this member found no cluster. The marker is only used under the chart.

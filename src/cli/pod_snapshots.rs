@@ -1,10 +1,15 @@
 //! `rusd send-snapshot` and `rusd stage-restore`: move snapshots out of and into a pod through
 //! `kubectl exec`. The image has no `tar`, which `kubectl cp` needs, and a pod's member can't be
-//! stopped for a restore, so `rusd join` restores a staged snapshot at the next start.
+//! stopped for a restore, so `rusd join` restores a staged snapshot at the next start. It also
+//! restores the point of a continuous backup from which the chart starts a new cluster.
 
 use super::restore::bump_arg;
 use super::subprocess::{NO_PROXY, rusd};
 use super::{EXIT_FAILURE, print, print_stderr};
+use crate::backup::continuous::Archive;
+use crate::backup::continuous::catalog::Catalog;
+use crate::backup::continuous::target::RestorePoint;
+use crate::config::Config;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -159,4 +164,44 @@ pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
     });
     discard(&staged)?;
     rusd_storage::engine::sync_directory(data_dir)
+}
+
+/// Restores a `--to-point` of the backup at `url`, for a member without data that found no cluster.
+///
+/// The setting may be left over, and the other members only unreachable. A cluster that has started
+/// from the point has uploaded its start revision, so its own backup shows that the point is used.
+///
+/// # Errors
+/// The point has been used, or can't be restored. Nothing was changed.
+pub fn restore_point(
+    config: &Config,
+    flags: &[String],
+    url: &str,
+    point: &str,
+) -> Result<(), String> {
+    let start = RestorePoint::parse(point)
+        .ok_or(format!("{point:?} is not a point that `rusd restore URL --dry-run` has printed"))?
+        .start;
+    let own = config.backups.continuous.as_ref().ok_or("a restore point needs --rusd-backup-to")?;
+    let catalogs = Archive::open(&own.access, Default::default(), Default::default())
+        .and_then(|archive| archive.catalogs())
+        .map_err(|error| {
+            format!("failed to list the backup, so {point} is not restored: {error}")
+        })?;
+    if catalogs.iter().flat_map(Catalog::objects).any(|object| object.cut.revision >= start) {
+        return Err(format!(
+            "{point} is not restored, because a cluster has already reached its start revision. \
+             {} joins when the other members are back. If they are lost too, choose a new point \
+             with `rusd restore URL --dry-run`",
+            config.name
+        ));
+    }
+    // `rusd restore` would give a new directory to the volume's owner, which only root may do.
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
+    created.map_err(|error| format!("create {}: {error}", config.data_dir.display()))?;
+    print_stderr(&format!("rusd join: restoring {point} from {url}\n"));
+    let mut arguments = vec!["restore", "--other-members", "--to-point", point, url];
+    arguments.extend(flags.iter().map(String::as_str));
+    print_stderr(&format!("rusd join: {}\n", rusd(&arguments, &[])?));
+    Ok(())
 }

@@ -1,6 +1,12 @@
 {{- $name := include "rusd.name" . }}
 {{- $domain := include "rusd.domain" . }}
 {{- $needsScaler := include "rusd.needsScaler" . }}
+{{- $backup := .Values.backup | default dict }}
+{{- $backupSecrets := dict }}
+{{- if $backup.url }}
+{{- with $backup.keySecret }}{{ $_ := set $backupSecrets "key" . }}{{ end }}
+{{- with $backup.credentialsSecret }}{{ $_ := set $backupSecrets "credentials" . }}{{ end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -46,6 +52,9 @@ spec:
       {{- end }}
     spec:
       {{- include "rusd.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
@@ -81,6 +90,19 @@ spec:
             {{- if not (contains "peer-cert-allowed-" (join " " .Values.flags)) }}
             # Clients have the same CA, but only the members' certificate has the pods' names.
             - --peer-cert-allowed-hostname=$(POD_NAME).{{ $domain }}
+            {{- end }}
+            {{- if $backup.url }}
+            - {{ printf "--rusd-backup-to=%s" $backup.url | quote }}
+            {{- range $file, $_ := $backupSecrets }}
+            - --rusd-backup-{{ $file }}-file=/etc/rusd/backup-{{ $file }}/{{ $file }}
+            {{- end }}
+            {{- range $setting := list "plaintext" "instanceRole" "retention" "baseInterval" "verifyInterval" }}
+            {{- /* A retention of 0 is a setting, too. */}}
+            {{- $value := toString (get $backup $setting) }}
+            {{- if not (has $value (list "" "false" "<nil>")) }}
+            - {{ printf "--rusd-backup-%s=%s" (kebabcase $setting) $value | quote }}
+            {{- end }}
+            {{- end }}
             {{- end }}
             {{- range .Values.flags }}
             - {{ . | quote }}
@@ -141,6 +163,11 @@ spec:
             - name: tls
               mountPath: /etc/rusd/tls
               readOnly: true
+            {{- range $file, $_ := $backupSecrets }}
+            - name: backup-{{ $file }}
+              mountPath: /etc/rusd/backup-{{ $file }}
+              readOnly: true
+            {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
@@ -158,6 +185,12 @@ spec:
           secret:
             secretName: {{ include "rusd.secret" . }}
             defaultMode: 0440
+        {{- range $file, $secret := $backupSecrets }}
+        - name: backup-{{ $file }}
+          secret:
+            secretName: {{ $secret | quote }}
+            defaultMode: 0440
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
