@@ -33,7 +33,7 @@ const SPACE_CHECK_BYTES: u64 = 64 << 20;
 pub struct Point {
     /// The revision.
     pub revision: i64,
-    /// The log index; `u64::MAX` for the last entry at which the revision was current.
+    /// The log index. Entries after the revision's last one never count, however large it is.
     pub index: u64,
 }
 

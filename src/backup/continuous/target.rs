@@ -109,8 +109,7 @@ impl Window {
             Target::Revision(revision) => (start.revision..=end.revision).contains(&revision),
             Target::Point(Point { revision, index }) => {
                 self.contains(Target::Revision(revision))
-                    && (index == u64::MAX
-                        || (start.position.index..=end.position.index).contains(&index))
+                    && (start.position.index..=end.position.index).contains(&index)
             }
         }
     }
@@ -139,7 +138,7 @@ impl Archive {
         let mut uncertain_until = None;
         let point = match target {
             Target::Latest => at(window.end()),
-            Target::Revision(revision) => Point { revision, index: u64::MAX },
+            Target::Revision(revision) => Point { revision, index: window.end().position.index },
             Target::Point(point) => point,
             Target::Time(time_ms) => match window.crossings(time_ms)[..] {
                 [] => at(window.end()),
