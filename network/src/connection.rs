@@ -173,7 +173,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
+        input: S,
         option: RPCOption,
     ) -> BoxFuture<
         's,
@@ -185,6 +185,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        // openraft's stream panics if it is polled after its end.
+        let mut input = input.fuse();
         if self.purpose == TrafficClass::Heartbeat {
             return stream_append_sequential(self, input, option);
         }

@@ -255,6 +255,7 @@ fn batches(
         };
         Some((message, (State::Open(guard), end)))
     })
+    .fuse()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::recipe::{
 use crate::pb::v3electionpb as pb;
 use crate::watch::WatchStream;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use rusd_storage::KeyValue;
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -116,7 +116,7 @@ impl pb::election_server::Election for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(Box::pin(leaders)))
+        Ok(Response::new(Box::pin(leaders.fuse())))
     }
 
     async fn resign(

@@ -9,7 +9,7 @@ use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
 use crate::server::leases::{MAX_RENEWAL_AGE, RenewWait};
 use crate::spans::ParentSpan;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ pub async fn keep_alive(
                 Err(status) => Some((Err(status), (None, None))),
             }
         });
-    Ok(Response::new(Box::pin(responses)))
+    Ok(Response::new(Box::pin(responses.fuse())))
 }
 
 struct KeepAliveSession {

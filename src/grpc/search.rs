@@ -20,7 +20,7 @@ use crate::access::Credentials;
 use crate::pb::inspect::{Found, SearchRequest, SearchResponse};
 use crate::server::Error;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use matches::{Matches, Pattern};
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::Store;
@@ -111,7 +111,7 @@ pub async fn begin(
         }
     });
     let access = api.access.clone();
-    Ok(Box::pin(futures::stream::unfold(Some(messages), move |messages| {
+    let responses = futures::stream::unfold(Some(messages), move |messages| {
         let access = access.clone();
         async move {
             let mut messages = messages?;
@@ -125,7 +125,8 @@ pub async fn begin(
                 message.as_ref().is_ok_and(|message: &SearchResponse| !message.done);
             Some((message, should_continue.then_some(messages)))
         }
-    })))
+    });
+    Ok(Box::pin(responses.fuse()))
 }
 
 /// Searches until the end, an error, or a client timeout.

@@ -15,7 +15,7 @@ use crate::pb::mvccpb;
 use crate::spans::{ParentSpan, Span};
 use crate::watch::watcher::Filters;
 use crate::watch::{CreateRequest, Event, Response, WatchStream, stream};
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl pb::watch_server::Watch for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(tonic::Response::new(Box::pin(responses)))
+        Ok(tonic::Response::new(Box::pin(responses.fuse())))
     }
 }
 

@@ -6,6 +6,7 @@
 
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge;
+use crate::cluster::metrics::value;
 use crate::cluster::operator::{id_of, leadership, retry, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
@@ -181,6 +182,47 @@ async fn a_leader_that_cannot_be_dialed_is_replaced() {
     bridges[old].heal();
     let former = client(&cluster, old);
     retry("a write through the former leader", || former.put("k", "w")).await;
+}
+
+/// The leader's disk hangs, so with two members nothing commits, and the forwarded batches are
+/// still waiting for their results when consensus stops.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_sync_fails_rejects_forwarded_batches_without_a_panic() {
+    const WRITES: usize = 200;
+    let mut cluster = Cluster::prepare(2, &FLAGS);
+    let Some(disks) = (0..2).map(|member| faulty(&mut cluster, member)).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
+    cluster.start_all();
+    cluster.wait_all().await;
+    wait_equal(&cluster, &[0, 1]).await;
+    let (leader, _) = leadership(&cluster).await;
+    let follower = client(&cluster, 1 - leader);
+    disks[leader].stall();
+    let writes = futures::future::join_all((0..WRITES).map(|_| follower.put("k", "v")));
+    let failure = async {
+        eventually("the pending proposals", || async {
+            let pending = value(&cluster, 1 - leader, "etcd_server_proposals_pending").await?;
+            (pending >= WRITES as f64).then_some(())
+        })
+        .await;
+        disks[leader].fail_syncs(libc::EIO);
+        disks[leader].resume();
+        eventually("the storage failure", || async {
+            cluster.log(leader).contains("storage failed").then_some(())
+        })
+        .await;
+    };
+    tokio::select! {
+        () = failure => {}
+        () = async { drop(writes.await); std::future::pending().await } => {}
+    }
+    cluster.members[leader].process().wait().await;
+    // sled panics when its last sync fails, and the engine catches that.
+    let log = cluster.log(leader);
+    let is_fault = |line: &str| line.contains("panicked at") && !line.contains("/sled-");
+    assert!(!log.lines().any(is_fault), "{log}");
 }
 
 /// The copy is closed while syncs still fail.

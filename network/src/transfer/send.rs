@@ -257,6 +257,7 @@ fn parts(
         let chunk = chunks.recv().await?;
         Some((part(sent.count(chunk)), (sent, chunks)))
     }))
+    .fuse()
 }
 
 /// Reads all chunks ahead, and sends `None` after the last one. Stops early if the channel is

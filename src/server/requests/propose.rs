@@ -20,6 +20,7 @@ use crate::server::requests::RequestMetrics;
 use crate::server::requests::admission::ProposalBudget;
 use crate::server::requests::principal::Principal;
 use crate::server::requests::version_gate::VersionGate;
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
@@ -270,9 +271,10 @@ impl Proposer {
                 return refused;
             }
         };
-        let mut results = std::pin::pin!(results);
+        // The stream ends early if consensus stops, and panics if it is polled after its end.
+        let mut results = results.fuse();
         for sequence in accepted {
-            let refusal = match futures::StreamExt::next(&mut results).await {
+            let refusal = match results.next().await {
                 Some(Ok(Ok(_))) => continue,
                 Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => pb::Refusal::NotLeader,
                 Some(Ok(Err(_))) => pb::Refusal::Discarded,
