@@ -566,6 +566,7 @@ impl RaftInternal for Service {
         request: Request<pb::PingRequest>,
     ) -> Result<Response<pb::PingResponse>, Status> {
         let caller = self.0.admit(&request)?;
+        self.0.links.metrics(caller.member_id).pinged.touch();
         Ok(Response::new(self.0.local.ping(caller.member_id)))
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -19,6 +20,8 @@ struct State {
     /// After one such break, all connections are refused.
     once: AtomicBool,
     shut: AtomicBool,
+    /// Nothing passes, not even the end of a connection.
+    is_silent: watch::Sender<bool>,
     bytes: AtomicU64,
     cuts: AtomicU64,
     /// The delay in each direction.
@@ -74,6 +77,11 @@ impl Bridge {
         self.shut_after(1);
     }
 
+    /// Lets nothing through until `heal`, and closes nothing, as a firewall that drops packets.
+    pub fn silence(&self) {
+        self.state.is_silent.send_replace(true);
+    }
+
     /// Sets the round-trip time and per-connection bandwidth (0 = no limit).
     pub fn shape(&self, round_trip: Duration, bytes_per_sec: u64) {
         self.state.delay_millis.store(round_trip.as_millis() as u64 / 2, Relaxed);
@@ -85,6 +93,7 @@ impl Bridge {
         self.state.limit.store(0, Relaxed);
         self.state.once.store(false, Relaxed);
         self.state.shut.store(false, Relaxed);
+        self.state.is_silent.send_replace(false);
     }
 
     /// Number of bytes that went to the member.
@@ -148,7 +157,11 @@ async fn relay(
         std::future::pending::<()>().await;
     };
     let write = async {
-        while let Some((due, bytes)) = in_flight.recv().await {
+        let mut is_silent = state.is_silent.subscribe();
+        loop {
+            let next = in_flight.recv().await;
+            drop(is_silent.wait_for(|is_silent| !is_silent).await);
+            let Some((due, bytes)) = next else { return };
             if due > Instant::now() {
                 tokio::time::sleep_until(due).await;
             }

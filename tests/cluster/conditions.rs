@@ -5,7 +5,7 @@
 //! to match.
 
 use crate::cluster::alerts::faulty;
-use crate::cluster::bridge;
+use crate::cluster::bridge::{self, Bridge};
 use crate::cluster::metrics::value;
 use crate::cluster::operator::{id_of, leadership, retry, wait_equal};
 use crate::harness::client::Client;
@@ -166,17 +166,30 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
     assert_eq!(leadership(&cluster).await, (leader, term));
 }
 
-/// The leader can still dial its followers, so Raft sees no fault.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_cannot_be_dialed_is_replaced() {
+    leader_is_replaced_after(Bridge::shut).await;
+}
+
+/// The followers' connections stay open at the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_behind_a_firewall_that_drops_packets_is_replaced() {
+    leader_is_replaced_after(Bridge::silence).await;
+}
+
+/// The leader can still dial its followers, so Raft sees no fault.
+async fn leader_is_replaced_after(block: fn(&Bridge)) {
     let mut cluster = Cluster::prepare(3, &[]);
     let bridges = bridge::before_all(&mut cluster).await;
     cluster.start_all();
     cluster.wait_all().await;
     let (old, _) = leadership(&cluster).await;
-    bridges[old].shut();
-    for follower in [(old + 1) % 3, (old + 2) % 3] {
-        let follower = client(&cluster, follower);
+    let followers = [1, 2].map(|offset| client(&cluster, (old + offset) % 3));
+    for follower in &followers {
+        retry("a forwarded write", || follower.put("k", "u")).await;
+    }
+    block(&bridges[old]);
+    for follower in &followers {
         retry("a write", || follower.put("k", "v")).await;
     }
     bridges[old].heal();

@@ -3,8 +3,9 @@
 //! Raft needs only the leader's outbound connections, so a leader behind a firewall keeps its
 //! quorum. But followers forward writes and reads over connections of their own, and their clients
 //! would time out for as long as it leads. A follower keeps a forward stream open to its leader, so
-//! one that replicates without such a stream cannot dial. If these members are a quorum, they can
-//! elect one of them and serve without this member.
+//! one that replicates without such a stream cannot dial. Neither can one whose pings have stopped:
+//! if a firewall drops packets, the stream stays open here until TCP's keepalive gives up. If these
+//! members are a quorum, they can elect one of them and serve without this member.
 
 use crate::server::Server;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +26,10 @@ pub async fn watch(server: &Server) {
         consensus.wait_until_leader().await;
         let term = consensus.term();
         let mut cut_off = transfer.successors();
-        cut_off.retain(|id| consensus.links().metrics(*id).forward_streams.load(Relaxed) == 0);
+        cut_off.retain(|id| {
+            let peer = consensus.links().metrics(*id);
+            peer.forward_streams.load(Relaxed) == 0 || !peer.pinged.is_within(timeouts.round_trip)
+        });
         if cut_off.len() <= consensus.voters().len() / 2 {
             blocked = None;
         } else if let Some((_, since)) = blocked.filter(|(blocked_term, _)| *blocked_term == term) {
