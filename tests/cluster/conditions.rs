@@ -238,25 +238,30 @@ async fn a_leader_whose_sync_fails_rejects_forwarded_batches_without_a_panic() {
     assert!(!log.lines().any(is_fault), "{log}");
 }
 
-/// The copy is closed while syncs still fail.
+/// The syncs begin to fail at each one of a defragmentation in turn, so that a copy is also closed
+/// after it has been opened. sled panics then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_defragmentation_whose_syncs_fail_reports_that_and_can_be_repeated() {
     let mut cluster = Cluster::prepare(1, &[]);
     let Some(disk) = faulty(&mut cluster, 0) else { return };
     cluster.start_all();
     cluster.wait_all().await;
-    let mut client = client(&cluster, 0);
-    client.put("k", "v").await.expect("a write");
-    disk.fail_syncs(libc::EIO);
-    let failed = client.maintenance.defragment(pb::DefragmentRequest {}).await;
-    let status = failed.expect_err("no sync succeeds");
-    assert!(!status.message().contains("panic"), "{status}");
-    disk.heal();
-    // A sync of the store itself may have failed too, which ends the member.
-    cluster.kill(0);
-    cluster.start_all();
-    cluster.wait_all().await;
-    let mut client = self::client(&cluster, 0);
-    client.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
-    assert!(client.get("k").await.expect("a read").is_some());
+    client(&cluster, 0).put("k", "v").await.expect("a write");
+    let mut has_closed_a_copy = false;
+    for good_syncs in 0.. {
+        disk.fail_syncs_after(good_syncs, libc::EIO);
+        let done = client(&cluster, 0).maintenance.defragment(pb::DefragmentRequest {}).await;
+        disk.heal();
+        let Err(status) = done else { break };
+        let is_misleading = ["panic", "thread exited"].map(|word| status.message().contains(word));
+        assert_eq!(is_misleading, [false; 2], "after {good_syncs} syncs: {status}");
+        has_closed_a_copy |= cluster.log(0).contains("the last sync of a closed database file");
+        // A sync of the store itself may have failed too, which ends the member.
+        cluster.kill(0);
+        cluster.start_all();
+        cluster.wait_all().await;
+        assert!(client(&cluster, 0).get("k").await.expect("a read").is_some());
+        assert!(good_syncs < 100, "no defragmentation succeeds: {status}");
+    }
+    assert!(has_closed_a_copy, "{}", cluster.log(0));
 }

@@ -18,7 +18,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SYNC_DELAY_US, SYNC_ERROR, STALLED, WRITE_ERROR, CLOCK_OFFSET_SECS, DIE_AT, DIE_AFTER, CALLS, WORDS = 16 };
+enum { SYNC_DELAY_US, SYNC_ERROR, STALLED, WRITE_ERROR, CLOCK_OFFSET_SECS, DIE_AT, DIE_AFTER, CALLS, GOOD_SYNCS, WORDS = 16 };
 enum { AT_SYNC = 1, AT_WRITE, AT_RENAME, AT_UNLINK };
 
 static volatile int32_t none[WORDS];
@@ -77,7 +77,8 @@ static int before_sync(int fd) {
     pass(AT_SYNC);
     while (words[STALLED]) pause_us(2000);
     if (words[SYNC_DELAY_US]) pause_us(words[SYNC_DELAY_US]);
-    return words[SYNC_ERROR];
+    int error = words[SYNC_ERROR];
+    return error && __atomic_sub_fetch(&words[GOOD_SYNCS], 1, __ATOMIC_SEQ_CST) < 0 ? error : 0;
 }
 
 static int before_write(int fd) {

@@ -29,6 +29,7 @@ enum Word {
     DieAt,
     DieAfter,
     Calls,
+    GoodSyncs,
 }
 
 /// A system call at which the process can be crashed.
@@ -126,6 +127,12 @@ impl Shim {
 
     /// Makes syncs fail with this `errno`.
     pub fn fail_syncs(&self, errno: i32) {
+        self.fail_syncs_after(0, errno);
+    }
+
+    /// Lets `good` more syncs succeed, and makes the later ones fail with this `errno`.
+    pub fn fail_syncs_after(&self, good: i32, errno: i32) {
+        self.set(Word::GoodSyncs, good);
         self.set(Word::SyncError, errno);
     }
 
