@@ -4,6 +4,7 @@ use crate::linearizability::checker::check;
 use crate::linearizability::history::{
     Call, Change, Compare, Log, Op, OpResult, Operation, Response, Version,
 };
+use crate::linearizability::owners;
 use crate::linearizability::search::{self, Act, Condition, Event, linearizable};
 
 const K: &str = "lin/0/0";
@@ -215,6 +216,21 @@ fn unknown_deletions_are_distinguished() {
     assert_eq!(check(&later, &log), []);
     later[3].start = 10;
     assert!(!check(&later, &log).is_empty(), "no operation can have made the first");
+}
+
+/// The watch checker compares the start of a revision's operation with the arrival of its event.
+#[test]
+fn unknown_deletions_are_attributed_in_the_order_of_their_starts() {
+    let operations = [
+        put(0, 0, 5, "a", wrote(2, None)),
+        delete(1, 9, u64::MAX, Response::Unknown),
+        delete(2, 6, u64::MAX, Response::Unknown),
+        put(0, 7, 20, "b", wrote(4, None)),
+    ];
+    let revisions = [set(a()), gone(), set(version("b", 4, 4, 1)), gone()];
+    let find = |revisions| owners::find(&operations, &log(revisions), &mut Vec::new());
+    assert_eq!(find(&revisions[..3]), [0, 2, 3].map(Some));
+    assert_eq!(find(&revisions), [0, 2, 3, 1].map(Some));
 }
 
 #[test]

@@ -95,7 +95,8 @@ fn owner_of(
 
 /// Matches each unacknowledged deletion in the log to a distinct operation of unknown outcome, by
 /// augmenting paths, since there are few of both. An operation that began after the revision was
-/// observed can't have made it.
+/// observed can't have made it. The earliest operations are preferred, because a watcher may have
+/// received the deletion before a later one began.
 fn match_deletions(
     operations: &[Operation],
     log: &Log,
@@ -106,7 +107,8 @@ fn match_deletions(
     let matched: HashSet<usize> = owners.iter().flatten().copied().collect();
     let unknown = (0..operations.len())
         .filter(|at| operations[*at].answer == Response::Unknown && !matched.contains(at));
-    let unknown: Vec<usize> = unknown.collect();
+    let mut unknown: Vec<usize> = unknown.collect();
+    unknown.sort_by_key(|at| operations[*at].start);
     let seen_before = seen_before(operations, &unknown);
     let candidates: Vec<Vec<usize>> = with_states(log, orphans, |place, revision, state| {
         let fits = |at: &usize| {
@@ -155,7 +157,9 @@ fn place(
     taken: &mut HashMap<usize, usize>,
     tried: &mut Vec<usize>,
 ) -> bool {
-    for at in &candidates[number] {
+    let (free, occupied): (Vec<&usize>, Vec<&usize>) =
+        candidates[number].iter().partition(|at| !taken.contains_key(at));
+    for at in free.into_iter().chain(occupied) {
         if tried.contains(at) {
             continue;
         }
