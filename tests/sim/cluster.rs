@@ -2,6 +2,7 @@
 //! the violations so far. All tasks that use it run on one thread.
 
 use crate::harness::client::{Client, channel};
+use crate::leases::ReusedLeases;
 use crate::linearizability::clients::Members;
 use crate::world::{World, draw_member_flags, pick};
 use rand::RngExt;
@@ -46,6 +47,7 @@ pub struct Cluster {
     pub configurations: RefCell<Vec<Seats>>,
     /// The links that have a fault.
     pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
+    pub reused_leases: ReusedLeases,
     unknown_flags: Vec<String>,
     violations: Cell<usize>,
 }
@@ -94,6 +96,7 @@ impl Cluster {
             random: RefCell::new(random),
             configurations: RefCell::new(vec![members.clone()]),
             broken_links: RefCell::default(),
+            reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             violations: Cell::new(0),
         };
@@ -219,7 +222,7 @@ impl Cluster {
         if state.is_running.get() {
             return;
         }
-        let mut drawn = draw_member_flags(&mut self.random.borrow_mut());
+        let mut drawn = draw_member_flags(&self.world, &mut self.random.borrow_mut());
         drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
         println!("start {} with {}", name(seat), drawn.join(" "));
         let flags = [self.fixed_flags(seat), drawn].concat();

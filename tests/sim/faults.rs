@@ -156,7 +156,8 @@ fn break_links(
     println!("links: {}", broken.join(" "));
 }
 
-async fn move_leader(cluster: &Cluster) -> Result<(), String> {
+/// Transfers leadership to a random member.
+pub async fn move_leader(cluster: &Cluster) -> Result<(), String> {
     let target = cluster.pick(&cluster.members());
     let status = request(target, MAINTENANCE_TIMEOUT, async |client| client.status().await).await?;
     let target_id = status.header.map_or(0, |header| header.member_id);

@@ -8,6 +8,8 @@
 //! cluster      the members' processes, and which of them may exit
 //! faults       injecting and healing
 //! membership   an operator who adds, removes and replaces members
+//! leases       long leases with reused ids, across faults and leader transfers
+//! elections    before the first fault: no election without cause, and one for a transfer
 //! checks       progress, recovery, one leader in a term, equal hashes
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
@@ -42,7 +44,9 @@ mod witness;
 mod backup;
 mod checks;
 mod cluster;
+mod elections;
 mod faults;
+mod leases;
 mod membership;
 mod object_store;
 mod runner;

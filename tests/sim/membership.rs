@@ -17,6 +17,9 @@ pub enum Change {
     /// A learner joins, and is promoted.
     AddLearner,
     Remove,
+    /// A member is removed and added again. Before it starts, so many others fail that the
+    /// quorum needs its vote.
+    Replace,
     /// A member starts with an empty data directory, and is then replaced.
     Wipe,
     /// A member starts with an earlier copy of its data directory, and is then replaced.
@@ -31,6 +34,7 @@ pub const CHANGES: &[Change] = &[
     Change::AddVoter,
     Change::AddLearner,
     Change::Remove,
+    Change::Replace,
     Change::Wipe,
     Change::RollBack,
     Change::ForceNewCluster,
@@ -41,7 +45,7 @@ impl Change {
     /// Whether other faults may be active. Raft doesn't promise to survive the loss of a disk
     /// together with a second fault.
     pub fn tolerates_faults(self) -> bool {
-        !matches!(self, Self::Wipe | Self::RollBack | Self::ForceNewCluster | Self::Restore)
+        matches!(self, Self::AddVoter | Self::AddLearner | Self::Remove)
     }
 }
 
@@ -58,6 +62,13 @@ pub async fn perform(cluster: &Cluster, change: Change) {
             let seat = cluster.victim().await;
             println!("CHANGE {change:?} {}", name(seat));
             remove(cluster, seat).await;
+        }
+        (Change::Replace, _) if count > 2 => {
+            let seat = cluster.victim().await;
+            println!("CHANGE {change:?} {}", name(seat));
+            remove(cluster, seat).await;
+            std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
+            add_despite_failures(cluster, seat).await;
         }
         (Change::Wipe | Change::RollBack, _) if count > 2 => {
             let seat = cluster.victim().await;
@@ -84,10 +95,9 @@ pub async fn perform(cluster: &Cluster, change: Change) {
     println!("the change is complete");
 }
 
-async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
-    let before: Seats = cluster.members().into_iter().collect();
-    let after = &before | &Seats::from([seat]);
-    let id = loop {
+/// Adds a member to the list, and returns its id.
+async fn register(cluster: &Cluster, seat: usize, is_learner: bool) -> u64 {
+    loop {
         let through = cluster.pick(&cluster.members());
         let added = request(through, REQUEST_TIMEOUT, async |mut client| {
             let peer_ur_ls = vec![peer_url(seat)];
@@ -95,10 +105,34 @@ async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
         });
         println!("add {} through {}: {:?}", name(seat), name(through), added.await);
         if let Ok(Some(member)) = find(cluster, seat).await {
-            break member.id;
+            return member.id;
         }
         cluster.pause(2).await;
-    };
+    }
+}
+
+/// A majority of the listed voters is a quorum, even if one of them has never started.
+async fn add_despite_failures(cluster: &Cluster, seat: usize) {
+    let mut survivors = cluster.members();
+    let after: Seats = survivors.iter().copied().chain([seat]).collect();
+    register(cluster, seat, false).await;
+    // Every member must know the new one.
+    checks::recovery(cluster).await;
+    for _ in 0..(after.len() - 1) / 2 {
+        let failed = survivors.swap_remove(cluster.between(0..survivors.len()));
+        println!("{} fails before {} has started", name(failed), name(seat));
+        cluster.stop(failed, Command::Kill);
+    }
+    cluster.configurations.replace(vec![after.clone()]);
+    cluster.start_new_member(seat, &after, "existing");
+    wait_until_serving(cluster, seat).await;
+    after.iter().for_each(|seat| cluster.restart(*seat));
+}
+
+async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
+    let before: Seats = cluster.members().into_iter().collect();
+    let after = &before | &Seats::from([seat]);
+    let id = register(cluster, seat, is_learner).await;
     // Until it starts, the new member must not count towards the quorum.
     cluster.pause(10).await;
     cluster.configurations.replace(vec![before.clone(), after.clone()]);
@@ -114,13 +148,18 @@ async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
         }
         cluster.pause(2).await;
     }
+    // A member that serves may still be a pending voter for a moment, so both quorums stay needed
+    // until the episode ends.
+    wait_until_serving(cluster, seat).await;
+}
+
+/// Waits for a write through a joining member. From then on it may not exit.
+async fn wait_until_serving(cluster: &Cluster, seat: usize) {
     while checks::write(seat).await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     cluster.execute(Command::Poll);
     cluster.seats[seat].is_in_transition.set(false);
-    // A member that serves may still be a pending voter for a moment, so both quorums stay needed
-    // until the episode ends.
 }
 
 /// Forgets the configuration from before a change. The cluster must have recovered.

@@ -30,6 +30,9 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("write during a fault", "progress during the fault"),
     ("membership change", "the change is complete"),
     ("new cluster forced", "CHANGE ForceNewCluster"),
+    ("new voter needed for the quorum", "fails before"),
+    ("transfer on slow disks", "the target has won its election"),
+    ("lease id reused", " reused leases"),
     ("restore", "CHANGE Restore"),
     ("continuous backup restored", "backup restored"),
     ("upload retried", "continuous backup failed, and is retried"),
@@ -54,8 +57,13 @@ const RARE_PATHS: &[(&str, &str)] = &[
 ];
 
 /// Phrases that fail a run, the most important first.
-const FAILURES: [&str; 4] =
-    ["SIMULATOR FAILURE", "VIOLATION", "panicked at", "differs from the live state"];
+const FAILURES: [&str; 5] = [
+    "SIMULATOR FAILURE",
+    "VIOLATION",
+    "panicked at",
+    "the defragmentation thread exited",
+    "differs from the live state",
+];
 /// Where sled panics if the sync at its close fails. The engine catches that.
 const CAUGHT_PANIC: &str = "src/pagecache/logger.rs:467";
 

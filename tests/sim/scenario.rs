@@ -7,7 +7,7 @@ use crate::linearizability::clients::Shared;
 use crate::linearizability::history::render;
 use crate::linearizability::recording::{Recording, Verdict};
 use crate::world::World;
-use crate::{checks, faults, membership};
+use crate::{checks, elections, faults, membership};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -44,6 +44,8 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     let world = &cluster.world;
     if !world.has_early_faults {
         checks::recovery(cluster).await;
+        elections::check(cluster).await;
+        cluster.reused_leases.across_transfers(cluster).await;
     }
     let shared = Shared::new((0..cluster.seats.len()).map(client_url).collect(), Arc::default());
     let recording = Recording::begin(shared.clone(), world.load, seed);
@@ -58,6 +60,7 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
         backup.heal(cluster).await;
     }
     if !cluster.has_violations() {
+        cluster.reused_leases.verify(cluster).await;
         report(cluster, &recording.verify(&cluster.member_urls()).await);
     }
     if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
@@ -86,7 +89,8 @@ async fn episodes(cluster: &Cluster, shared: &Shared) {
 /// Injects a few faults, keeps them for a while, and heals them.
 async fn episode(cluster: &Cluster) {
     for _ in 0..cluster.pick(&[1, 1, 2, 2, 3, 5]) {
-        faults::inject(cluster, cluster.pick(&cluster.world.faults)).await;
+        let fault = faults::inject(cluster, cluster.pick(&cluster.world.faults));
+        cluster.reused_leases.around(cluster, fault).await;
         cluster.pause(2).await;
     }
     cluster.pause(8).await;

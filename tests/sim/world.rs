@@ -1,6 +1,7 @@
 //! What a seed chooses before the run begins. Each seed leaves out about half of the faults,
 //! because an even mixture never reaches the states that need one fault many times.
 
+use crate::elections::SlowDisks;
 use crate::faults::{self, Fault};
 use crate::linearizability::recording::Load;
 use crate::membership::{self, Change};
@@ -10,6 +11,9 @@ use rand::seq::IndexedRandom;
 use rusd_sim::protocol::{Link, MICROSECOND, MILLISECOND, Machine, Nanos};
 use std::time::Duration;
 
+/// The election timeouts of a world in which they differ, in ascending order.
+const MIXED_ELECTION_MILLIS: [u64; 3] = [500, 1000, 2500];
+
 /// The conditions of one run. A seat is the place of a member; seat N is host N + 1.
 pub struct World {
     /// Number of members at the beginning.
@@ -18,7 +22,10 @@ pub struct World {
     pub seats: Vec<Hardware>,
     /// The healthy link from each seat to each other.
     pub links: Vec<Vec<Link>>,
+    /// The longest of any member.
     pub election_timeout: Duration,
+    /// Whether a member gets another election timeout at each start.
+    pub has_mixed_timeouts: bool,
     /// The flags that all members share.
     pub flags: Vec<String>,
     pub load: Load,
@@ -26,6 +33,8 @@ pub struct World {
     pub changes: Vec<Change>,
     /// Whether faults begin before the cluster has bootstrapped.
     pub has_early_faults: bool,
+    /// The leader transfer before the first episode, if there is one.
+    pub slow_transfer: Option<SlowDisks>,
     /// How long new episodes of faults begin.
     pub duration: Duration,
 }
@@ -59,21 +68,21 @@ impl World {
             _ => election_millis * MILLISECOND / 2,
         };
         let sync_time = pick(random, &[100, 1000, 1000, 5000, 5000, 30_000, 270_000]) * MICROSECOND;
+        let pre_vote = random.random_bool(0.9);
         let mut flags = vec![
-            format!("--heartbeat-interval={heartbeat_millis}"),
-            format!("--election-timeout={election_millis}"),
-            format!("--pre-vote={}", random.random_bool(0.9)),
+            format!("--pre-vote={pre_vote}"),
             format!("--strict-reconfig-check={}", random.random_bool(0.3)),
             format!("--watch-progress-notify-interval={}", pick(random, &["200ms", "5s"])),
         ];
         if random.random_bool(0.3) {
             flags.push("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true".into());
         }
-        Self {
+        let mut world = Self {
             members,
             seats: (0..count).map(|_| Hardware::draw(random, sync_time)).collect(),
             links: draw_links(random, count, round_trip),
             election_timeout: Duration::from_millis(election_millis),
+            has_mixed_timeouts: false,
             flags,
             load: Load {
                 clients: random.random_range(1..=6),
@@ -83,8 +92,25 @@ impl World {
             faults: subset(random, faults::FAULTS),
             changes,
             has_early_faults: random.random_bool(0.15),
+            slow_transfer: None,
             duration: Duration::from_secs(random.random_range(15..45)),
+        };
+        let is_near = round_trip <= election_millis * MILLISECOND / 20;
+        if is_near && election_millis == MIXED_ELECTION_MILLIS[2] && random.random_bool(0.7) {
+            world.has_mixed_timeouts = true;
+            world.flags.push(format!("--heartbeat-interval={}", MIXED_ELECTION_MILLIS[0] / 5));
+            return world;
         }
+        world.flags.push(format!("--heartbeat-interval={heartbeat_millis}"));
+        world.flags.push(format!("--election-timeout={election_millis}"));
+        let is_fast = is_near && sync_time <= election_millis * MILLISECOND / 10;
+        if is_fast && members > 2 && !world.has_early_faults && random.random_bool(0.5) {
+            // Without pre-vote, a candidate whose votes are late begins another term.
+            let slow_voters = pre_vote && random.random_bool(0.5);
+            world.slow_transfer =
+                Some(if slow_voters { SlowDisks::Voters } else { SlowDisks::Target });
+        }
+        world
     }
 
     /// How long a cluster may take for anything that it should be able to do. It covers the start
@@ -98,6 +124,10 @@ impl World {
     pub fn describe(&self) {
         println!("{} members for {:?} with {}", self.members, self.duration, self.flags.join(" "));
         println!("{:?}, faults {:?}, changes {:?}", self.load, self.faults, self.changes);
+        println!(
+            "early faults: {}, slow transfer: {:?}",
+            self.has_early_faults, self.slow_transfer
+        );
         for (seat, Hardware { machine, sync_time, .. }) in self.seats.iter().enumerate() {
             let latencies: Vec<_> =
                 self.links[seat].iter().map(|link| Duration::from_nanos(link.latency)).collect();
@@ -125,16 +155,20 @@ impl Hardware {
 
 /// The flags that a member gets anew at each start. Most make thresholds so small that a short run
 /// purges the log, sends snapshots and reads values from disk.
-pub fn draw_member_flags(random: &mut StdRng) -> Vec<String> {
+pub fn draw_member_flags(world: &World, random: &mut StdRng) -> Vec<String> {
     let (count, kept) = pick(random, &[(5, 1), (20, 5), (50, 10), (10_000, 5000)]);
-    vec![
+    let mut flags = vec![
         format!("--snapshot-count={count}"),
         format!("--snapshot-catchup-entries={kept}"),
         format!("--compaction-batch-limit={}", pick(random, &[2, 1000])),
         format!("--rusd-memory-budget={}", pick(random, &[1, 64 << 20])),
         format!("--rusd-compression={}", pick(random, &["lz4", "lz4", "lz4", "none"])),
         format!("--initial-election-tick-advance={}", random.random_bool(0.7)),
-    ]
+    ];
+    if world.has_mixed_timeouts {
+        flags.push(format!("--election-timeout={}", pick(random, &MIXED_ELECTION_MILLIS)));
+    }
+    flags
 }
 
 fn draw_links(random: &mut StdRng, seats: usize, round_trip: Nanos) -> Vec<Vec<Link>> {

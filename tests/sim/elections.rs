@@ -1,0 +1,100 @@
+//! Counts elections. An idle cluster has none. A leader transfer takes one, which its target wins,
+//! even if syncs take longer than the election timeout. Any other fault may rightly cause more
+//! elections, so these checks run before the first.
+
+use crate::cluster::{Cluster, name, request};
+use rusd::pb::etcdserverpb::{MoveLeaderRequest, StatusResponse};
+use rusd_sim::protocol::{Disk, Nanos};
+use std::time::Duration;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// For how many election timeouts the cluster stays idle.
+const IDLE_TIMEOUTS: u32 = 4;
+
+/// Whose disks are slow during the transfer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum SlowDisks {
+    Target,
+    /// All but the target's. The target's election timer then fires before its votes arrive.
+    Voters,
+}
+
+/// The cluster must be idle and healthy.
+pub async fn check(cluster: &Cluster) {
+    let world = &cluster.world;
+    // A leader gives up its place if its syncs, which vary by half, take an election timeout.
+    let longest_sync = world.seats.iter().map(|seat| seat.sync_time * 3 / 2).max().unwrap_or(0);
+    if !world.has_mixed_timeouts && Duration::from_nanos(longest_sync) < world.election_timeout {
+        idle(cluster).await;
+    }
+    if let Some(slow) = world.slow_transfer.filter(|_| !cluster.has_violations()) {
+        transfer(cluster, slow).await;
+    }
+}
+
+async fn idle(cluster: &Cluster) {
+    let seat = cluster.pick(&cluster.members());
+    let Some(before) = status(seat).await else { return };
+    tokio::time::sleep(cluster.world.election_timeout * IDLE_TIMEOUTS).await;
+    let Some(after) = status(seat).await else { return };
+    if after.leader == 0 || after.raft_term != before.raft_term {
+        cluster.violation(format!(
+            "an idle cluster went from leader {:x} in term {} to {:x} in term {}",
+            before.leader, before.raft_term, after.leader, after.raft_term
+        ));
+    }
+}
+
+async fn transfer(cluster: &Cluster, slow: SlowDisks) {
+    let world = &cluster.world;
+    let Some(leader) = cluster.leader().await else { return };
+    let mut followers = cluster.members();
+    followers.retain(|seat| *seat != leader);
+    let target = cluster.pick(&followers);
+    let Some(before) = status(target).await else { return };
+    let (target_id, term) = (before.header.unwrap_or_default().member_id, before.raft_term);
+    println!("TRANSFER from {} to {}, with slow disks: {slow:?}", name(leader), name(target));
+    let sync_time = world.election_timeout.mul_f64(1.8).as_nanos() as Nanos;
+    for seat in cluster.members() {
+        if (seat == target) == (slow == SlowDisks::Target) {
+            cluster.set_disk(seat, Disk { sync_time, fault: None });
+        }
+    }
+    let transfer = async {
+        let response = request(leader, world.progress_timeout(), async |mut client| {
+            client.maintenance.move_leader(MoveLeaderRequest { target_id }).await.map(drop)
+        });
+        println!("transfer: {:?}", response.await);
+        tokio::time::sleep(world.progress_timeout()).await;
+    };
+    tokio::select! {
+        () = transfer => cluster.violation("the transfer has led to no new leader"),
+        after = next_election(cluster, term) => match (after.leader, after.raft_term) {
+            won if won == (target_id, term + 1) => println!("the target has won its election"),
+            (leader, now) => cluster.violation(format!(
+                "a transfer to {target_id:x} in term {term} has led to {leader:x} in term {now}"
+            )),
+        },
+    }
+    for seat in cluster.members() {
+        cluster.set_disk(seat, cluster.healthy_disk(seat));
+    }
+}
+
+/// The first status that shows a leader of the term after `term`, or an even later term.
+async fn next_election(cluster: &Cluster, term: u64) -> StatusResponse {
+    loop {
+        let all = futures::future::join_all(cluster.members().into_iter().map(status)).await;
+        let is_decided = |status: &StatusResponse| {
+            status.raft_term > term + 1 || (status.raft_term > term && status.leader != 0)
+        };
+        if let Some(status) = all.into_iter().flatten().find(is_decided) {
+            return status;
+        }
+        tokio::time::sleep(cluster.world.election_timeout / 4).await;
+    }
+}
+
+async fn status(seat: usize) -> Option<StatusResponse> {
+    request(seat, STATUS_TIMEOUT, async |client| client.status().await).await.ok()
+}
