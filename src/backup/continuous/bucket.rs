@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 /// Size of all parts of an upload but the last: R2 needs equal sizes. S3's limit of 10,000 parts
 /// makes it 78 GiB an object.
 const PART_BYTES: usize = 8 << 20;
+/// The buffer of an object up to this size grows as needed.
+const SMALL_BYTES: usize = 256 << 10;
 /// Size of a ranged read, and how many are in flight.
 const PIECE_BYTES: u64 = 1 << 20;
 const PIECES_IN_FLIGHT: usize = 8;
@@ -218,9 +220,9 @@ impl Upload<'_> {
 impl Write for Upload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(PART_BYTES - self.buffer.len());
-        if self.buffer.len() + taken > self.buffer.capacity() {
-            let capacity = (self.buffer.len() + taken).next_power_of_two();
-            self.buffer.reserve_exact(capacity - self.buffer.len());
+        // Doubling up to a whole part would leave as much again in the allocator's caches.
+        if self.buffer.len() + taken > SMALL_BYTES || self.parts.is_some() {
+            self.buffer.reserve_exact(PART_BYTES - self.buffer.len());
         }
         self.buffer.extend_from_slice(&bytes[..taken]);
         self.bytes += taken as u64;

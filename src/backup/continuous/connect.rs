@@ -88,7 +88,10 @@ pub fn store(
         "gs" => &GOOGLE,
         _ => &AZURE,
     };
-    let variables = variables(access)?;
+    let mut variables = variables(access)?;
+    if endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http:")) {
+        variables.remove("AWS_CA_BUNDLE");
+    }
     let given = |name: &&str| Some((name.to_lowercase(), variables.get(*name)?.clone()));
     if !access.instance_role && provider.secrets.iter().find_map(given).is_none() {
         return Err(ArchiveError::NoCredentials(provider.hint));

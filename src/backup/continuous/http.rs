@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Uri};
+use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -75,7 +76,9 @@ impl Client {
             connection.ready().await.map_err(io::Error::other)?;
             connection.send_request(request).await.map_err(io::Error::other)
         });
-        let ((head, mut incoming), mut body) = (response.await?.into_parts(), Vec::new());
+        let (head, mut incoming) = response.await?.into_parts();
+        let announced = incoming.size_hint().lower().min(RESPONSE_BYTES_MAX as u64);
+        let mut body = Vec::with_capacity(announced as usize);
         while let Some(frame) =
             within(TIMEOUT, async { incoming.frame().await.transpose().map_err(io::Error::other) })
                 .await?

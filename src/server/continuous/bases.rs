@@ -42,7 +42,10 @@ pub async fn run(uploader: &Uploader<'_>) {
     let (status, mut delay) = (&uploader.server.continuous, Duration::ZERO);
     loop {
         let result = maintain(uploader).await;
-        uploader.is_base_failing.store(result.is_err(), Relaxed);
+        if uploader.is_base_failing.swap(result.is_err(), Relaxed) && result.is_ok() {
+            // An idle cluster's next segment would clear it only after a minute.
+            status.progress.lock().is_failing = false;
+        }
         let wait = async {
             match result {
                 // A store that does not list new bases must not get one after the other.
