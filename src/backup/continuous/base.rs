@@ -1,4 +1,4 @@
-//! Bases: the whole state at one position. A base is a [`BaseHead`], followed by a snapshot file in
+//! Bases: the whole state at one position. A base is a `BaseHead`, followed by a snapshot file in
 //! etcd's format.
 
 use super::names::Object;
