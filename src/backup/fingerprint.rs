@@ -34,8 +34,15 @@ pub fn origin_after_jump(revision: i64, image: &Image) -> Origin {
         .expect("the placeholder record is valid")
 }
 
+/// Returns the origin of members that continue from `start` with the keys of a continuous backup at
+/// `revision`. All points of a backup have the same rounded `start`, so it does not identify one.
+pub fn origin_of_point(timeline: u64, revision: i64, start: i64, image: &Image) -> Origin {
+    let numbers = [timeline.to_be_bytes(), revision.to_be_bytes(), start.to_be_bytes()];
+    finish(Sha1::new_with_prefix(numbers.as_flattened()), image)
+}
+
 /// Like [`origin`], with the records from `revision` on.
-pub fn of(
+fn of(
     revision: i64,
     newest: impl Iterator<Item = Result<Record, ContentsError>>,
     image: &Image,
@@ -51,9 +58,13 @@ pub fn of(
             hash.update(&record.kv.value);
         }
     }
+    Ok(finish(hash, image))
+}
+
+fn finish(mut hash: Sha1, image: &Image) -> Origin {
     hash.update(validation_state(image));
     let digest = hash.finalize();
-    Ok(Origin::of_snapshot(u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 has 20 bytes"))))
+    Origin::of_snapshot(u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 has 20 bytes")))
 }
 
 /// Encodes the state that decides whether an entry is rejected; empty if there is none.

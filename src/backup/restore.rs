@@ -12,7 +12,6 @@
 
 use super::contents::ContentsError;
 use super::file_type::{InvalidBackup, check_file_type};
-use super::fingerprint;
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
 use super::inspect::{self, InspectError};
@@ -30,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The suggested bump is a multiple of this, which is also the default of `rusd restore`.
-const BUMP_STEP: i64 = 1_000_000_000;
+pub const BUMP_STEP: i64 = 1_000_000_000;
 /// Minimum term increase: more elections than can follow any backup worth restoring.
 const TERM_JUMP_MIN: u64 = 1_000_000;
 /// The term rises by one more per this many bumped revisions. So a restore that skips the revisions
@@ -239,7 +238,7 @@ impl Restore {
             import.record(&import::placeholder_record(bumped))?;
             if bumped >= image.compact_revision {
                 image.compact_revision = bumped;
-                image.origin = fingerprint::origin_after_jump(bumped, &image).number();
+                image.origin = source.origin_after_jump(bumped, &image).number();
             }
         }
         let restored = Restored { revision: import.revision().max(1), origin: image.origin };

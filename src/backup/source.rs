@@ -60,9 +60,20 @@ impl Source<'_> {
     pub fn origin(&self, revision: i64, image: &Image) -> Result<Origin, ContentsError> {
         match self {
             Self::File(database) => fingerprint::origin(database, revision, image),
-            Self::Point((state, _)) => {
-                fingerprint::of(revision, state.records_from(revision)?, image)
-            }
+            Self::Point(_) => Ok(self.origin_after_jump(revision, image)),
+        }
+    }
+
+    /// The origin of members that continue from a bump to `revision`.
+    pub fn origin_after_jump(&self, revision: i64, image: &Image) -> Origin {
+        match self {
+            Self::File(_) => fingerprint::origin_after_jump(revision, image),
+            Self::Point((state, _)) => fingerprint::origin_of_point(
+                state.timeline.0,
+                state.point.revision,
+                revision,
+                image,
+            ),
         }
     }
 }

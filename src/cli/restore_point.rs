@@ -7,6 +7,7 @@ use crate::backup::continuous::names::Cut;
 use crate::backup::continuous::recover::Recovered;
 use crate::backup::continuous::target::{Resolved, RestorePoint, Target};
 use crate::backup::continuous::time::{format_time, now_ms};
+use crate::backup::restore::BUMP_STEP;
 use crate::config::Flags;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use rusd_gocompat::quote;
@@ -174,7 +175,10 @@ impl Chosen {
         let RestorePoint { point, start, .. } = self.word;
         let advice = match start - point.revision {
             0 => String::new(),
-            bump => {
+            distance => {
+                // Files of different points must start at different revisions, by which their
+                // members tell each other apart.
+                let bump = distance.unsigned_abs().next_multiple_of(BUMP_STEP.unsigned_abs());
                 format!(" Restore it with --bump-revision={bump}, so that no revision repeats.")
             }
         };

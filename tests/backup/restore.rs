@@ -138,3 +138,27 @@ async fn one_prefix_is_brought_back_long_after_compaction() {
         assert_has(&refused.stderr, &[message]);
     }
 }
+
+/// As after `--to-time="10m ago"` on each host. Both start at the same revision, with other keys.
+#[tokio::test]
+async fn hosts_that_restore_different_points_are_different_incarnations() {
+    let store = Store::local();
+    let mut source = store.cluster(1, &[]).await;
+    let (first, second) = (put(&source, "key", "1").await, put(&source, "key", "2").await);
+    store.wait_uploaded(1, second).await;
+    source.kill(0);
+    let cluster = store.prepare(3, &[]);
+    let histories = [(0, first), (1, first), (2, second)].map(|(member, revision)| {
+        let done = store.restore(&cluster, member, &[&format!("--to-revision={revision}")]);
+        let (_, rest) = done.stdout.split_once("history ").unwrap_or_else(|| panic!("{done:?}"));
+        rest.lines().next().expect("an id").to_owned()
+    });
+    assert_eq!(histories[0], histories[1]);
+    assert_ne!(histories[0], histories[2]);
+    for revision in [first, second] {
+        let file = format!("--output={}", store.path(&format!("{revision}.db")).display());
+        let printed =
+            store.output(&["restore", "URL", &format!("--to-revision={revision}"), &file]);
+        assert_has(&printed, &["--bump-revision=2000000000,"]);
+    }
+}

@@ -4,7 +4,7 @@
 
 use super::base::open_unnamed;
 use super::catalog::Window;
-use super::names::Object;
+use super::names::{Object, Timeline};
 use super::segment::{SegmentHead, StoredRecord};
 use super::{Archive, ArchiveError};
 use crate::backup::contents::{self, ContentsError};
@@ -48,6 +48,8 @@ pub type TimedRecord = (Record, Option<i64>);
 
 /// The state at a point.
 pub struct Recovered {
+    /// The timeline that it is from.
+    pub timeline: Timeline,
     /// The point, with the index of the last entry that changed anything but keys.
     pub point: Point,
     /// Everything but the keys, as a restore keeps it.
@@ -96,6 +98,7 @@ impl Archive {
         let (index, revision) = (base.cut.position.index, base.cut.revision);
         let failed = ArchiveError::file("write a temporary file in", scratch);
         let mut recovered = Recovered {
+            timeline: window.timeline,
             point: Point { revision, index },
             compacted: image.compact_revision,
             image: restorable(replay(image, &[])?),
