@@ -16,7 +16,7 @@ use rusd_etcdfiles::bolt::read::{Database, ReadError};
 use rusd_etcdfiles::bolt::write::WriteError;
 use rusd_storage::apply::replay;
 use rusd_storage::command::LIMITS_SINCE;
-use rusd_storage::command::state::{Image, Lease};
+use rusd_storage::command::state::{Change, Image, Lease};
 use rusd_storage::mvcc::in_range;
 use rusd_storage::{LogPosition, Record};
 use std::fs::File;
@@ -124,7 +124,8 @@ impl Archive {
         let mut image = Ok(std::mem::take(&mut state.image));
         let mut on_head = |head: &SegmentHead| {
             let wanted = head.changes.iter().filter(|at| point.includes(at.index, at.revision));
-            changes.extend(wanted.cloned());
+            // A decoded delta would keep its whole chunk of the segment in memory.
+            changes.extend(wanted.map(|at| Change { delta: at.delta.to_vec().into(), ..*at }));
             state.point.index = changes.last().map_or(state.point.index, |change| change.index);
             // A replay costs as much as the image is large, so it waits for as many changes.
             if let Ok(before) = &mut image
