@@ -78,6 +78,14 @@ async fn a_scheduled_verification_reports_a_damaged_segment() {
     fs::write(&segment, "damaged").expect("written");
     wait_metric(&cluster, 0, "rusd_backup_verification_failing", |failing| failing == 1.0).await;
     assert_has(&cluster.log(0), &[name(&segment)]);
+
+    // A new key causes a new base. That ends the failure, which must not hide the damage.
+    put(&cluster, "key", "later").await;
+    let old = fs::read_to_string(store.path("key")).expect("read");
+    fs::write(store.path("new"), format!("{}\n{old}", generate_key())).expect("written");
+    fs::rename(store.path("new"), store.path("key")).expect("renamed");
+    wait_metric(&cluster, 0, "rusd_backup_verification_failing", |failing| failing == 0.0).await;
+    wait_metric(&cluster, 0, "rusd_backup_gaps_total", |gaps| gaps == 1.0).await;
 }
 
 #[tokio::test]

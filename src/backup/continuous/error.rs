@@ -81,6 +81,20 @@ pub enum TargetError {
 }
 
 impl ArchiveError {
+    /// Whether the fault is in the stored objects, so that a retry fails again.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self,
+            Self::Corrupt { .. }
+                | Self::Missing(_)
+                | Self::Mismatch { .. }
+                | Self::WrongKey { .. }
+                | Self::Unencrypted(_)
+                | Self::Contents(_)
+                | Self::Store(_)
+        )
+    }
+
     /// Returns a function that adds the action and the path to an I/O error.
     pub(super) fn file(
         action: &'static str,

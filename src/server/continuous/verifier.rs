@@ -118,23 +118,33 @@ async fn verify(
     let is_retry = asked.verify_failed_ms > asked.verified_ms;
     let timeline = Timeline(asked.timeline);
     let check = move |archive: &Archive, _: &dyn Fn() -> bool| {
-        verify_timeline(archive, timeline, &live, is_retry, &scratch)
+        let attempt =
+            |only_newest| verify_timeline(archive, timeline, &live, only_newest, &scratch);
+        match attempt(false) {
+            // Damage before the newest base would fail every later verification.
+            Err(damage) if is_retry && damage.is_permanent() => Ok((attempt(true)?, Some(damage))),
+            result => Ok((result?, None)),
+        }
     };
-    if session.run(check).await? { Ok(()) } else { Err(StepError::Behind) }
+    let (true, skipped) = session.run(check).await? else { return Err(StepError::Behind) };
+    if let Some(error) = skipped {
+        server.continuous.gaps.inc();
+        tracing::error!(%error, "continuous backup has a gap before its newest base");
+    }
+    Ok(())
 }
 
-/// Returns false if the live state is in a gap. After a failure only the newest base is tried, or a
-/// corrupt object would fail every later verification.
+/// Returns false if the live state is in a gap.
 fn verify_timeline(
     archive: &Archive,
     timeline: Timeline,
     live: &StateDigest,
-    is_retry: bool,
+    only_newest: bool,
     scratch: &Path,
 ) -> Result<bool, ArchiveError> {
     let (all, index) = (archive.bases(timeline)?, live.point.index);
     let older = &all.bases[..all.bases.partition_point(|base| base.cut.position.index <= index)];
-    let verified = older.iter().rfind(|base| is_retry || all.verified_ms(base).is_some());
+    let verified = older.iter().rfind(|base| only_newest || all.verified_ms(base).is_some());
     let catalog = archive.catalog_from(&all, verified.map_or(0, |base| base.cut.position.index))?;
     let windows = catalog.windows();
     let Some(window) = windows.iter().rfind(|window| {
@@ -147,7 +157,8 @@ fn verify_timeline(
         };
     };
     let bases = &window.bases[..window.bases.partition_point(|at| at.cut.position.index <= index)];
-    let verified = bases.iter().rposition(|base| is_retry || catalog.verified_ms(base).is_some());
+    let verified =
+        bases.iter().rposition(|base| only_newest || catalog.verified_ms(base).is_some());
     let bases = &bases[verified.unwrap_or(0)..];
     // A newer base must not hide a segment that is missing before it.
     if let Some((name, _)) =
