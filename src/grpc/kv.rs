@@ -13,6 +13,7 @@ use crate::access::Credentials;
 use crate::memory_limit;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
+use crate::server::continuous::is_hold_ending;
 use crate::server::requests::quota;
 use pb::kv_server::Kv;
 use rusd_storage::KeyValue;
@@ -33,6 +34,9 @@ const LARGE_TXN_OPS: usize = 1000;
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a physical compaction polls the watch dispatcher.
 const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long it waits for continuous backup to upload them; `etcdctl` gives up after 5 s.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
 /// proposing, because applying an entry must not depend on a member's memory.
@@ -307,6 +311,13 @@ impl Api {
     /// Waits until the compacted revisions are physically removed from this member.
     pub(super) async fn compact_physically(&self) -> Result<(), Status> {
         let (store, batch) = (self.server.state.store(), self.server.config.compaction_batch_limit);
+        let released = async {
+            while store.waits_for_backup() && is_hold_ending(&self.server) {
+                tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
+            }
+        };
+        // What is still held is removed in the background, after its upload.
+        let _ = tokio::time::timeout(BACKUP_TIMEOUT, released).await;
         blocking(move || {
             let began = Instant::now();
             loop {

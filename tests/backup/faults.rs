@@ -57,7 +57,7 @@ async fn every_revision_is_restorable_after_leader_kills_under_load() {
             wait_for_writes(&witness, 150).await;
             // The successor needs history that is compacted and not uploaded.
             let (leader, revision) = (cluster.wait_leader().await, witness.revision());
-            let compaction = CompactionRequest { revision, physical: true };
+            let compaction = CompactionRequest { revision, physical: false };
             let _ = cluster.client(leader).kv.compact(compaction).await;
             cluster.kill(leader);
             wait_for_writes(&witness, 50).await;
@@ -178,4 +178,24 @@ async fn a_restart_keeps_what_was_compacted_and_not_uploaded() {
         revisions.iter().map(count).collect::<Vec<_>>()
     });
     assert_eq!(counts, [(1, 0), (1, 1), (2, 1), (2, 2)]);
+}
+
+#[tokio::test]
+async fn the_usual_commands_end_a_nospace_alarm_during_an_outage() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &["--quota-backend-bytes=4000000"]).await;
+    toggle(&store);
+    let (client, mut revision) = (cluster.client(0), 0);
+    let refusal = loop {
+        match client.put("key", vec![7; 200_000]).await {
+            Ok(written) => revision = written,
+            Err(status) => break status,
+        }
+    };
+    assert_has(refusal.message(), &["database space exceeded"]);
+    wait_metric(&cluster, 0, "rusd_backup_upload_failing", |failing| failing == 1.0).await;
+    etcdctl(&cluster, &["compact", &revision.to_string()]);
+    etcdctl(&cluster, &["defrag", "--command-timeout=60s"]);
+    etcdctl(&cluster, &["alarm", "disarm"]);
+    client.put("key", vec![7; 200_000]).await.expect("there is space again");
 }

@@ -10,6 +10,7 @@
 use super::status::TICK;
 use crate::config::ContinuousConfig;
 use crate::server::Server;
+use rusd_storage::command::AlarmType;
 use rusd_storage::engine::{sync_directory, write_synced};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -63,6 +64,16 @@ pub fn is_near_quota(server: &Server) -> bool {
     limit.is_some_and(|limit| server.state.held_bytes() > limit) || server.engine.is_low()
 }
 
+/// Whether held history is about to be released, because it is uploaded or given up.
+pub fn is_hold_ending(server: &Server) -> bool {
+    !server.continuous.progress().is_failing || blocks_writes(server)
+}
+
+/// Whether writes are rejected until a compaction frees space here.
+fn blocks_writes(server: &Server) -> bool {
+    server.state.has_alarm(AlarmType::Nospace) && is_near_quota(server)
+}
+
 /// Runs until cancelled.
 pub async fn run(server: &Server, config: &ContinuousConfig) {
     tokio::join!(track(server, config), advance(server));
@@ -90,8 +101,10 @@ async fn track(server: &Server, config: &ContinuousConfig) {
         });
         let is_over_cap = waiting.is_some_and(|(_, since)| {
             pending > config.hold_bytes
-                || since.elapsed() > QUOTA_GRACE
-                    && (is_near_quota(server) || status.is_over_cap.load(Relaxed))
+                || progress.is_failing && blocks_writes(server)
+                || since.elapsed() > QUOTA_GRACE && is_near_quota(server)
+                || (since.elapsed() > QUOTA_GRACE || progress.is_failing)
+                    && status.is_over_cap.load(Relaxed)
         });
         if !status.is_over_cap.swap(is_over_cap, Relaxed) && is_over_cap {
             tracing::error!(

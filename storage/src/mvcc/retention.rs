@@ -79,6 +79,12 @@ impl Store {
             && self.work.lock().next().is_some_and(|revision| revision >= self.retained.wanted())
     }
 
+    /// Whether a compaction is waiting for continuous backup.
+    pub fn waits_for_backup(&self) -> bool {
+        !self.log.retired()
+            && self.compact_revision() > self.retained.held_after.load(Ordering::Acquire)
+    }
+
     /// Like [`Store::history`], but includes logically compacted changes while all of them are
     /// still stored. Fails with `Compacted` if `from` is below [`Store::oldest`].
     pub fn remaining_history(
