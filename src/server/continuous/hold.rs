@@ -46,10 +46,13 @@ fn inode(member: &Path) -> io::Result<String> {
     Ok(format!("{:016x}", std::fs::metadata(member)?.ino()))
 }
 
-fn save(member: &Path, revision: i64) -> io::Result<()> {
+/// A copy keeps the original's inode until it `has_timeline`, or a restart would forget that.
+fn save(member: &Path, revision: i64, has_timeline: bool) -> io::Result<()> {
+    let kept = load(member).filter(|_| !has_timeline);
+    let inode = kept.map_or_else(|| inode(member), |(_, saved)| Ok(saved))?;
     let (new, path) = (member.join(format!("{FILE}.new")), member.join(FILE));
     // A full disk needs its compaction. Without the file, a restart keeps no hidden history.
-    write_synced(&new, format!("{revision} {}\n", inode(member)?).as_bytes())
+    write_synced(&new, format!("{revision} {inode}\n").as_bytes())
         .and_then(|()| std::fs::rename(&new, &path))
         .or_else(|_| std::fs::remove_file(&path))
         .or_else(
@@ -119,7 +122,9 @@ async fn track(server: &Server, config: &ContinuousConfig) {
 /// Moves the hold forward. It has a loop of its own, because a slow disk must not delay samples.
 async fn advance(server: &Server) {
     let (status, mut saved) = (&server.continuous, None::<(i64, Instant)>);
+    let mut had_timeline = false;
     loop {
+        let has_timeline = status.progress().timeline != 0;
         let store = server.state.store();
         let given_up = if status.is_over_cap.load(Relaxed) { store.compact_revision() } else { 0 };
         let hold = status.progress().revision.max(given_up).max(store.oldest());
@@ -127,10 +132,10 @@ async fn advance(server: &Server) {
             hold > revision && (store.compact_revision() > revision || at.elapsed() > SAVE_INTERVAL)
         });
         drop(store);
-        if is_due {
+        if is_due || has_timeline != had_timeline {
             let member = server.engine.directory();
-            match tokio::task::spawn_blocking(move || save(&member, hold)).await {
-                Ok(Ok(())) => saved = Some((hold, Instant::now())),
+            match tokio::task::spawn_blocking(move || save(&member, hold, has_timeline)).await {
+                Ok(Ok(())) => (saved, had_timeline) = (Some((hold, Instant::now())), has_timeline),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "failed to write {FILE}; compaction waits")
                 }
@@ -140,5 +145,23 @@ async fn advance(server: &Server) {
         // Each time, because a snapshot install may have replaced the store meanwhile.
         saved.into_iter().for_each(|(revision, _)| server.state.store().hold_after(revision));
         tokio::time::sleep(TICK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_remains_one_until_it_has_a_timeline() {
+        let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let [original, copy] = directories.each_ref().map(tempfile::TempDir::path);
+        save(original, 5, false).expect("saved");
+        assert!(!is_copy(original));
+        std::fs::copy(original.join(FILE), copy.join(FILE)).expect("copied");
+        for (revision, has_timeline) in [(6, false), (7, true)] {
+            save(copy, revision, has_timeline).expect("saved");
+            assert_eq!((saved_hold(copy), is_copy(copy)), (Some(revision), !has_timeline));
+        }
     }
 }
