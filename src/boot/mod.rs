@@ -152,7 +152,10 @@ pub fn run(config: Config) -> Result<(), BootError> {
     let secured = TlsSetup::new(&config)?;
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
-        Archive::create_directory(&backup.access);
+        // On a later start, a missing directory may be a volume that is not mounted.
+        if crate::server::continuous::saved_hold(&config.data_dir.join("member")).is_none() {
+            Archive::create_directory(&backup.access);
+        }
     }
     let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
     if config.socket_reuse_port {

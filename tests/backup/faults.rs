@@ -199,3 +199,17 @@ async fn the_usual_commands_end_a_nospace_alarm_during_an_outage() {
     etcdctl(&cluster, &["alarm", "disarm"]);
     client.put("key", vec![7; 200_000]).await.expect("there is space again");
 }
+
+#[tokio::test]
+async fn a_restart_does_not_replace_an_unmounted_directory() {
+    let store = Store::local();
+    let mut cluster = store.cluster(1, &[]).await;
+    cluster.terminate(0).await;
+    std::fs::rename(store.path("store"), store.path("aside")).expect("moved");
+    cluster.start(0);
+    let revision = put(&cluster, "key", "").await;
+    assert!(!store.path("store").exists());
+    wait_metric(&cluster, 0, "rusd_backup_upload_failing", |failing| failing == 1.0).await;
+    std::fs::rename(store.path("aside"), store.path("store")).expect("moved");
+    assert_eq!(windows(&store.wait_uploaded(1, revision).await), 1);
+}
