@@ -74,6 +74,16 @@ const AZURE: Provider = Provider {
     hint: "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
 };
 
+/// The variables whose values are sent in HTTP headers.
+const HEADER_VARIABLES: [&str; 6] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SESSION_TOKEN",
+    "AWS_DEFAULT_REGION",
+    "AWS_REGION",
+    "AWS_SSE_KMS_KEY_ID",
+    "AZURE_STORAGE_ACCOUNT_NAME",
+];
+
 type Variables = BTreeMap<String, String>;
 
 /// Builds the client. It sends no request.
@@ -98,6 +108,17 @@ pub fn store(
     }
     let role = if access.instance_role { provider.role } else { &[] };
     let options = [provider.secrets, provider.options, role].concat();
+    // The crate panics on a header with other characters.
+    let is_invalid = |name: &&&str| {
+        HEADER_VARIABLES.contains(name)
+            && variables
+                .get(**name)
+                .is_some_and(|value| !value.bytes().all(|at| at.is_ascii_graphic()))
+    };
+    if let Some(name) = options.iter().find(is_invalid) {
+        let problem = "has a space, a control character or a character outside ASCII";
+        return Err(ArchiveError::Settings(format!("{name} {problem}")));
+    }
     let options = options.iter().filter_map(given);
     let client = http::Client::new(dialer(&variables)?, access.instance_role, traffic);
     // The callers retry for longer, and report the error meanwhile.
@@ -156,7 +177,7 @@ fn dialer(variables: &Variables) -> Result<Dialer, ArchiveError> {
 /// The environment, overridden by the credentials file.
 fn variables(access: &StoreAccess) -> Result<Variables, ArchiveError> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        Some((name.into_string().ok()?, value.into_string().ok()?))
+        Some((name.into_string().ok()?, value.to_str()?.trim().to_owned()))
     };
     let mut variables: Variables = std::env::vars_os().filter_map(text).collect();
     if let Some(path) = &access.credentials_file {
