@@ -130,6 +130,13 @@ impl Reader {
     fn key_history(&self, key: &[u8], send: &dyn Fn(HistoryStep)) -> Result<i64, ArchiveFailure> {
         let latest = self.resolve(Target::Latest)?;
         let mut catalogs = self.archive.catalogs()?;
+        if self.timeline.is_none() && catalogs.len() > 1 {
+            print_stderr(&format!(
+                "Note: this is only timeline {}. For the history before a restore, choose another \
+                 with --timeline; `rusd backup list` shows them.\n",
+                latest.window.timeline
+            ));
+        }
         catalogs.retain(|catalog| catalog.timeline == latest.window.timeline);
         let (scratch, mut newest) = (std::env::temp_dir(), 0);
         for window in catalogs.iter().flat_map(Catalog::windows) {

@@ -67,6 +67,7 @@ async fn a_destroyed_cluster_returns_to_the_moment_before_a_deletion() {
     store.wait_uploaded(3, second).await;
     let latest = store.output(&["restore", "URL", "--dry-run"]);
     assert_has(&latest, &[&format!("Chose revision {second} ")]);
+    assert_has(&store.rusd(&["history", "new", "--backup=URL"]).stderr, &["is only timeline"]);
 }
 
 #[tokio::test]
