@@ -74,7 +74,11 @@ impl StoreUrl {
                     return Err(StoreUrlError::Credentials);
                 }
                 ("endpoint", Some(_)) if scheme != "file" => endpoint = Some(value.into()),
-                ("region", _) if scheme == "s3" => region = Some(value.into()),
+                ("region", _)
+                    if scheme == "s3" && value.bytes().all(|at| at.is_ascii_graphic()) =>
+                {
+                    region = Some(value.into())
+                }
                 _ => return Err(StoreUrlError::Option),
             }
         }
@@ -138,6 +142,7 @@ fn backup_urls_are_parsed_or_refused() {
         ("s3://key:secret@bucket", StoreUrlError::Credentials),
         ("s3://b?endpoint=http://key:secret@host", StoreUrlError::Credentials),
         ("s3://b?endpoint=host:9000", StoreUrlError::Option),
+        ("s3://b?region=x%0A", StoreUrlError::Option),
         ("gs://b?region=x", StoreUrlError::Option),
     ] {
         assert_eq!(StoreUrl::parse(text), Err(error), "{text}");

@@ -158,12 +158,14 @@ fn a_member_refuses_unsafe_or_incomplete_settings() {
 /// A secret that was made with `echo` ends with a newline.
 #[test]
 fn credentials_are_trimmed_or_refused() {
-    for (id, message) in [("id\n", "127.0.0.1:1"), ("i\nd", "AWS_ACCESS_KEY_ID has a space")] {
+    for (id, code, message) in
+        [("id\n", 1, "127.0.0.1:1"), ("i\nd", 2, "AWS_ACCESS_KEY_ID has a space")]
+    {
         let mut command = std::process::Command::new(crate::harness::rusd());
         command.args(["backup", "list", "s3://bucket?endpoint=http://127.0.0.1:1"]);
         command.env_clear().envs([("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", "secret")]);
         let done = run(command, TEST_TIMEOUT);
-        assert_eq!(done.code, Some(1), "{done:?}");
+        assert_eq!(done.code, Some(code), "{done:?}");
         assert_has(&done.stderr, &[message]);
     }
 }

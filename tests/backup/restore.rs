@@ -144,13 +144,12 @@ async fn one_prefix_is_brought_back_long_after_compaction() {
 #[tokio::test]
 async fn hosts_that_restore_different_points_are_different_incarnations() {
     let store = Store::local();
-    let mut source = store.cluster(1, &[]).await;
+    let mut source = store.cluster(3, &[]).await;
     let (first, second) = (put(&source, "key", "1").await, put(&source, "key", "2").await);
     store.wait_uploaded(1, second).await;
-    source.kill(0);
-    let cluster = store.prepare(3, &[]);
+    (0..3).for_each(|member| source.kill(member));
     let histories = [(0, first), (1, first), (2, second)].map(|(member, revision)| {
-        let done = store.restore(&cluster, member, &[&format!("--to-revision={revision}")]);
+        let done = store.restore(&source, member, &[&format!("--to-revision={revision}")]);
         let (_, rest) = done.stdout.split_once("history ").unwrap_or_else(|| panic!("{done:?}"));
         rest.lines().next().expect("an id").to_owned()
     });
