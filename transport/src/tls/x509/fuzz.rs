@@ -49,8 +49,7 @@ impl Go {
         input.write_all(format!("{chain}\n").as_bytes()).expect("gorules runs");
         let mut verdict = String::new();
         self.1.read_line(&mut verdict).expect("gorules runs");
-        // A P-224 key verifies nothing here, and its point isn't checked.
-        assert!(verdict == "\n" || verdict.contains("P224"), "Go rejects {chain}: {verdict}");
+        assert!(verdict == "\n", "Go rejects {chain}: {verdict}");
     }
 }
 

@@ -33,6 +33,7 @@ mod fuzz;
 mod hosts;
 mod name_constraints;
 mod names;
+mod p224;
 mod policies;
 mod signature;
 #[cfg(test)]

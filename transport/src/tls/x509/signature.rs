@@ -123,7 +123,8 @@ impl Key {
                     P256 => (Curve::P256, &lc::ECDSA_P256_SHA256_ASN1),
                     P384 => (Curve::P384, &lc::ECDSA_P384_SHA384_ASN1),
                     P521 => (Curve::P521, &lc::ECDSA_P521_SHA512_ASN1),
-                    id => return (id == P224).then_some(Self::Unknown),
+                    P224 => return super::p224::is_on_curve(bits).then_some(Self::Unknown),
+                    _ => return None,
                 };
             let is_on_curve =
                 bits.first() == Some(&4) && ParsedPublicKey::new(curve_algorithm, bits).is_ok();
