@@ -197,6 +197,32 @@ async fn leader_is_replaced_after(block: fn(&Bridge)) {
     retry("a write through the former leader", || former.put("k", "w")).await;
 }
 
+/// Its timeout is the shortest, so its term would always be ahead of the others'.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_dial_follows_a_leader_without_pre_vote() {
+    let mut cluster = Cluster::prepare(3, &["--pre-vote=false", "--heartbeat-interval=50"]);
+    let Some(faults) = faulty(&mut cluster, 0) else { return };
+    cluster.start_all();
+    cluster.wait_all().await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    (0..3).for_each(|member| cluster.kill(member));
+    faults.fail_dials(libc::EHOSTUNREACH);
+    for (member, millis) in cluster.members.iter_mut().zip([250, 2000, 2000]) {
+        member.flags.push(format!("--election-timeout={millis}"));
+        member.flags.push("--initial-election-tick-advance=false".into());
+    }
+    let elections = |cluster: &Cluster| cluster.log(0).matches("elected leader").count();
+    cluster.start(0);
+    let before = elections(&cluster);
+    (1..3).for_each(|member| cluster.start(member));
+    eventually("a leader that it follows", || async {
+        (elections(&cluster) > before).then_some(())
+    })
+    .await;
+    let healthy = client(&cluster, 1);
+    retry("a write", || healthy.put("k", "v")).await;
+}
+
 /// The leader's disk hangs, so with two members nothing commits, and the forwarded batches are
 /// still waiting for their results when consensus stops.
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-/* Makes the disk of one process fail and its clock wrong. It is loaded by LD_PRELOAD, so the process calls these functions before libc's.
+/* Makes the disk or the dialing of one process fail, and its clock wrong. LD_PRELOAD makes it call these functions before libc's.
  *
  * RUSD_FAULTS names a file of 16 words that both this process and the test have mapped; the test changes them while the process runs.
  * RUSD_FAULTS_DIR is the directory whose files are affected. shim.rs explains the words. A server that is started normally isn't affected.
@@ -13,12 +13,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/types.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { SYNC_DELAY_US, SYNC_ERROR, STALLED, WRITE_ERROR, CLOCK_OFFSET_SECS, DIE_AT, DIE_AFTER, CALLS, GOOD_SYNCS, WORDS = 16 };
+enum { SYNC_DELAY_US, SYNC_ERROR, STALLED, WRITE_ERROR, CLOCK_OFFSET_SECS, DIE_AT, DIE_AFTER, CALLS, GOOD_SYNCS, DIAL_ERROR, WORDS = 16 };
 enum { AT_SYNC = 1, AT_WRITE, AT_RENAME, AT_UNLINK };
 
 static volatile int32_t none[WORDS];
@@ -133,6 +134,12 @@ int unlink(const char *path) {
     REAL(unlink);
     if (ours_path(path)) pass(AT_UNLINK);
     return real(path);
+}
+
+int connect(int fd, const struct sockaddr *address, socklen_t length) {
+    REAL(connect);
+    if (words[DIAL_ERROR]) { errno = words[DIAL_ERROR]; return -1; }
+    return real(fd, address, length);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {

@@ -30,6 +30,7 @@ enum Word {
     DieAfter,
     Calls,
     GoodSyncs,
+    DialError,
 }
 
 /// A system call at which the process can be crashed.
@@ -103,9 +104,14 @@ impl Shim {
 
     /// Ends all faults except the wrong clock, which stays as it is.
     pub fn heal(&self) {
-        for word in
-            [Word::SyncDelayMicros, Word::SyncError, Word::Stalled, Word::WriteError, Word::DieAt]
-        {
+        for word in [
+            Word::SyncDelayMicros,
+            Word::SyncError,
+            Word::Stalled,
+            Word::WriteError,
+            Word::DieAt,
+            Word::DialError,
+        ] {
             self.set(word, 0);
         }
     }
@@ -139,6 +145,11 @@ impl Shim {
     /// Makes writes fail with this `errno`.
     pub fn fail_writes(&self, errno: i32) {
         self.set(Word::WriteError, errno);
+    }
+
+    /// Makes new outbound connections fail with this `errno`.
+    pub fn fail_dials(&self, errno: i32) {
+        self.set(Word::DialError, errno);
     }
 
     /// Makes the wall clock wrong by this much.

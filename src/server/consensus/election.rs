@@ -57,7 +57,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         {
             (since, may_defer) = (granted, false);
         } else if contact.is_behind.load(Relaxed) == was_behind {
-            consensus.campaign(consensus.pre_vote).await;
+            consensus.campaign(consensus.pre_vote || consensus.has_one_way_peer()).await;
             (since, may_defer) = (Instant::now(), true);
             wait = rand::rng().random_range(timeouts.campaign_after());
         }
@@ -88,6 +88,15 @@ impl Consensus {
         self.links.contact.has_yielded.store(false, Relaxed);
         self.links.contact.is_behind.store(false, Relaxed);
         let _ = self.raft.trigger().elect(pre_vote).await;
+    }
+
+    /// Whether a voter can dial this member, but not the reverse. Without pre-vote this member's
+    /// term would then rise unseen, and its responses would defeat every candidate and leader.
+    fn has_one_way_peer(&self) -> bool {
+        self.voters().into_iter().filter(|id| *id != self.member_id).any(|id| {
+            let peer = self.links.metrics(id);
+            peer.pinged.is_within(self.timeouts().stall) && !peer.active.load(Relaxed)
+        })
     }
 
     /// Elects this member if it is the only voter and is neither leader nor candidate. Returns
