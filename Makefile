@@ -117,8 +117,8 @@ fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
 	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --test member fuzz:: -- --nocapture --test-threads=8
 
 .PHONY: fuzz-parsers
-fuzz-parsers: tools ## fuzz each parser that faces a network for MINUTES; SEED repeats a run
-	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --workspace --lib -- --nocapture ::fuzz_
+fuzz-parsers: tools ## fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
+	FUZZ_SEED=$(SEED) scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
 
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
 	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture

@@ -453,17 +453,21 @@ mod tests {
     /// No altered token is valid.
     #[test]
     fn fuzz_jwt_tokens() {
-        for method in ["HS256", "ES256", "EdDSA"] {
+        let issuers = ["HS256", "ES256", "EdDSA"].map(|method| {
             let keys = keys(method);
             let jwt = Jwt::new(method, Some(&keys.private), None, Duration::from_hours(24));
             let jwt = jwt.expect("a valid key");
             let token = jwt.sign("root", 7).expect("a private key");
-            crate::mutate::fuzz(&[token.clone().into()], 3000, |input| {
-                let input = String::from_utf8_lossy(input);
-                assert_eq!(jwt.verify(&input).is_some(), input == token);
-                input == token
-            });
-        }
+            (jwt, token)
+        });
+        let seeds = issuers.each_ref().map(|(_, token)| token.clone().into_bytes());
+        crate::mutate::fuzz(&seeds, 9000, |input| {
+            let text = String::from_utf8_lossy(input);
+            for (jwt, token) in &issuers {
+                assert_eq!(jwt.verify(&text).is_some(), text == *token);
+            }
+            seeds.iter().any(|seed| seed == input)
+        });
     }
 
     /// Whatever the key's owner signs, a valid token names exactly the user in its claims.

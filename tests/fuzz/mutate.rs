@@ -2,7 +2,12 @@
 //! beside them, and their crates include this file.
 //!
 //! Without variables a test runs a fixed number of fixed inputs. `FUZZ_SECONDS` runs it for that
-//! long, from `FUZZ_SEED` or a random seed.
+//! long, from `FUZZ_SEED` or a random seed. With the feature `libfuzzer`, libFuzzer chooses the
+//! inputs of such a run.
+
+#[cfg(feature = "libfuzzer")]
+#[path = "libfuzzer.rs"]
+mod libfuzzer;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -20,6 +25,16 @@ pub fn fuzz(seeds: &[Vec<u8>], runs: usize, mut check: impl FnMut(&[u8]) -> bool
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let deadline = variable("FUZZ_SECONDS").map(|secs| Instant::now() + Duration::from_secs(secs));
     let seed = variable("FUZZ_SEED").unwrap_or_else(|| deadline.map_or(0, |_| rand::random()));
+    #[cfg(feature = "libfuzzer")]
+    if let Some(secs) = variable("FUZZ_SECONDS") {
+        let flags = [
+            format!("-seed={}", seed as u32),
+            format!("-max_total_time={}", secs.max(1)),
+            format!("-max_len={INPUT_BYTES_MAX}"),
+            "-timeout=30".into(),
+        ];
+        return libfuzzer::run(seeds, &flags, &mut check);
+    }
     let mut random = StdRng::seed_from_u64(seed);
     let mut run = |input: &[u8]| {
         catch_unwind(AssertUnwindSafe(|| check(input)))
