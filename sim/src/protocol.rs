@@ -124,7 +124,7 @@ pub enum SocketEvent {
     /// The handshake is complete.
     Connected,
     /// Bytes from the other end.
-    Data(Vec<u8>),
+    Data(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The other end has read this many bytes, so as many more may be sent.
     Window(usize),
     /// The other end sends no more.
@@ -139,7 +139,7 @@ pub enum Output {
     /// It has been started, or has replaced itself with `exec`, and waits for [`Input::Boot`].
     Started,
     /// It has written to stdout or stderr.
-    Log(Vec<u8>),
+    Log(#[serde(with = "serde_bytes")] Vec<u8>),
     /// It has opened a port.
     Listen(u16),
     /// It has closed a port.

@@ -1,7 +1,7 @@
 //! The checks that run during a simulation. Those of the clients' histories run afterwards, and are
 //! in `tests/linearizability`.
 
-use crate::cluster::{Cluster, Seats, name, names, request};
+use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over};
 use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
 use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, SnapshotRequest};
 use std::collections::BTreeMap;
@@ -120,16 +120,25 @@ pub async fn equal_state(cluster: &Cluster) {
 /// Samples the members: no term has two leaders, and no revision has two hashes. It never returns.
 pub async fn monitor(cluster: &Cluster) {
     let (mut leaders, mut hashes) = (BTreeMap::new(), BTreeMap::new());
-    let mut revision = 0;
+    // A connection costs more real time than a sample, so it is kept until a sample fails.
+    let (mut revision, mut clients) = (0, BTreeMap::new());
     loop {
         tokio::time::sleep(MONITOR_INTERVAL).await;
         let samples = cluster.members().into_iter().map(|seat| {
-            request(seat, MONITOR_INTERVAL, async move |mut client| {
+            let client = clients.remove(&seat).unwrap_or_else(|| connect(seat, MONITOR_INTERVAL));
+            request_over(client, MONITOR_INTERVAL, async move |mut client| {
                 let hash = client.maintenance.hash_kv(HashKvRequest { revision }).await;
-                Ok((seat, client.status().await?, hash.ok().map(tonic::Response::into_inner)))
+                Ok((
+                    seat,
+                    client.status().await?,
+                    hash.ok().map(tonic::Response::into_inner),
+                    client,
+                ))
             })
         });
-        for (seat, status, hash) in futures::future::join_all(samples).await.into_iter().flatten() {
+        let samples = futures::future::join_all(samples).await;
+        for (seat, status, hash, client) in samples.into_iter().flatten() {
+            clients.insert(seat, client);
             let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
             revision = revision.max(header.revision);
             if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {

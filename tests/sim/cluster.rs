@@ -79,7 +79,20 @@ pub async fn request<T, F: Future<Output = Result<T, tonic::Status>>>(
     timeout: Duration,
     call: impl FnOnce(Client) -> F,
 ) -> Result<T, String> {
-    let client = Client::over(channel(&client_url(seat), timeout));
+    request_over(connect(seat, timeout), timeout, call).await
+}
+
+/// A client that connects at its first request, and again after a connection has ended.
+pub fn connect(seat: usize, timeout: Duration) -> Client {
+    Client::over(channel(&client_url(seat), timeout))
+}
+
+/// Like [`request`], over an existing connection.
+pub async fn request_over<T, F: Future<Output = Result<T, tonic::Status>>>(
+    client: Client,
+    timeout: Duration,
+    call: impl FnOnce(Client) -> F,
+) -> Result<T, String> {
     match tokio::time::timeout(timeout, call(client)).await {
         Ok(response) => response.map_err(|status| status.message().to_string()),
         Err(_) => Err("timed out".into()),

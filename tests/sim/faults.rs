@@ -138,7 +138,8 @@ async fn crash(cluster: &Cluster, seats: &[usize], command: fn(Host) -> Command)
     }
 }
 
-fn break_links(
+/// Changes the affected links until [`heal`].
+pub fn break_links(
     cluster: &Cluster,
     is_affected: impl Fn(usize, usize) -> bool,
     change: impl Fn(Link) -> Link,

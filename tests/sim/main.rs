@@ -9,6 +9,7 @@
 //! faults       injecting and healing
 //! membership   an operator who adds, removes and replaces members
 //! leases       long leases with reused ids, across faults and leader transfers
+//! transfers    a snapshot transfer that is interrupted
 //! elections    before the first fault: no election without cause, and one for a transfer
 //! checks       progress, recovery, one leader in a term, equal hashes
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
@@ -51,6 +52,7 @@ mod membership;
 mod object_store;
 mod runner;
 mod scenario;
+mod transfers;
 mod world;
 
 use std::process::ExitCode;

@@ -204,6 +204,10 @@ async fn lose_data(cluster: &Cluster, seat: usize, keeps_copy: bool) {
         // No member runs during the copy, so it is like a snapshot of the volume.
         copy_directory(&directory(seat), &copy).expect("the real disk works");
         cluster.pause(5).await;
+        if cluster.chance(0.7) {
+            // The member certainly acknowledges entries that the copy lacks.
+            checks::recovery(cluster).await;
+        }
     }
     cluster.stop(seat, Command::Kill);
     std::fs::remove_dir_all(directory(seat)).expect("the real disk works");

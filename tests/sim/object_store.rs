@@ -45,6 +45,10 @@ impl ObjectStore {
         if !random.random_bool(*self.fault_rate.lock().expect("no panic")) {
             return (Duration::from_millis(random.random_range(0..30)), true, true);
         }
+        // Only quick failures use up the client's own retries, and so reach the uploader's.
+        if random.random_bool(0.6) {
+            return (Duration::ZERO, random.random_bool(0.3), false);
+        }
         let delay = Duration::from_secs_f64(random.random_range(0.0..2.5_f64).powi(3));
         let takes_effect = random.random_bool(0.7);
         (delay, takes_effect, takes_effect && random.random_bool(0.4))

@@ -18,7 +18,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 /// The seeds of `cargo test`. Their worlds are small.
-const FIXED_SEEDS: [u64; 1] = [13];
+const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
 /// A batch of at least this many seeds fails if it misses one of the rare paths.
 const COVERAGE_SEEDS_MIN: usize = 300;
 
@@ -48,6 +48,7 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("defragmentation", "] defragmented"),
     ("journal replayed", "replaying the journal"),
     ("snapshot transfer failed", "failed to send database snapshot"),
+    ("snapshot transfer resumed", "snapshot transfer resumed"),
     ("fast failover", "leader is down (peer port closed)"),
     ("leader leaves a slow disk", "this leader's disk is sick"),
     ("pending voter promoted", "promoted a pending voter"),
@@ -240,6 +241,8 @@ fn pin_to(core: usize) {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(core, &mut set);
         libc::sched_setaffinity(0, size_of_val(&set), &raw const set);
+        // A woken thread must not preempt its waker, which is about to wait anyway.
+        libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
     }
 }
 

@@ -7,7 +7,7 @@ use crate::linearizability::clients::Shared;
 use crate::linearizability::history::render;
 use crate::linearizability::recording::{Recording, Verdict};
 use crate::world::World;
-use crate::{checks, elections, faults, membership};
+use crate::{checks, elections, faults, membership, transfers};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -80,6 +80,8 @@ async fn episodes(cluster: &Cluster, shared: &Shared) {
         cluster.pause(3).await;
         if !world.changes.is_empty() && cluster.chance(0.4) {
             change_membership(cluster).await;
+        } else if cluster.members().len() >= 3 && cluster.chance(0.04) {
+            transfers::interrupt(cluster).await;
         } else {
             episode(cluster).await;
         }

@@ -1,0 +1,46 @@
+//! An episode that interrupts a snapshot transfer. Random faults hardly ever do: the store fits in
+//! one chunk, and its transfer takes milliseconds.
+
+use crate::checks::{self, REQUEST_TIMEOUT};
+use crate::cluster::{Cluster, host, name, request};
+use crate::faults::{self, break_links};
+use rand::distr::{Alphanumeric, SampleString};
+use rusd_sim::protocol::{Command, Link};
+use std::time::Duration;
+
+/// Enough entries to purge most members' logs, and enough bytes for several chunks.
+const VALUES: usize = 64;
+const VALUE_BYTES: usize = 20_000;
+/// The transfer takes about four seconds.
+const BYTES_PER_SEC: u64 = 300_000;
+
+/// Lets a member fall behind, and disturbs it while it catches up over a narrow link.
+pub async fn interrupt(cluster: &Cluster) {
+    checks::recovery(cluster).await;
+    let mut others = cluster.members();
+    let seat = others.remove(cluster.between(0..others.len()));
+    println!("FAULT InterruptedTransfer at {}", name(seat));
+    cluster.stop(seat, Command::Kill);
+    checks::progress(cluster).await;
+    let written = request(cluster.pick(&others), REQUEST_TIMEOUT, async |client| {
+        let puts = (0..VALUES).map(async |number| {
+            let value = Alphanumeric.sample_string(&mut *cluster.random.borrow_mut(), VALUE_BYTES);
+            client.put(format!("other/bulk/{number}"), value).await
+        });
+        futures::future::try_join_all(puts).await.map(drop)
+    });
+    println!("bulk: {:?}", written.await);
+    cluster.pause(4).await;
+    break_links(cluster, |_, to| to == seat, |link| Link { bytes_per_sec: BYTES_PER_SEC, ..link });
+    cluster.restart(seat);
+    for _ in 0..2 {
+        tokio::time::sleep(Duration::from_millis(cluster.between(1000..3000))).await;
+        if cluster.chance(0.5) {
+            println!("FAULT ResetConnections at {}", name(seat));
+            cluster.execute(Command::ResetConnections(host(seat)));
+        } else {
+            faults::inject(cluster, cluster.pick(&cluster.world.faults)).await;
+        }
+    }
+    faults::heal(cluster);
+}
