@@ -3,13 +3,14 @@
 use super::store::{Store, wait_metric};
 use super::witness::Witness;
 use super::{assert_has, compact, etcdctl, put};
+use crate::cluster::operator::{id_of, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::{POLL_INTERVAL, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MoveLeaderRequest, PutRequest,
 };
 use serde_json::Value;
 
@@ -212,4 +213,40 @@ async fn a_restart_does_not_replace_an_unmounted_directory() {
     wait_metric(&cluster, 0, "rusd_backup_upload_failing", |failing| failing == 1.0).await;
     std::fs::rename(store.path("aside"), store.path("store")).expect("moved");
     assert_eq!(windows(&store.wait_uploaded(1, revision).await), 1);
+}
+
+#[tokio::test]
+async fn a_member_that_caught_up_by_snapshot_uploads_the_held_history() {
+    let store = Store::local();
+    let flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
+    let mut cluster = store.cluster(3, &flags).await;
+    let leader = cluster.wait_leader().await;
+    let late = (leader + 1) % 3;
+    let target_id = id_of(&cluster, leader, late).await;
+    toggle(&store);
+    cluster.kill(late);
+    put(&cluster, "key", "only during the outage").await;
+    etcdctl(&cluster, &["del", "key"]);
+    compact(&cluster, put(&cluster, "other", "").await).await;
+    let snapshots = || cluster.log(leader).matches("saved snapshot").count();
+    let before = snapshots();
+    eventually("a purged log", || async {
+        put(&cluster, "other", "").await;
+        (snapshots() > before + 2).then_some(())
+    })
+    .await;
+    cluster.start(late);
+    cluster.members[late].process().wait_line("snapshot installed").await;
+    eventually("its leadership", || async {
+        let mut client = cluster.client(cluster.leader().await?);
+        client.maintenance.move_leader(MoveLeaderRequest { target_id }).await.ok()
+    })
+    .await;
+    let revision = put(&cluster, "other", "").await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    cluster.kill(leader);
+    toggle(&store);
+    assert_eq!(windows(&store.wait_uploaded(1, revision).await), 1);
+    assert_has(&store.output(&["history", "key", "--backup=URL"]), &["+ only during the outage"]);
+    assert_eq!(cluster.client(late).get("key").await.expect("read"), None);
 }

@@ -24,7 +24,7 @@ mod logins;
 mod metrics;
 mod moving;
 mod named;
-mod operator;
+pub mod operator;
 mod overview;
 mod partial;
 mod peers;

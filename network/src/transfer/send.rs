@@ -59,7 +59,7 @@ pub async fn send(
     let head = pb::SnapshotHead {
         bytes: outgoing.size().plain,
         stored_bytes: outgoing.size().stored,
-        pruned: true,
+        pruned: outgoing.is_pruned(),
         ..codec::head_to(&vote, &snapshot.meta)
     };
     tracing::info!(

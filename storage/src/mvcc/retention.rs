@@ -112,6 +112,13 @@ impl Store {
         })?)
     }
 
+    /// Like [`Store::pin`], but also pins the hidden history that continuous backup holds.
+    pub(crate) fn pin_with_held(&self) -> Pin {
+        let mut pins = self.pins.lock();
+        let held_after = self.retained.held_after.load(Ordering::Acquire).max(self.oldest());
+        self.add_pin(&mut pins, self.compact_revision().min(held_after))
+    }
+
     /// Pins every change from `from` on, hidden or not; `None` if some of them are gone.
     fn pin_from(&self, from: i64) -> Option<Pin> {
         let mut pins = self.pins.lock();

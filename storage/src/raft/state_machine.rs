@@ -41,6 +41,7 @@ struct CachedSnapshot {
     position: LogPosition,
     image: Bytes,
     pin: Weak<Pin>,
+    is_pruned: bool,
 }
 
 /// openraft's `RaftStateMachine`.
@@ -175,7 +176,14 @@ impl StateMachine {
             taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
             && let Some(pin) = taken.pin.upgrade()
         {
-            let outgoing = Outgoing::new(store, pin, taken.image.clone(), taken.position, size);
+            let outgoing = Outgoing::new(
+                store,
+                pin,
+                taken.image.clone(),
+                taken.position,
+                size,
+                taken.is_pruned,
+            );
             return Snapshot {
                 meta: taken.meta.clone(),
                 snapshot: SnapshotPayload::Outgoing(outgoing),
@@ -184,15 +192,19 @@ impl StateMachine {
         let (meta, applied) = self.meta();
         // An empty state has an empty snapshot, without a position.
         let position = applied.unwrap_or_default();
-        let pin = Arc::new(store.pin());
-        let image: Bytes = self.state.parts().image().encode_to_vec().into();
+        let pin = Arc::new(store.pin_with_held());
+        let mut image = self.state.parts().image();
+        image.feed.iter_mut().for_each(|feed| feed.erased = pin.compact_revision());
+        let is_pruned = pin.compact_revision() == image.compact_revision;
+        let image: Bytes = image.encode_to_vec().into();
         *taken = Some(CachedSnapshot {
             meta: meta.clone(),
             position,
             image: image.clone(),
             pin: Arc::downgrade(&pin),
+            is_pruned,
         });
-        let outgoing = Outgoing::new(store, pin, image, position, size);
+        let outgoing = Outgoing::new(store, pin, image, position, size, is_pruned);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
 }

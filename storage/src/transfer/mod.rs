@@ -17,6 +17,9 @@
 //! snapshot (`progress.rs`). The records' units get synthetic log indexes 0, 1, and so on. Every
 //! revision took an entry and entry 0 changes no key, so these are all below the applied position,
 //! where the image is stored.
+//!
+//! Hidden history that continuous backup still holds is sent too, because the receiver may become
+//! the leader that has to upload it. The image's feed says from which revision on.
 
 mod import;
 mod pinned_state;
@@ -87,6 +90,7 @@ pub struct Outgoing {
     /// Number of units sent, one per revision.
     units: u64,
     size: SnapshotSize,
+    is_pruned: bool,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
     sent: usize,
@@ -115,6 +119,7 @@ impl Outgoing {
         image: Bytes,
         position: LogPosition,
         size: SnapshotSize,
+        is_pruned: bool,
     ) -> Self {
         let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
@@ -129,6 +134,7 @@ impl Outgoing {
             records: 0,
             units: 0,
             size,
+            is_pruned,
             ready,
             sent: 0,
         }
@@ -137,6 +143,12 @@ impl Outgoing {
     /// The approximate size.
     pub fn size(&self) -> SnapshotSize {
         self.size
+    }
+
+    /// Whether it omits all that its compact revision hides. Otherwise its content does not depend
+    /// on the log alone, so it can neither resume a transfer nor be resumed.
+    pub fn is_pruned(&self) -> bool {
+        self.is_pruned
     }
 
     /// The applied position of the snapshot.
@@ -152,7 +164,8 @@ impl Outgoing {
     /// Resumes after the part that a receiver already has. Returns false and changes nothing if
     /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
-        let follows = held.precedes(self.position, self.pin.compact_revision())
+        let follows = self.is_pruned
+            && held.precedes(self.position, self.pin.compact_revision())
             && held.revision <= self.pin.revision();
         let can_resume = matches!(self.next, NextChunk::Head) && follows && held.is_plausible();
         if can_resume {
@@ -451,11 +464,10 @@ impl Receiver {
     /// # Errors
     /// The end is missing, or the disk fails.
     pub fn finish(mut self) -> Result<SnapshotPayload, StorageError> {
-        let (Some((position, mut image)), true) = (self.head.take(), self.done) else {
+        let (Some((position, image)), true) = (self.head.take(), self.done) else {
             return Err(malformed("end of the snapshot"));
         };
-        // The sender may hold hidden history, but has not sent it.
-        image.feed.iter_mut().for_each(|feed| feed.erased = image.compact_revision);
+        let held_after = image.feed.as_ref().map(|feed| feed.erased.max(-1));
         let mut open = OpenFrame::new(None);
         open.begin(position);
         image.stored().for_each(|delta| open.delta(&delta));
@@ -469,7 +481,7 @@ impl Receiver {
         measures.snapshots.received.took(self.watch.elapsed());
         let (applied, deltas, directory) = self.recovery.finish()?;
         let log = StateLog::new(self.engine.clone(), directory, applied);
-        let parts = self.state.finish(log, deltas, None)?;
+        let parts = self.state.finish(log, deltas, held_after)?;
         Ok(SnapshotPayload::Received(Box::new(Received {
             incoming: self.incoming,
             parts,
