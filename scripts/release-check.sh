@@ -4,26 +4,29 @@
 # release-check.sh [SUITE...]     without arguments, all suites
 #
 # A failed suite does not stop the others, and one that skips tests counts as failed.
-# Logs go to target/release-check/.
+# MINUTES is the length of each randomized suite, 30 by default. Logs go to target/release-check/.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
+minutes=${MINUTES:-30}
 # Each suite's arguments to make. ONLY keeps `envelope` from rewriting docs/envelope.md.
 declare -A arguments=(
     [etcd-tests]="etcd-tests"
     [k8s]="k8s"
     [upgrade]="upgrade"
     [fault-stories]="fault-stories"
-    [fault]="fault MINUTES=30"
-    [compare]="compare SECONDS=1800"
-    [fuzz]="fuzz MINUTES=30"
+    [fault]="fault MINUTES=$minutes"
+    [sim]="sim MINUTES=$minutes"
+    [compare]="compare SECONDS=$((minutes * 60))"
+    [fuzz]="fuzz MINUTES=$minutes"
+    [fuzz-parsers]="fuzz-parsers MINUTES=$minutes"
     [crash-sweep]="crash-sweep PART=$((RANDOM % 20 + 1))/20"
     [model]="model"
     [alerts]="alerts"
     [packages]="package package-test"
     [envelope]="envelope ONLY=*"
 )
-[ $# -gt 0 ] || set -- etcd-tests k8s upgrade fault-stories fault compare fuzz crash-sweep model alerts packages envelope
+[ $# -gt 0 ] || set -- etcd-tests k8s upgrade fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
 for suite in "$@"; do
     [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
 done
