@@ -37,7 +37,7 @@ use crate::server::background::backups::BackupMetrics;
 use crate::server::background::corruption::LocalCorruption;
 use crate::server::consensus::waiters::Waiters;
 use crate::server::consensus::{Consensus, StartError};
-use crate::server::continuous::{is_copy, saved_hold};
+use crate::server::continuous::{is_copy, release_hold, saved_hold};
 use crate::server::leases::Leases;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::leases::routing::LeaseRouter;
@@ -286,6 +286,8 @@ pub async fn start_consensus(
         if is_copy(&engine.directory()) {
             state.with_feed(|feed| feed.forget_epochs());
         }
+    } else {
+        release_hold(&engine.directory());
     }
     let roster = StateRoster::new(&identity, state.clone());
     let table = peer_table(stored, &state);

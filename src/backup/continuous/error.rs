@@ -3,6 +3,7 @@
 use crate::backup::contents::ContentsError;
 use crate::backup::export::ExportError;
 use crate::config::text::os_error_text;
+use rusd_etcdfiles::bolt::read::ReadError;
 use rusd_storage::StorageError;
 use std::io;
 use std::path::PathBuf;
@@ -83,6 +84,9 @@ pub enum TargetError {
 impl ArchiveError {
     /// Whether the fault is in the stored objects, so that a retry fails again.
     pub fn is_permanent(&self) -> bool {
+        if matches!(self, Self::Contents(ContentsError::Read(ReadError::Io(_)))) {
+            return false;
+        }
         matches!(
             self,
             Self::Corrupt { .. }

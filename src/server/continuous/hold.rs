@@ -36,6 +36,15 @@ pub fn is_copy(member: &Path) -> bool {
     load(member).is_some_and(|(_, saved)| inode(member).is_ok_and(|inode| inode != saved))
 }
 
+/// Voids the saved hold of a member that runs without continuous backup, and so keeps no history.
+pub fn release_hold(member: &Path) {
+    if saved_hold(member).is_some_and(|revision| revision < i64::MAX)
+        && let Err(error) = save(member, i64::MAX, false)
+    {
+        tracing::warn!(%error, "failed to write {FILE}");
+    }
+}
+
 fn load(member: &Path) -> Option<(i64, String)> {
     let text = std::fs::read_to_string(member.join(FILE)).ok()?;
     let (revision, inode) = text.strip_suffix('\n')?.split_once(' ')?;
@@ -128,6 +137,7 @@ async fn advance(server: &Server) {
         let store = server.state.store();
         let given_up = if status.is_over_cap.load(Relaxed) { store.compact_revision() } else { 0 };
         let hold = status.progress().revision.max(given_up).max(store.oldest());
+        let hold = saved.map_or(hold, |(revision, _)| hold.max(revision));
         let is_due = saved.is_none_or(|(revision, at)| {
             hold > revision && (store.compact_revision() > revision || at.elapsed() > SAVE_INTERVAL)
         });
@@ -163,5 +173,7 @@ mod tests {
             save(copy, revision, has_timeline).expect("saved");
             assert_eq!((saved_hold(copy), is_copy(copy)), (Some(revision), !has_timeline));
         }
+        release_hold(original);
+        assert_eq!((saved_hold(original), is_copy(original)), (Some(i64::MAX), false));
     }
 }

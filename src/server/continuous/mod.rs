@@ -20,7 +20,7 @@ mod times;
 mod uploader;
 mod verifier;
 
-pub use hold::{is_copy, is_hold_ending, saved_hold};
+pub use hold::{is_copy, is_hold_ending, release_hold, saved_hold};
 pub use status::ContinuousBackup;
 
 use crate::config::ContinuousConfig;
