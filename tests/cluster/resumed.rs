@@ -206,3 +206,23 @@ async fn the_next_leader_resumes_a_dead_leaders_transfer() {
     wait_equal(&cluster, &[0, 1, 2, member]).await;
     has_leased_key(&cluster, member).await;
 }
+
+/// A snapshot with the history that is not uploaded cannot be resumed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_backup_does_not_keep_a_member_from_catching_up() {
+    let backup = ["--rusd-backup-to=file:///dev/null/backups", "--rusd-backup-plaintext"];
+    let mut cluster = Cluster::running(1, &[&FLAGS[..], &backup].concat()).await;
+    let mut client = Client::long_timeout(&cluster.members[0].client_url());
+    let revision = client.put("held", "").await.expect("a put");
+    let compaction = pb::CompactionRequest { revision, physical: false };
+    client.kv.compact(compaction).await.expect("compacted");
+    fill(&cluster).await;
+    let (member, bridge) = bridged_newcomer(&mut cluster).await;
+    bridge.cut_after(CUT_BYTES);
+    let id = add(&cluster, 0, member, false).await.expect("added");
+    start_joining(&mut cluster, member, &[0]);
+    wait_resumed(&cluster, member, 1).await;
+    assert!(bridge.cuts() > 3, "the first attempts have the held history");
+    bridge.heal();
+    wait_votes(&cluster, 0, id).await;
+}

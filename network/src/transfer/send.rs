@@ -69,9 +69,13 @@ pub async fn send(
         "sending database snapshot"
     );
     let mut attempt = SendAttempt::new(links, target, &outgoing);
+    let is_resumable = outgoing.is_pruned();
     let result =
         resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
-    if let Err(status) = &result {
+    if attempt.from.is_some() {
+        attempt.hold.record_outcome(result.is_ok());
+    }
+    if is_resumable && let Err(status) = &result {
         attempt.keep_for_resume(links, target, status);
     }
     result
@@ -175,7 +179,7 @@ pub struct InterruptedSends(Mutex<HashMap<u64, ExpiringSlot<SendAttempt>>>);
 /// An attempt to send a snapshot. While it is kept after an interruption, the next attempt finds
 /// the same snapshot, and the log after it.
 struct SendAttempt {
-    _hold: SnapshotGuard,
+    hold: SnapshotGuard,
     _in_flight: InFlight,
     position: LogPosition,
     /// The last revision that the receiver had when this attempt began to send; `None` before.
@@ -201,7 +205,7 @@ impl SendAttempt {
         let (reached, until) = before.map_or((None, Instant::now()), |before| {
             (before.from.or(before.reached), before.until)
         });
-        Self { _hold: hold, _in_flight: in_flight, position, from: None, reached, until }
+        Self { hold, _in_flight: in_flight, position, from: None, reached, until }
     }
 
     /// Keeps the snapshot for the next attempt, but not indefinitely if the receiver makes no

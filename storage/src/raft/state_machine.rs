@@ -25,6 +25,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 use prost::Message;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload>;
@@ -34,6 +35,9 @@ const BATCH_ENTRIES: usize = 256;
 /// Decoding a command of this size may take milliseconds: a 64 KiB transaction can have five
 /// thousand operations.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
+/// After this many interrupted transfers in a row, snapshots omit the history that continuous
+/// backup holds, so that they can be resumed. A member matters more than a gap in the backup.
+const UNPRUNED_ATTEMPTS: u64 = 3;
 
 /// The last snapshot taken. It is reused while a transfer of it is alive.
 struct CachedSnapshot {
@@ -51,6 +55,8 @@ pub struct StateMachine {
     engine: Engine,
     sink: Arc<dyn ResultSink>,
     taken: Arc<Mutex<Option<CachedSnapshot>>>,
+    /// Consecutive transfers that were interrupted.
+    interruptions: Arc<AtomicU64>,
     sole: Arc<SingleMemberTracker>,
 }
 
@@ -61,7 +67,7 @@ impl StateMachine {
         sink: Arc<dyn ResultSink>,
         sole: Arc<SingleMemberTracker>,
     ) -> Self {
-        Self { state, engine, sink, taken: Arc::default(), sole }
+        Self { state, engine, sink, taken: Arc::default(), interruptions: Arc::default(), sole }
     }
 
     /// Reports that a batch is published up to `applied`.
@@ -170,10 +176,13 @@ impl StateMachine {
         let store = self.state.store();
         let size =
             SnapshotSize { plain: self.state.held_bytes(), stored: self.engine.state_bytes() };
+        let interruptions = Arc::clone(&self.interruptions);
+        let must_prune = interruptions.load(Ordering::Relaxed) >= UNPRUNED_ATTEMPTS;
         let mut taken = self.taken.lock();
         let (_, floor) = self.engine.log_bounds();
         if let Some(taken) =
             taken.as_ref().filter(|taken| floor.is_none_or(|floor| floor <= taken.position))
+            && (taken.is_pruned || !must_prune)
             && let Some(pin) = taken.pin.upgrade()
         {
             let outgoing = Outgoing::new(
@@ -183,6 +192,7 @@ impl StateMachine {
                 taken.position,
                 size,
                 taken.is_pruned,
+                interruptions,
             );
             return Snapshot {
                 meta: taken.meta.clone(),
@@ -192,7 +202,7 @@ impl StateMachine {
         let (meta, applied) = self.meta();
         // An empty state has an empty snapshot, without a position.
         let position = applied.unwrap_or_default();
-        let pin = Arc::new(store.pin_with_held());
+        let pin = Arc::new(if must_prune { store.pin() } else { store.pin_with_held() });
         let mut image = self.state.parts().image();
         image.feed.iter_mut().for_each(|feed| feed.erased = pin.compact_revision());
         let is_pruned = pin.compact_revision() == image.compact_revision;
@@ -204,7 +214,7 @@ impl StateMachine {
             pin: Arc::downgrade(&pin),
             is_pruned,
         });
-        let outgoing = Outgoing::new(store, pin, image, position, size, is_pruned);
+        let outgoing = Outgoing::new(store, pin, image, position, size, is_pruned, interruptions);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
     }
 }

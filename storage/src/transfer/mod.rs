@@ -43,6 +43,7 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 // The first byte of each chunk; see the table above.
 const HEAD: u8 = 1;
@@ -91,6 +92,7 @@ pub struct Outgoing {
     units: u64,
     size: SnapshotSize,
     is_pruned: bool,
+    interruptions: Arc<AtomicU64>,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
     sent: usize,
@@ -120,6 +122,7 @@ impl Outgoing {
         position: LogPosition,
         size: SnapshotSize,
         is_pruned: bool,
+        interruptions: Arc<AtomicU64>,
     ) -> Self {
         let (next, ready) = (NextChunk::Head, VecDeque::new());
         Self {
@@ -135,6 +138,7 @@ impl Outgoing {
             units: 0,
             size,
             is_pruned,
+            interruptions,
             ready,
             sent: 0,
         }
@@ -158,7 +162,10 @@ impl Outgoing {
 
     /// As long as the returned value lives, `get_current_snapshot` returns this snapshot again.
     pub fn hold(&self) -> SnapshotGuard {
-        SnapshotGuard { _pin: Arc::clone(&self.pin) }
+        SnapshotGuard {
+            _pin: Arc::clone(&self.pin),
+            interruptions: Arc::clone(&self.interruptions),
+        }
     }
 
     /// Resumes after the part that a receiver already has. Returns false and changes nothing if

@@ -14,6 +14,7 @@
 use crate::mvcc::Pin;
 use crate::types::LogPosition;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A receiver's progress. It counts only fully received revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +56,18 @@ impl Progress {
 /// compacted meanwhile.
 pub struct SnapshotGuard {
     pub(super) _pin: Arc<Pin>,
+    pub(super) interruptions: Arc<AtomicU64>,
+}
+
+impl SnapshotGuard {
+    /// Records how a transfer has ended. Repeated interruptions make later snapshots resumable.
+    pub fn record_outcome(&self, is_complete: bool) {
+        if is_complete {
+            self.interruptions.store(0, Ordering::Relaxed);
+        } else {
+            self.interruptions.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 #[cfg(test)]
