@@ -5,12 +5,17 @@ use super::continuous::recover::Recovered;
 use super::fingerprint;
 use super::import::{self, AddError};
 use rusd_etcdfiles::bolt::read::Database;
+use rusd_storage::Record;
 use rusd_storage::cluster::Origin;
 use rusd_storage::command::state::Image;
 use rusd_storage::raft::Import;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 /// Roughly what a record takes in a file besides its key and value.
 const RECORD_BYTES: u64 = 50;
+/// How much is read ahead of the import, which often waits for a sync.
+const BATCH_BYTES: u64 = 512 << 10;
+const BATCHES_AHEAD: usize = 8;
 
 /// A recovered point, and a function that gets the size of each record that is imported.
 pub type RecoveredSource<'a> = (&'a Recovered, &'a dyn Fn(u64));
@@ -48,10 +53,14 @@ impl Source<'_> {
     pub fn add_records(&self, import: &mut Import) -> Result<(), AddError> {
         match self {
             Self::File(database) => import::add_records(import, database),
-            Self::Point((state, imported)) => state.records_from(0)?.try_for_each(|record| {
-                let record = record?;
-                imported((record.kv.key.len() + record.kv.value.len()) as u64 + RECORD_BYTES);
-                Ok(import.record(&record)?)
+            Self::Point((state, imported)) => std::thread::scope(|scope| {
+                let (sender, batches) = sync_channel(BATCHES_AHEAD);
+                let reader = scope.spawn(move || read_ahead(state, &sender));
+                for record in batches.into_iter().flatten() {
+                    imported(file_bytes(&record));
+                    import.record(&record)?;
+                }
+                Ok(reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
             }),
         }
     }
@@ -74,6 +83,27 @@ impl Source<'_> {
                 revision,
                 image,
             ),
+        }
+    }
+}
+
+fn file_bytes(record: &Record) -> u64 {
+    (record.kv.key.len() + record.kv.value.len()) as u64 + RECORD_BYTES
+}
+
+/// Sends all records in batches, unless the import fails and stops receiving.
+fn read_ahead(state: &Recovered, batches: &SyncSender<Vec<Record>>) -> Result<(), ContentsError> {
+    let mut records = state.records_from(0)?.fuse();
+    loop {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(record) = records.next().transpose()?
+        {
+            bytes += file_bytes(&record);
+            batch.push(record);
+        }
+        if batch.is_empty() || batches.send(batch).is_err() {
+            return Ok(());
         }
     }
 }

@@ -20,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 const PART_BYTES: usize = 8 << 20;
 /// The buffer of an object up to this size grows as needed.
 const SMALL_BYTES: usize = 256 << 10;
-/// Size of a ranged read, and how many are in flight.
+/// Size of a ranged read.
 const PIECE_BYTES: u64 = 1 << 20;
-const PIECES_IN_FLIGHT: usize = 8;
 /// How long a failed upload tries to remove its parts.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit of a store's error text in a message.
@@ -146,7 +145,7 @@ impl Bucket {
     }
 
     /// Starts reading objects. The readahead spans objects, since most segments are small.
-    pub fn download(&self, objects: Vec<Listed>) -> Download<'_> {
+    pub fn download(&self, objects: Vec<Listed>, in_flight: usize) -> Download<'_> {
         let ranges: Vec<_> =
             objects.iter().map(|object| (self.path(&object.name), object.bytes)).collect();
         let ranges = ranges.into_iter().flat_map(|(path, bytes)| {
@@ -158,7 +157,7 @@ impl Bucket {
             let store = store.clone();
             async move { store.get_range(&path, range).await }
         });
-        let pieces = pieces.buffered(PIECES_IN_FLIGHT).boxed();
+        let pieces = pieces.buffered(in_flight).boxed();
         Download { bucket: self, objects: objects.into(), name: String::new(), left: 0, pieces }
     }
 }

@@ -50,6 +50,8 @@ pub struct Archive {
     access: StoreAccess,
     /// Free space that temporary files must leave on their disk.
     pub spare_bytes: u64,
+    /// Concurrent reads of a download. Each takes about 2 MiB of memory.
+    pub reads_in_flight: usize,
 }
 
 impl Archive {
@@ -66,6 +68,7 @@ impl Archive {
             bucket: Bucket::open(access, traffic, cancel)?,
             access: access.clone(),
             spare_bytes: 0,
+            reads_in_flight: 8,
         })
     }
 
@@ -102,7 +105,10 @@ impl Archive {
 
     /// Reads these objects in order, with readahead.
     fn read(&self, objects: Vec<Listed>) -> Result<Opener<Download<'_>>, ArchiveError> {
-        Ok(Opener::new(Keyring::read(&self.access)?, self.bucket.download(objects)))
+        Ok(Opener::new(
+            Keyring::read(&self.access)?,
+            self.bucket.download(objects, self.reads_in_flight),
+        ))
     }
 }
 
