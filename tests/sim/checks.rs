@@ -4,6 +4,7 @@
 use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over};
 use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
 use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, SnapshotRequest};
+use rusd_network::timeouts::PEER_STARTUP_TIMEOUT;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -15,12 +16,15 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 /// Demands a write while the faults last, if they leave a healthy quorum.
 pub async fn progress(cluster: &Cluster) {
     let started = Instant::now();
+    // A new cluster waits for an initial member that hangs, which may hold restored data.
+    let grace = if cluster.has_bootstrapped.get() { Duration::ZERO } else { PEER_STARTUP_TIMEOUT };
     while let Some(quorum) = healthy_quorum(cluster) {
         let writes = quorum.iter().map(|seat| Box::pin(write(*seat)));
         let Err(error) = futures::future::select_ok(writes).await else {
+            cluster.has_bootstrapped.set(true);
             return println!("progress during the fault after {:.1?}", started.elapsed());
         };
-        if started.elapsed() > cluster.world.progress_timeout()
+        if started.elapsed() > cluster.world.progress_timeout() + grace
             && healthy_quorum(cluster).is_some_and(|now| now == quorum)
         {
             return cluster.violation(format!(
@@ -66,6 +70,7 @@ pub async fn recovery(cluster: &Cluster) {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
+    cluster.has_bootstrapped.set(true);
     println!("all members write after {:.1?}", started.elapsed());
 }
 

@@ -48,6 +48,8 @@ pub struct Cluster {
     /// The links that have a fault.
     pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
     pub reused_leases: ReusedLeases,
+    /// Whether a check has seen a write succeed.
+    pub has_bootstrapped: Cell<bool>,
     unknown_flags: Vec<String>,
     violations: Cell<usize>,
 }
@@ -111,6 +113,7 @@ impl Cluster {
             broken_links: RefCell::default(),
             reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
+            has_bootstrapped: Cell::new(false),
             violations: Cell::new(0),
         };
         for (seat, hardware) in cluster.world.seats.iter().enumerate() {
