@@ -35,7 +35,7 @@ release-check: ## every long suite in turn, with one table of results; takes hou
 	scripts/release-check.sh $(subst $(comma), ,$(ONLY))
 
 fault-stories: ## one scenario for each kind of fault on real processes: about three minutes
-	$(CARGO) test --test faults fault:: -- --include-ignored
+	$(CARGO) test --workspace --test faults fault:: -- --include-ignored
 
 verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
 	scripts/lint-scripts.sh
@@ -110,18 +110,18 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 
 .PHONY: keep-store
 keep-store: ## after each release: save its store, which all later releases must open, in tests/etcd_files/stores
-	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
+	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz
 fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
-	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --test member fuzz:: -- --nocapture --test-threads=8
+	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --workspace --test member fuzz:: -- --nocapture --test-threads=8
 
 .PHONY: fuzz-parsers
 fuzz-parsers: tools ## fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
 	FUZZ_SEED=$(SEED) scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
 
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
-	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
+	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --workspace --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
 
 .PHONY: sim
 # MINUTES has a default, which must not turn the replay of one seed into a batch.
@@ -134,7 +134,7 @@ sim: $(if $(RUSD_BIN),,build) ## simulated clusters under faults, for MINUTES or
 compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response compared; SEED repeats a run, KEYS sets its size
 	tools/build.sh etcd
 	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
-		$(CARGO) test --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
+		$(CARGO) test --workspace --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
 .PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
 # The report records the command that produced it.
