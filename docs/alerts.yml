@@ -245,7 +245,7 @@ groups:
           severity: warning
         annotations:
           summary: etcd continuous backup has a gap.
-          description: '{{ $labels.instance }} of {{ $labels.job }} had to start again with a base. `rusd backup list` shows what can be restored.'
+          description: '{{ $labels.instance }} of {{ $labels.job }} had to start again with a base, or found damage. `rusd backup list` and `verify` show what can be restored.'
       - alert: rusdWatchEventsLate
         expr: |
           histogram_quantile(0.99, rate(rusd_watch_delay_seconds_bucket{job=~".*etcd.*", watch="kept_up"}[5m])) > 1

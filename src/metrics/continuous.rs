@@ -55,7 +55,7 @@ pub fn read(page: &mut Page, server: &Server) {
     for (name, help, counter) in [
         (
             "rusd_backup_gaps_total",
-            "Number of times this member has had to start again with a base, since startup.",
+            "Number of gaps in the backup that this member has recorded since startup.",
             &status.gaps,
         ),
         (
