@@ -228,13 +228,7 @@ async fn a_member_that_caught_up_by_snapshot_uploads_the_held_history() {
     put(&cluster, "key", "only during the outage").await;
     etcdctl(&cluster, &["del", "key"]);
     compact(&cluster, put(&cluster, "other", "").await).await;
-    let snapshots = || cluster.log(leader).matches("saved snapshot").count();
-    let before = snapshots();
-    eventually("a purged log", || async {
-        put(&cluster, "other", "").await;
-        (snapshots() > before + 2).then_some(())
-    })
-    .await;
+    cluster.wait_purged(leader).await;
     cluster.start(late);
     cluster.members[late].process().wait_line("snapshot installed").await;
     eventually("its leadership", || async {

@@ -143,15 +143,9 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
     let (near, away) = (client(&cluster, leader), (leader + 1) % 3);
     cluster.kill(away);
     bridges.iter().for_each(|bridge| bridge.shape(Duration::ZERO, 200_000));
-    let snapshots = cluster.log(leader).matches("saved snapshot to disk").count();
     // The request may time out, but its entry must arrive.
     let _ = near.put("large", incompressible("large", 1_400_000)).await;
-    eventually("a purged log", || async {
-        near.put("small", "v").await.ok()?;
-        (cluster.log(leader).matches("saved snapshot to disk").count() > snapshots + 1)
-            .then_some(())
-    })
-    .await;
+    cluster.wait_purged(leader).await;
     cluster.start(away);
     cluster.wait_ready(away).await;
     assert_eq!(

@@ -80,12 +80,7 @@ async fn members_with_different_formats_exchange_snapshots() {
         cluster.kill(2);
         put_all(&cluster, 0, 0..200).await;
         for member in 0..2 {
-            eventually("a purged log", || async {
-                put_all(&cluster, 0, 0..16).await;
-                // The log is purged after each of these.
-                (cluster.log(member).matches("saved snapshot to disk").count() > 2).then_some(())
-            })
-            .await;
+            cluster.wait_purged(member).await;
         }
         cluster.start(2);
         cluster.wait_ready(2).await;

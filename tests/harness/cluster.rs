@@ -1,7 +1,7 @@
 //! A test cluster of real server processes.
 
 use super::client::{Client, etcdctl};
-use super::process::{Process, RunOutput};
+use super::process::{Process, RunOutput, line};
 use super::{eventually, ports, rusd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -307,6 +307,20 @@ impl Cluster {
     /// Waits until there is a leader.
     pub async fn wait_leader(&self) -> usize {
         eventually("a leader", || self.leader()).await
+    }
+
+    /// Writes until a member has purged log that it does not have yet, so that a member that is
+    /// down needs a snapshot. A leader purges only after its next attempt to reach that member.
+    pub async fn wait_purged(&self, member: usize) {
+        let client = Client::long_timeout(&self.members[member].client_url());
+        let last = eventually("a status", || async { client.status().await.ok() }).await.raft_index;
+        eventually("a purged log", || async {
+            client.put("filler", "").await.ok()?;
+            let log = self.log(member);
+            let purge = log.lines().rev().find_map(|text| line(text, "compacted Raft logs"))?;
+            (purge["compact-index"].as_u64()? > last).then_some(())
+        })
+        .await;
     }
 
     /// Keeps the directory with data and logs for inspection, and returns its path.

@@ -360,7 +360,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        Ok(durable(|done| self.engine.purge(position(&upto), done)).await?)
+        durable(|done| self.engine.purge(position(&upto), done)).await?;
+        tracing::info!(compact_index = upto.index, "compacted Raft logs");
+        Ok(())
     }
 }
 
