@@ -72,13 +72,22 @@ pub async fn send(
     let is_resumable = outgoing.is_pruned();
     let result =
         resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
-    if attempt.from.is_some() {
-        attempt.hold.record_outcome(result.is_ok());
-    }
-    if is_resumable && let Err(status) = &result {
-        attempt.keep_for_resume(links, target, status);
+    match &result {
+        Ok(_) => attempt.hold.record_outcome(true),
+        Err(status) if is_refusal(status) => {}
+        Err(_) if is_resumable => attempt.keep_for_resume(links, target),
+        Err(_) if attempt.from.is_some() => attempt.hold.record_outcome(false),
+        Err(_) => {}
     }
     result
+}
+
+/// Whether the receiver has rejected the snapshot, so that resuming it would not help.
+fn is_refusal(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::ResourceExhausted | Code::DataLoss | Code::InvalidArgument | Code::FailedPrecondition
+    )
 }
 
 async fn resume_or_send(
@@ -210,16 +219,7 @@ impl SendAttempt {
 
     /// Keeps the snapshot for the next attempt, but not indefinitely if the receiver makes no
     /// progress.
-    fn keep_for_resume(mut self, links: &PeerLinks, target: u64, status: &Status) {
-        if matches!(
-            status.code(),
-            Code::ResourceExhausted
-                | Code::DataLoss
-                | Code::InvalidArgument
-                | Code::FailedPrecondition
-        ) {
-            return;
-        }
+    fn keep_for_resume(mut self, links: &PeerLinks, target: u64) {
         let now = Instant::now();
         // A restarted receiver starts over. That counts as a change too.
         if self.from.is_some() && self.from != self.reached {
