@@ -12,6 +12,7 @@ use rand::{RngExt, SeedableRng};
 use rusd::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MoveLeaderRequest, PutRequest,
 };
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
 fn windows(timeline: &Value) -> usize {
@@ -125,11 +126,11 @@ async fn an_outage_leaves_a_gap_only_beyond_the_cap() {
 /// Makes a local store fail, or work again.
 fn toggle(store: &Store) {
     let (path, aside) = (store.path("store"), store.path("aside"));
-    if aside.exists() {
-        std::fs::remove_file(&path).and_then(|()| std::fs::rename(aside, path)).expect("moved");
-    } else {
-        std::fs::rename(&path, aside).and_then(|()| std::fs::write(path, "")).expect("moved");
+    if !aside.exists() {
+        std::fs::write(&aside, "").expect("written");
     }
+    // In one step, or a running upload could create the directory again.
+    renameat_with(CWD, path, CWD, aside, RenameFlags::EXCHANGE).expect("swapped");
 }
 
 /// With `--snapshot-count=1` the changes are in the state's frames, and are not applied again.

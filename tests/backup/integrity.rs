@@ -27,7 +27,7 @@ async fn a_damaged_object_is_named_and_no_data_directory_changes() {
     let store = Store::local();
     let mut cluster = store.cluster(1, &[]).await;
     store.wait_uploaded(1, put(&cluster, "first", SECRET).await).await;
-    put(&cluster, "second", SECRET).await;
+    store.wait_uploaded(1, put(&cluster, "second", SECRET).await).await;
     cluster.terminate(0).await;
     assert!(!has_secret(&store));
     let (base, segments) = (store.files("base").remove(0), store.files("log"));

@@ -14,6 +14,7 @@ mod store;
 mod timelines;
 mod witness;
 
+use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use rusd::pb::etcdserverpb::CompactionRequest;
@@ -27,7 +28,8 @@ async fn put(cluster: &Cluster, key: &str, value: impl Into<Vec<u8>> + Clone) ->
 }
 
 async fn compact(cluster: &Cluster, revision: i64) {
-    let mut client = cluster.client(cluster.wait_leader().await);
+    // It may wait several seconds for an upload.
+    let mut client = Client::long_timeout(&cluster.endpoints()[cluster.wait_leader().await]);
     client.kv.compact(CompactionRequest { revision, physical: true }).await.expect("compacted");
 }
 

@@ -78,6 +78,10 @@ async fn a_timeline_that_two_clusters_have_continued_is_not_restored_without_a_c
         put(&copy, "key", "copy").await;
     }
     put(&copy, "key", "newest copy").await;
+    eventually("its upload", || async {
+        latest_values(&store).contains(&"newest copy".into()).then_some(())
+    })
+    .await;
     copy.terminate(0).await;
     original.resume(0);
     put(&original, "key", "original").await;

@@ -4,7 +4,7 @@
 use crate::cluster::bridge::Bridge;
 use crate::cluster::metrics::value as value_of;
 use crate::cluster::operator::{
-    QUICK, add, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
+    QUICK, add, add_with_retry, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
 };
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
@@ -36,7 +36,7 @@ async fn fill(cluster: &Cluster) {
             (from..from + 16).map(|number| {
                 let client = client.clone();
                 async move {
-                    client.put(format!("big/{number:05}"), value(number)).await.expect("a put")
+                    retry("a put", || client.put(format!("big/{number:05}"), value(number))).await
                 }
             });
         futures::future::join_all(puts).await;
@@ -188,7 +188,7 @@ async fn the_next_leader_resumes_a_dead_leaders_transfer() {
     let (member, bridge) = bridged_newcomer(&mut cluster).await;
     bridge.shut_after(3 * CUT_BYTES);
     let leader = cluster.wait_leader().await;
-    let id = add(&cluster, leader, member, false).await.expect("added");
+    let id = add_with_retry(&cluster, leader, member, false).await;
     start_joining(&mut cluster, member, &[0, 1, 2]);
     eventually("half of a transfer", || async { (bridge.cuts() > 0).then_some(()) }).await;
     cluster.kill(leader);
