@@ -159,9 +159,10 @@ fn a_read_only_open_converts_nothing() {
 fn a_compressed_batch_is_replayed_from_the_journal() -> Result<(), StorageError> {
     assert!(plain_bytes() > 2 << 20);
     let directory = tempfile::tempdir().expect("a directory");
-    let (engine, _) = Engine::open(directory.path(), with(None), &mut |_| Ok(()))?;
-    // The Db as it was before the batch, with the journal as it is after it.
     let journal = tempfile::tempdir().expect("a directory");
+    let options = Options { journal_dir: Some(journal.path().into()), ..with(None) };
+    let (engine, _) = Engine::open(directory.path(), options, &mut |_| Ok(()))?;
+    // The Db as it was before the batch, with the journal as it is after it.
     engine.enable_journal(journal.path(), 7)?;
     let killed = copy(directory.path()).expect("copied");
     wait(|done| engine.append((0..ENTRIES).map(entry).collect(), done));
