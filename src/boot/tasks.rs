@@ -21,8 +21,8 @@ use crate::metrics::recent;
 use crate::server::Server;
 use crate::server::background::compactor::{self, Compactor};
 use crate::server::background::{
-    backups, cluster_version, corruption, flapping_leader, publish, revision_times, self_check,
-    slow_disk, space, unreachable_leader,
+    backups, cluster_version, corruption, publish, revision_times, self_check, slow_disk, space,
+    unreachable_leader,
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
@@ -167,9 +167,6 @@ pub fn for_background_work(
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
     group.start_background("unreachable leader", server, |server| {
         Box::pin(unreachable_leader::watch(server))
-    });
-    group.start_background("flapping leader", server, |server| {
-        Box::pin(flapping_leader::watch(server))
     });
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));

@@ -191,43 +191,6 @@ async fn leader_is_replaced_after(block: fn(&Bridge)) {
     retry("a write through the former leader", || former.put("k", "w")).await;
 }
 
-/// The followers never time out, as behind a link that lets a few of the leader's messages through.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_keeps_losing_its_quorum_is_replaced() {
-    let mut cluster = Cluster::prepare(3, &["--initial-election-tick-advance=false"]);
-    for (member, millis) in cluster.members.iter_mut().zip([1000, 50_000, 50_000]) {
-        member.flags.push(format!("--election-timeout={millis}"));
-    }
-    cluster.start_all();
-    cluster.wait_all().await;
-    let first = cluster.wait_leader().await;
-    let to_impatient = pb::MoveLeaderRequest { target_id: id_of(&cluster, first, 0).await };
-    client(&cluster, first).maintenance.move_leader(to_impatient).await.expect("moved");
-    let count = |cluster: &Cluster, text: &str| cluster.log(0).matches(text).count();
-    for round in 0.. {
-        assert!(round < 15, "it is still the leader");
-        if cluster.wait_leader().await != 0 {
-            break;
-        }
-        let before = count(&cluster, "quorum lost");
-        (1..3).for_each(|member| cluster.stop(member));
-        eventually("a lasting loss of the quorum", || async {
-            (count(&cluster, "quorum lost") > before + 1).then_some(())
-        })
-        .await;
-        let before = count(&cluster, "quorum restored");
-        (1..3).for_each(|member| cluster.resume(member));
-        eventually("its return", || async {
-            cluster.client(0).put("k", "v").await.ok()?;
-            (count(&cluster, "quorum restored") > before).then_some(())
-        })
-        .await;
-    }
-    assert!(count(&cluster, "keeps losing its quorum") > 0, "{}", cluster.log(0));
-    let former = client(&cluster, 0);
-    retry("a write", || former.put("k", "v")).await;
-}
-
 /// Its timeout is the shortest, so its term would always be ahead of the others'.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_cannot_dial_follows_a_leader_without_pre_vote() {

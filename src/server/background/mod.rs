@@ -6,7 +6,6 @@ pub mod certificates;
 pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
-pub mod flapping_leader;
 pub mod publish;
 pub mod revision_times;
 pub mod self_check;
