@@ -4,7 +4,6 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | a bulk append, and the journal is in the Db's directory | the Db | before the sync |
 //! | only appends, and fits in the journal | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
@@ -46,9 +45,6 @@ const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
-/// A batch that would take this many bytes of the journal is a bulk append. The Db needs a sync
-/// after a few of them anyway, and the journal's copy would be a quarter of all bytes written.
-const BULK_APPEND_BYTES: usize = 32 << 10;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -165,7 +161,7 @@ impl Writer {
         self.wait_for_disk_space()?;
         let begun = Instant::now();
         self.compress_large_batch();
-        self.acknowledged = !self.bypasses_journal() && self.commit_to_journal()?;
+        self.acknowledged = self.commit_to_journal()?;
         let mut last = None;
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
@@ -197,12 +193,7 @@ impl Writer {
         } else if self.waiting.is_empty() {
             Ok(())
         } else {
-            // The journal's next record must not follow older ones across this batch.
-            if self.journal.as_ref().is_some_and(Journal::has_records) {
-                self.renew_journal()?;
-            } else {
-                self.sync()?;
-            }
+            self.sync()?;
             self.shared.metrics.commits.took(begun.elapsed());
             self.complete_waiting();
             self.raise_watermark();
@@ -233,16 +224,6 @@ impl Writer {
 
     pub(super) fn compresses(&self) -> bool {
         self.shared.directory.format().compresses()
-    }
-
-    /// Whether this batch is a bulk append that only the Db stores. A journal elsewhere may be on a
-    /// faster disk. A batch with a vote never qualifies: after a crash in the middle of it, replay
-    /// would restore the journal's older vote.
-    fn bypasses_journal(&self) -> bool {
-        self.pending.iter().map(Job::journal_bytes).sum::<usize>() >= BULK_APPEND_BYTES
-            && self.pending.iter().all(|job| job.is_append_only() && !matches!(job, Job::Vote(..)))
-            && (self.shared.options.journal_dir.as_ref())
-                .is_none_or(|chosen| chosen.starts_with(self.shared.directory.path()))
     }
 
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if

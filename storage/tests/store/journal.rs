@@ -332,26 +332,3 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
         );
     }
 }
-
-/// Small appends before and after it must still be replayed in order.
-#[test]
-fn a_bulk_append_bypasses_only_a_journal_in_the_store() {
-    let bulk = LogEntry { body: incompressible(1, 40_000).into(), ..entry(1) };
-    let entries = [entry(0), bulk, entry(2)];
-    for is_elsewhere in [false, true] {
-        let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let disk = if is_elsewhere { other.path() } else { directory.path() };
-        let (engine, _) =
-            open(directory.path(), is_elsewhere.then(|| disk.into())).expect("a new store");
-        engine.enable_journal(disk, 7).expect("a journal");
-        for count in 1..=entries.len() {
-            wait(|done| engine.append(vec![entries[count - 1].clone()], done));
-            let [store, moved] = [directory.path(), disk].map(|path| copy(path).expect("copied"));
-            let (killed, _) = open(store.path(), Some(moved.path().into())).expect("it opens");
-            assert!(killed.read_log(0, 9, usize::MAX).expect("readable") == entries[..count]);
-        }
-        let journal = std::fs::read(disk.join("rusd-0000000000000007.journal")).expect("it reads");
-        let sample = &entries[1].body[20_000..20_032];
-        assert_eq!(journal.windows(sample.len()).any(|bytes| bytes == sample), is_elsewhere);
-    }
-}
