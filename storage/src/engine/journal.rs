@@ -9,7 +9,8 @@
 //! It uses direct I/O where the file system supports it (`direct.rs`).
 //!
 //! Only appended entries and votes are logged; the Db is synced before any other operation. So the
-//! Db always holds a prefix of the journal, and replay only adds the rest.
+//! Db holds a prefix of the journal, and replay only adds the rest. Or it holds all of the journal
+//! and part of a bulk append, which bypasses the journal and ends its epoch (`writer.rs`).
 //!
 //! | bytes of a record | content |
 //! |---|---|
@@ -258,11 +259,14 @@ impl Journal {
         Ok(record)
     }
 
-    /// If the file was unlinked and would vanish with this process, creates a replacement in the
-    /// same directory.
+    /// Whether the file was unlinked, and would vanish with this process.
+    pub fn is_lost(&self) -> bool {
+        self.file.metadata().is_ok_and(|file| file.nlink() == 0)
+    }
+
+    /// If the file is lost, creates a replacement in the same directory.
     pub fn lost(&self) -> Option<io::Result<Self>> {
-        let is_lost = self.file.metadata().is_ok_and(|file| file.nlink() == 0);
-        is_lost.then(|| {
+        self.is_lost().then(|| {
             Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1))
         })
     }

@@ -45,8 +45,8 @@ pub struct Options {
     pub cuts: FindCuts,
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
-    /// Where to look for the previous run's journal if it was moved. See
-    /// [`super::Engine::enable_journal`].
+    /// The journal's own directory, if it has one. The previous run's journal is looked for there,
+    /// and bulk appends don't bypass it. See [`super::Engine::enable_journal`].
     pub journal_dir: Option<PathBuf>,
     /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
     /// writes. This member must never again vote in a cluster with others.

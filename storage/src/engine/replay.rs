@@ -105,7 +105,7 @@ fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageE
 }
 
 impl Engine {
-    /// Creates a journal in `directory` and logs all further appends to it. It blocks. `id`
+    /// Creates a journal in `directory` and logs further appends to it. It blocks. `id`
     /// distinguishes the file from those of other members and earlier runs. If that disk is full,
     /// the Db is synced on every write.
     ///

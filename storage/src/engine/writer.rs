@@ -4,11 +4,12 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
+//! | a bulk append, unless the journal has its own directory | the Db | before the sync |
 //! | only appends, and fits in the journal | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
 //! Journaled entries are buffered until they fill a frame. A large batch is instead compressed into
-//! frames first, which both the journal and the Db then store.
+//! frames first, which the Db then stores, as does the journal unless it is bypassed.
 //!
 //! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
 //! finishes a defragmentation, and `disk_full.rs` handles a full disk.
@@ -45,6 +46,9 @@ const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
+/// A batch that would take this many bytes of the journal is a bulk append. The Db needs a sync
+/// after a few of them anyway, and the journal's copy would be a quarter of all bytes written.
+const BULK_APPEND_BYTES: usize = 32 << 10;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -161,7 +165,7 @@ impl Writer {
         self.wait_for_disk_space()?;
         let begun = Instant::now();
         self.compress_large_batch();
-        self.acknowledged = self.commit_to_journal()?;
+        self.acknowledged = !self.bypasses_journal() && self.commit_to_journal()?;
         let mut last = None;
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
@@ -193,7 +197,12 @@ impl Writer {
         } else if self.waiting.is_empty() {
             Ok(())
         } else {
-            self.sync()?;
+            // The journal's next record must not follow older ones across this batch.
+            if self.journal.as_ref().is_some_and(|file| file.has_records() || file.is_lost()) {
+                self.renew_journal()?;
+            } else {
+                self.sync()?;
+            }
             self.shared.metrics.commits.took(begun.elapsed());
             self.complete_waiting();
             self.raise_watermark();
@@ -224,6 +233,15 @@ impl Writer {
 
     pub(super) fn compresses(&self) -> bool {
         self.shared.directory.format().compresses()
+    }
+
+    /// Whether this batch is a bulk append that only the Db stores. A journal elsewhere may be on a
+    /// faster disk. A batch with a vote never qualifies: after a crash in the middle of it, replay
+    /// would restore the journal's older vote.
+    fn bypasses_journal(&self) -> bool {
+        self.pending.iter().map(Job::journal_bytes).sum::<usize>() >= BULK_APPEND_BYTES
+            && self.pending.iter().all(|job| job.is_append_only() && !matches!(job, Job::Vote(..)))
+            && self.shared.options.journal_dir.is_none()
     }
 
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if

@@ -42,6 +42,8 @@ struct Tracer {
     shape: TraceOptions,
     /// `None` only between closing the engine and opening it again.
     engine: Option<Engine>,
+    /// Whether bulk appends bypass the journal. It alternates with each start.
+    bypasses_journal: bool,
     rng: Rng,
     steps: Vec<Step>,
     log: Log,
@@ -71,9 +73,8 @@ pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
     let steps = shape.steps;
     record::start(directory);
     let compression = shape.converts.then_some(Compression::None);
-    let (engine, _) =
-        Engine::open(directory, Options { compression, ..options(directory) }, &mut |_| Ok(()))
-            .expect("a new store");
+    let options = Options { compression, journal_dir: None, ..options(directory) };
+    let (engine, _) = Engine::open(directory, options, &mut |_| Ok(())).expect("a new store");
     if shape.journal {
         engine.enable_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
     }
@@ -82,6 +83,7 @@ pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
     let mut tracer = Tracer {
         shape,
         engine: Some(engine),
+        bypasses_journal: true,
         rng: Rng::new(seed),
         steps: Vec::new(),
         log,
@@ -284,8 +286,12 @@ impl Tracer {
     fn reopen(&mut self, directory: &Path) {
         self.sync();
         let other = if self.engine().compresses() { Compression::None } else { Compression::Lz4 };
-        let options =
-            Options { compression: self.shape.converts.then_some(other), ..options(directory) };
+        self.bypasses_journal = !self.bypasses_journal;
+        let options = Options {
+            compression: self.shape.converts.then_some(other),
+            journal_dir: (!self.bypasses_journal).then(|| directory.join(JOURNAL)),
+            ..options(directory)
+        };
         self.engine().close().expect("a healthy disk");
         let mut ids = BTreeMap::new();
         // The old engine must be dropped first, because it holds the lock of the directory.

@@ -301,7 +301,9 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
 #[test]
 fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let directory = tempfile::tempdir().expect("a directory");
-    let options = Options { tail_bytes_max: 1000, ..Options::default() };
+    // With a directory of its own, the journal is offered every append.
+    let journal_dir = Some(directory.path().into());
+    let options = Options { tail_bytes_max: 1000, journal_dir, ..Options::default() };
     let (engine, _) =
         Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
     engine.enable_journal(directory.path(), 1).expect("a journal");
@@ -331,4 +333,40 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
                 .eq(all(4000).iter().filter(|entry| entry.position.index % 1000 != 999))
         );
     }
+}
+
+/// Small appends before and after it must still be replayed in order.
+#[test]
+fn a_bulk_append_bypasses_only_a_journal_in_the_store() {
+    let bulk = LogEntry { body: incompressible(1, 40_000).into(), ..entry(1) };
+    let entries = [entry(0), bulk, entry(2)];
+    for is_elsewhere in [false, true] {
+        let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let disk = if is_elsewhere { other.path() } else { directory.path() };
+        let (engine, _) =
+            open(directory.path(), is_elsewhere.then(|| disk.into())).expect("a new store");
+        engine.enable_journal(disk, 7).expect("a journal");
+        for count in 1..=entries.len() {
+            wait(|done| engine.append(vec![entries[count - 1].clone()], done));
+            let [store, moved] = [directory.path(), disk].map(|path| copy(path).expect("copied"));
+            let (killed, _) = open(store.path(), Some(moved.path().into())).expect("it opens");
+            assert!(killed.read_log(0, 9, usize::MAX).expect("readable") == entries[..count]);
+        }
+        let journal = std::fs::read(disk.join("rusd-0000000000000007.journal")).expect("it reads");
+        let sample = &entries[1].body[20_000..20_032];
+        assert_eq!(journal.windows(sample.len()).any(|bytes| bytes == sample), is_elsewhere);
+    }
+}
+
+#[test]
+fn a_deleted_journal_is_replaced_while_all_appends_bypass_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (engine, _) = open(directory.path(), None).expect("a new store");
+    engine.enable_journal(directory.path(), 7).expect("a journal");
+    std::fs::remove_file(directory.path().join("rusd-0000000000000007.journal")).expect("removed");
+    let bulk = vec![LogEntry { body: incompressible(1, 40_000).into(), ..entry(0) }];
+    wait(|done| engine.append(bulk.clone(), done));
+    let store = copy(directory.path()).expect("copied");
+    let (killed, _) = open(store.path(), None).expect("it opens");
+    assert!(killed.read_log(0, 9, usize::MAX).expect("readable") == bulk);
 }

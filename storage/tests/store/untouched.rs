@@ -46,7 +46,8 @@ fn killed() -> tempfile::TempDir {
     (0..40)
         .for_each(|index| wait(|done| engine.append(vec![entry(index)], done)).expect("appended"));
     engine.enable_journal(directory.path(), 7).expect("a journal");
-    wait(|done| engine.append((40..50).map(entry).collect(), done)).expect("appended");
+    (40..50)
+        .for_each(|index| wait(|done| engine.append(vec![entry(index)], done)).expect("appended"));
     let left = copy(directory.path()).expect("copied");
     std::fs::create_dir(left.path().join("db-2")).expect("a directory");
     for name in [

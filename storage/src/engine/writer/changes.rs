@@ -14,8 +14,8 @@ use std::time::Instant;
 
 /// sled keeps a slot's old values on disk, and reads them on the next write, until the tenth write
 /// consolidates its leaf. So a large log frame is preceded by this many markers, which leaves up to
-/// three dead frames in a slot instead of nine. More would make sled move state frames too often.
-const LOG_PADDING_WRITES: usize = 2;
+/// four dead frames in a slot instead of nine. More would make sled move state frames too often.
+const LOG_PADDING_WRITES: usize = 1;
 
 impl Writer {
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
