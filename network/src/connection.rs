@@ -287,8 +287,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // restarted.
             tokio::time::sleep(self.links.timeouts.heartbeat).await;
         }
-        if response.vote_granted && self.links.contact.has_yielded.load(Relaxed) {
-            return Err(unreachable("this member has yielded to another candidate"));
+        if response.vote_granted {
+            if self.links.contact.has_yielded.load(Relaxed) {
+                return Err(unreachable("this member has yielded to another candidate"));
+            }
+            self.metrics.pre_voted.touch();
         }
         Ok(response)
     }

@@ -39,6 +39,9 @@ impl LastSeen {
 pub struct ElectionContact {
     /// The last message from a leader that isn't known to be deposed.
     pub leader: LastSeen,
+    /// The last such message while that leader responded to this member's pings. Only these delay
+    /// an election: a leader that can't be reached serves none of this member's clients.
+    pub reachable_leader: LastSeen,
     /// The last pre-vote that this member granted.
     pub candidate: LastSeen,
     /// This member has granted a pre-vote to a better candidate since requesting its own, so its

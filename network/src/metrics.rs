@@ -29,6 +29,8 @@ pub struct PeerMetrics {
     pub heartbeat_sent: LastSeen,
     /// When the peer last accepted this member as its leader.
     pub followed: LastSeen,
+    /// When the peer last granted this member a pre-vote.
+    pub pre_voted: LastSeen,
     /// When the peer last pinged this member, over a connection that it has dialed.
     pub pinged: LastSeen,
     /// The peer's open streams of forwarded proposals. A follower keeps one open to its leader.

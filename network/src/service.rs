@@ -230,9 +230,16 @@ impl ServiceState {
 
     /// Records contact with a leader, unless it is known to be deposed.
     fn contact(&self, vote: &Vote) {
-        if self.local.vote().is_none_or(|own| *vote >= own) {
-            self.links.contact.leader.touch();
+        if is_current(vote, self.local.vote()) {
+            self.record_leader_message(vote.leader_id.voted_for);
         }
+    }
+
+    fn record_leader_message(&self, leader: u64) {
+        if self.links.metrics(leader).active.load(Relaxed) {
+            self.links.contact.reachable_leader.touch();
+        }
+        self.links.contact.leader.touch();
     }
 
     /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
@@ -514,7 +521,7 @@ impl RaftInternal for Service {
         let pb::ConfirmRequest { term, leader, heartbeat } = request.into_inner();
         let granted = self.0.local.confirms(term, leader);
         if granted && heartbeat && leader == caller.member_id {
-            self.0.links.contact.leader.touch();
+            self.0.record_leader_message(leader);
         }
         Ok(Response::new(pb::ConfirmResponse { granted }))
     }

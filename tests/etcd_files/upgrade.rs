@@ -8,7 +8,7 @@ use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
-use rusd::pb::etcdserverpb::{DefragmentRequest, DowngradeRequest, MoveLeaderRequest};
+use rusd::pb::etcdserverpb::{DefragmentRequest, DowngradeRequest};
 use rusd::pb::inspect::OverviewRequest;
 use rusd::pb::inspect::inspect_client::InspectClient;
 use std::path::PathBuf;
@@ -36,25 +36,6 @@ fn release(commit: Option<&str>) -> Option<PathBuf> {
         }
         other => panic!("scripts/last-release.sh ends with {other:?}"),
     }
-}
-
-async fn make_leader(cluster: &Cluster, member: usize) {
-    eventually("the new leader", || async {
-        let (asked, to) = (
-            cluster.leader().await?,
-            cluster.client(member).status().await.ok()?.header?.member_id,
-        );
-        if asked != member {
-            let _ = cluster
-                .client(asked)
-                .maintenance
-                .clone()
-                .move_leader(MoveLeaderRequest { target_id: to })
-                .await;
-        }
-        (asked == member).then_some(())
-    })
-    .await;
 }
 
 async fn downgrade(client: &Client, enable: bool) -> Result<(), tonic::Status> {
@@ -212,7 +193,7 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     let load = Load::start(&cluster).await;
 
     switch_binary(&mut cluster, &load, 0, &new, false).await;
-    make_leader(&cluster, 0).await;
+    cluster.make_leader(0).await;
     let begun = downgrade(&cluster.client(0), true).await;
     if knows_downgrades {
         begun.expect("all can read it");
@@ -227,7 +208,7 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     }
     switch_binary(&mut cluster, &load, 1, old, true).await;
     switch_binary(&mut cluster, &load, 1, &new, true).await;
-    make_leader(&cluster, 2).await;
+    cluster.make_leader(2).await;
     switch_binary(&mut cluster, &load, 1, old, false).await;
     switch_binary(&mut cluster, &load, 1, &new, false).await;
     switch_binary(&mut cluster, &load, 2, &new, false).await;

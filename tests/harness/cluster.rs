@@ -3,6 +3,7 @@
 use super::client::{Client, etcdctl};
 use super::process::{Process, RunOutput, line};
 use super::{eventually, ports, rusd};
+use ::rusd::pb::etcdserverpb::MoveLeaderRequest;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
@@ -319,6 +320,20 @@ impl Cluster {
             let log = self.log(member);
             let purge = log.lines().rev().find_map(|text| line(text, "compacted Raft logs"))?;
             (purge["compact-index"].as_u64()? > last).then_some(())
+        })
+        .await;
+    }
+
+    /// Transfers leadership to `member`, unless it leads already.
+    pub async fn make_leader(&self, member: usize) {
+        eventually("the new leader", || async {
+            let leader = self.leader().await?;
+            let target_id = self.client(member).status().await.ok()?.header?.member_id;
+            if leader != member {
+                let mut maintenance = self.client(leader).maintenance.clone();
+                let _ = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
+            }
+            (leader == member).then_some(())
         })
         .await;
     }

@@ -5,7 +5,9 @@
 //! would time out for as long as it leads. A follower keeps a forward stream open to its leader, so
 //! one that replicates without such a stream cannot dial. Neither can one whose pings have stopped:
 //! if a firewall drops packets, the stream stays open here until TCP's keepalive gives up. If these
-//! members are a quorum, they can elect one of them and serve without this member.
+//! members are a quorum, they can elect one of them and serve without this member. They campaign
+//! on their own (`consensus/election.rs`), but while this leader keeps appending, a candidate's log
+//! may always be outdated by the time its request arrives.
 
 use crate::server::Server;
 use std::sync::atomic::Ordering::Relaxed;

@@ -12,7 +12,7 @@
 use crate::server::consensus::Consensus;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rusd_network::{Client, TrafficClass, pb};
+use rusd_network::{Client, PeerMetrics, TrafficClass, pb};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -101,14 +101,17 @@ impl Consensus {
 
     /// Whether a quorum has acknowledged this leader within `period`.
     pub(super) fn has_quorum_within(&self, period: Duration) -> bool {
-        let (mut voters, mut following) = (0, 0);
+        self.is_quorum(|peer| peer.followed.is_within(period))
+    }
+
+    /// Whether this member and the peers that it `counts` are a majority of the voters.
+    pub(super) fn is_quorum(&self, counts: impl Fn(&PeerMetrics) -> bool) -> bool {
+        let (mut voters, mut counted) = (0, 0);
         for id in self.raft.voter_ids() {
             voters += 1;
-            following += usize::from(
-                id == self.member_id || self.links.metrics(id).followed.is_within(period),
-            );
+            counted += usize::from(id == self.member_id || counts(&self.links.metrics(id)));
         }
-        following > voters / 2
+        counted > voters / 2
     }
 
     /// Whether this leader has a quorum, or was elected too recently to know.
@@ -135,7 +138,7 @@ impl Consensus {
             Some(vote) if vote.leader_id.voted_for == self.member_id => {
                 self.won_term().is_some() && self.holds_quorum()
             }
-            Some(_) => self.links.contact.leader.is_within(self.timeouts().election),
+            Some(_) => self.links.contact.reachable_leader.is_within(self.timeouts().election),
             None => false,
         }
     }
