@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 pub struct Store {
     pub url: String,
@@ -61,6 +63,18 @@ impl Store {
             get(port, "/minio/health/cluster").await.filter(|page| page.contains(" 200 "))
         })
         .await;
+    }
+
+    /// Puts a proxy before MinIO, which delays uploads until `hold` is cancelled.
+    pub async fn hold_uploads(&mut self, hold: CancellationToken) {
+        let (port, proxy) = (self.minio.as_ref().expect("it is MinIO").0, ports::free());
+        let listener = TcpListener::bind(("127.0.0.1", proxy)).await.expect("a reserved port");
+        self.url = self.url.replace(&format!(":{port}"), &format!(":{proxy}"));
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, port, hold.clone()));
+            }
+        });
     }
 
     /// Kills MinIO.
@@ -175,8 +189,27 @@ impl Store {
     }
 }
 
+async fn relay(mut client: TcpStream, port: u16, hold: CancellationToken) -> std::io::Result<()> {
+    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+    let (mut request, mut response) = ([0; 4096], [0; 4096]);
+    loop {
+        tokio::select! {
+            Ok(bytes @ 1..) = client.read(&mut request) => {
+                if request.starts_with(b"PUT ") {
+                    hold.cancelled().await;
+                }
+                server.write_all(&request[..bytes]).await?;
+            }
+            Ok(bytes @ 1..) = server.read(&mut response) => {
+                client.write_all(&response[..bytes]).await?;
+            }
+            else => return Ok(()),
+        }
+    }
+}
+
 async fn get(port: u16, path: &str) -> Option<String> {
-    let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok()?;
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut response = String::new();

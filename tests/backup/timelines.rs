@@ -5,6 +5,7 @@ use super::{assert_has, put};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::process::Command;
+use tokio_util::sync::CancellationToken;
 
 /// Retention as short as it can be.
 const HASTY: [&str; 3] = [
@@ -133,4 +134,26 @@ async fn a_forced_or_refounded_cluster_neither_continues_nor_expires_the_old_tim
         &store.rusd(&["restore", "URL", "--dry-run"]).stderr,
         &["Choose one with --timeline"],
     );
+}
+
+/// For all it knows, a successor has found the store empty and has started another timeline.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_loses_its_quorum_during_its_first_upload_adds_no_base() {
+    let Some(mut store) = Store::minio("a deposed leader's first upload").await else { return };
+    let hold = CancellationToken::new();
+    store.hold_uploads(hold.clone()).await;
+    let mut cluster = store.prepare(2, &["--election-timeout=3000"]);
+    cluster.start_all();
+    cluster.wait_all().await;
+    let leader = cluster.wait_leader().await;
+    eventually("a timeline", || async { cluster.log(leader).find("starts a timeline") }).await;
+    cluster.kill(1 - leader);
+    hold.cancel();
+    let log = eventually("the outcome", || async {
+        Some(cluster.log(leader)).filter(|log| log.contains(" a base"))
+    })
+    .await;
+    assert!(!log.contains("uploaded a base"), "{log}");
+    cluster.start(1 - leader);
+    store.wait_uploaded(1, put(&cluster, "key", "value").await).await;
 }

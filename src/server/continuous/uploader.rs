@@ -235,9 +235,20 @@ impl<'a> Uploader<'a> {
         session
             .run(move |archive, _| archive.upload_segment(&object, &head_of_segment, &store))
             .await?;
+        if chain.tip.is_none() {
+            // A successor may have listed the store before this upload, and begun another timeline.
+            self.confirm_leadership().await?;
+        }
         (chain.tip, chain.session) = (Some(cut), Some(session));
         chain.last_cut = Some((began, head.bytes));
         Ok(cut)
+    }
+
+    /// Fails if a later leader has committed an entry, which it does before it lists the store.
+    async fn confirm_leadership(&self) -> Result<(), Error> {
+        self.server.read.linearizable().await?;
+        let term = self.server.state.with_feed(|feed| feed.head().position.term);
+        if term == self.term { Ok(()) } else { Err(Error::NotLeader) }
     }
 
     /// Takes the chain's session, which is put back unless it fails.
