@@ -4,7 +4,7 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | a bulk append, unless the journal has its own directory | the Db | before the sync |
+//! | a bulk append, and the journal is on the same, fast disk | the Db | before the sync |
 //! | only appends, and fits in the journal | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
@@ -14,7 +14,7 @@
 //! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
 //! finishes a defragmentation, and `disk_full.rs` handles a full disk.
 //!
-//! The clock only paces the writer and measures syncs; it never affects the state.
+//! The clock only decides when and what the writer syncs; it never affects the state.
 #![allow(clippy::disallowed_methods)]
 
 mod changes;
@@ -35,7 +35,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The writer stops waiting for more entries once this many are queued. In measurements a longer
 /// wait cost more than the larger batch saved.
@@ -63,6 +63,8 @@ pub struct Writer {
     /// Newest log position that an inserted state frame covers. A purge must not go beyond it.
     pub(super) state_upto: Option<LogPosition>,
     pub(super) unsynced: usize,
+    /// How long the last sync of the journal or the Db took.
+    last_sync: Duration,
     /// The entries buffered for the next frame.
     pub(super) packed: LogFrameBuilder,
     /// The job number of the first append in `packed`.
@@ -101,6 +103,7 @@ impl Writer {
             floor,
             state_upto,
             unsynced: 0,
+            last_sync: Duration::ZERO,
             packed: LogFrameBuilder::default(),
             packed_from: 0,
             appending: 0,
@@ -242,6 +245,7 @@ impl Writer {
         self.pending.iter().map(Job::journal_bytes).sum::<usize>() >= BULK_APPEND_BYTES
             && self.pending.iter().all(|job| job.is_append_only() && !matches!(job, Job::Vote(..)))
             && self.shared.options.journal_dir.is_none()
+            && self.last_sync < self.shared.options.fast_sync
     }
 
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
@@ -267,7 +271,8 @@ impl Writer {
         self.shared.metrics.syncing();
         let written =
             journal.write(*self.shared.committed.lock(), self.shared.options.without_sync);
-        self.shared.metrics.fdatasynced(begun.elapsed());
+        self.last_sync = begun.elapsed();
+        self.shared.metrics.fdatasynced(self.last_sync);
         match written {
             Ok(record) => {
                 self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
@@ -424,7 +429,8 @@ impl Writer {
         self.shared.metrics.syncing();
         self.disk.sync()?;
         self.unsynced = 0;
-        self.shared.metrics.fdatasynced(begun.elapsed());
+        self.last_sync = begun.elapsed();
+        self.shared.metrics.fdatasynced(self.last_sync);
         // During a switch the frame locations still belong to the old Db.
         if Arc::ptr_eq(&self.disk, &self.shared.disk.read()) {
             let extents = self.disk.new_extents();

@@ -63,6 +63,7 @@ pub fn options(directory: &Path) -> Options {
         cache_bytes: 16 << 20,
         tail_bytes_max: 50_000,
         coalesce: Duration::ZERO,
+        fast_sync: Duration::MAX,
         cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
         ..Options::default()
     }

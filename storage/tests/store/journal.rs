@@ -8,6 +8,7 @@ use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 fn entry(index: u64) -> LogEntry {
     LogEntry { position: LogPosition { term: 1, index }, body: vec![index as u8; 100].into() }
@@ -23,7 +24,8 @@ fn open(
     directory: &Path,
     journal_dir: Option<PathBuf>,
 ) -> Result<(Engine, Recovered), StorageError> {
-    Engine::open(directory, Options { journal_dir, ..Options::default() }, &mut |_| Ok(()))
+    let options = Options { journal_dir, fast_sync: Duration::MAX, ..Options::default() };
+    Engine::open(directory, options, &mut |_| Ok(()))
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -337,14 +339,19 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
 
 /// Small appends before and after it must still be replayed in order.
 #[test]
-fn a_bulk_append_bypasses_only_a_journal_in_the_store() {
+fn a_bulk_append_bypasses_only_a_journal_on_the_same_fast_disk() {
     let bulk = LogEntry { body: incompressible(1, 40_000).into(), ..entry(1) };
     let entries = [entry(0), bulk, entry(2)];
-    for is_elsewhere in [false, true] {
+    for (is_elsewhere, is_slow) in [(false, false), (true, false), (false, true)] {
         let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let disk = if is_elsewhere { other.path() } else { directory.path() };
+        let options = Options {
+            journal_dir: is_elsewhere.then(|| disk.into()),
+            fast_sync: if is_slow { Duration::ZERO } else { Duration::MAX },
+            ..Options::default()
+        };
         let (engine, _) =
-            open(directory.path(), is_elsewhere.then(|| disk.into())).expect("a new store");
+            Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
         engine.enable_journal(disk, 7).expect("a journal");
         for count in 1..=entries.len() {
             wait(|done| engine.append(vec![entries[count - 1].clone()], done));
@@ -354,7 +361,10 @@ fn a_bulk_append_bypasses_only_a_journal_in_the_store() {
         }
         let journal = std::fs::read(disk.join("rusd-0000000000000007.journal")).expect("it reads");
         let sample = &entries[1].body[20_000..20_032];
-        assert_eq!(journal.windows(sample.len()).any(|bytes| bytes == sample), is_elsewhere);
+        assert_eq!(
+            journal.windows(sample.len()).any(|bytes| bytes == sample),
+            is_elsewhere || is_slow
+        );
     }
 }
 
