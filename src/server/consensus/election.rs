@@ -78,6 +78,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
                 }
                 !previous.is_some_and(|at| consensus.has_won_pre_vote(at))
             } else {
+                challenged = None;
                 consensus.pre_vote || consensus.has_one_way_peer()
             };
             consensus.campaign(pre_vote).await;
@@ -116,7 +117,8 @@ impl Consensus {
     /// Whether a quorum has granted a pre-vote `since` then. openraft discards its own count with
     /// each message from the leader, and these may be less than a round trip apart.
     fn has_won_pre_vote(&self, since: Instant) -> bool {
-        self.is_quorum(|peer| peer.pre_voted.at() >= Some(since))
+        !self.links.contact.has_yielded.load(Relaxed)
+            && self.is_quorum(|peer| peer.pre_voted.at() >= Some(since))
     }
 
     fn log_unreachable_leader(&self) {
