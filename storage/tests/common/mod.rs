@@ -110,7 +110,9 @@ impl Member {
     /// Opens a member, or returns the reason if it doesn't open.
     pub fn try_open(directory: &Path, memory_bytes: u64) -> Result<Self, String> {
         let answers = Arc::new(ResultCollector::default());
-        let options = Options { memory_bytes, ..Options::default() };
+        let mut options = Options { memory_bytes, ..Options::default() };
+        // The write path must not depend on the speed of this machine's disk.
+        options.engine.fast_sync = std::time::Duration::MAX;
         let opened = open(directory, options, answers.clone())
             .map_err(|error| format!("it does not open: {error}"))?;
         // As in production, each journal of a store gets a unique id.
