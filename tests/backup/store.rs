@@ -13,6 +13,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+/// Signals for [`Store::hold_uploads`].
+#[derive(Clone, Default)]
+pub struct UploadHold {
+    /// An upload is waiting.
+    pub reached: CancellationToken,
+    /// Uploads may pass.
+    pub released: CancellationToken,
+}
+
 pub struct Store {
     pub url: String,
     /// MinIO's port, and its process while it runs.
@@ -65,8 +74,8 @@ impl Store {
         .await;
     }
 
-    /// Puts a proxy before MinIO, which delays uploads until `hold` is cancelled.
-    pub async fn hold_uploads(&mut self, hold: CancellationToken) {
+    /// Puts a proxy before MinIO, which delays uploads.
+    pub async fn hold_uploads(&mut self, hold: UploadHold) {
         let (port, proxy) = (self.minio.as_ref().expect("it is MinIO").0, ports::free());
         let listener = TcpListener::bind(("127.0.0.1", proxy)).await.expect("a reserved port");
         self.url = self.url.replace(&format!(":{port}"), &format!(":{proxy}"));
@@ -189,22 +198,23 @@ impl Store {
     }
 }
 
-async fn relay(mut client: TcpStream, port: u16, hold: CancellationToken) -> std::io::Result<()> {
+async fn relay(mut client: TcpStream, port: u16, hold: UploadHold) -> std::io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     let (mut request, mut response) = ([0; 4096], [0; 4096]);
     loop {
         tokio::select! {
-            Ok(bytes @ 1..) = client.read(&mut request) => {
-                if request.starts_with(b"PUT ") {
-                    hold.cancelled().await;
+                    Ok(bytes @ 1..) = client.read(&mut request) => {
+                        if request.starts_with(b"PUT ") {
+                            hold.reached.cancel();
+        hold.released.cancelled().await;
+                        }
+                        server.write_all(&request[..bytes]).await?;
+                    }
+                    Ok(bytes @ 1..) = server.read(&mut response) => {
+                        client.write_all(&response[..bytes]).await?;
+                    }
+                    else => return Ok(()),
                 }
-                server.write_all(&request[..bytes]).await?;
-            }
-            Ok(bytes @ 1..) = server.read(&mut response) => {
-                client.write_all(&response[..bytes]).await?;
-            }
-            else => return Ok(()),
-        }
     }
 }
 

@@ -1,11 +1,10 @@
 //! Several clusters at one URL keep apart, and retention stays within its own timeline.
 
-use super::store::{Store, wait_metric};
+use super::store::{Store, UploadHold, wait_metric};
 use super::{assert_has, put};
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use std::process::Command;
-use tokio_util::sync::CancellationToken;
 
 /// Retention as short as it can be.
 const HASTY: [&str; 3] = [
@@ -140,20 +139,40 @@ async fn a_forced_or_refounded_cluster_neither_continues_nor_expires_the_old_tim
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_loses_its_quorum_during_its_first_upload_adds_no_base() {
     let Some(mut store) = Store::minio("a deposed leader's first upload").await else { return };
-    let hold = CancellationToken::new();
+    let hold = UploadHold::default();
     store.hold_uploads(hold.clone()).await;
-    let mut cluster = store.prepare(2, &["--election-timeout=3000"]);
+    let mut cluster = store.prepare(2, &["--election-timeout=2000"]);
     cluster.start_all();
     cluster.wait_all().await;
     let leader = cluster.wait_leader().await;
-    eventually("a timeline", || async { cluster.log(leader).find("starts a timeline") }).await;
+    eventually("an upload", || async { hold.reached.is_cancelled().then_some(()) }).await;
     cluster.kill(1 - leader);
-    hold.cancel();
-    let log = eventually("the outcome", || async {
-        Some(cluster.log(leader)).filter(|log| log.contains(" a base"))
+    hold.released.cancel();
+    eventually("two attempts", || async {
+        let log = cluster.log(leader);
+        assert!(!log.contains("uploaded a base"), "{log}");
+        log.matches("failed to upload a base").nth(1).map(drop)
     })
     .await;
-    assert!(!log.contains("uploaded a base"), "{log}");
+    assert_eq!(store.timelines()[0]["segments"], 1);
     cluster.start(1 - leader);
     store.wait_uploaded(1, put(&cluster, "key", "value").await).await;
+}
+
+#[tokio::test]
+async fn an_abandoned_first_segment_is_no_missing_base() {
+    let store = Store::local();
+    let mut cluster = store.cluster(1, &[]).await;
+    cluster.kill(0);
+    // The next leader does not see the first segment, which arrives later.
+    let (segment, late) = (store.files("log").remove(0), store.path("late"));
+    let directory = segment.parent().expect("a directory");
+    std::fs::rename(&segment, &late).expect("moved");
+    std::fs::remove_dir_all(directory.parent().expect("a timeline")).expect("removed");
+    cluster.start(0);
+    store.wait_uploaded(1, put(&cluster, "key", "value").await).await;
+    assert!(!directory.exists(), "the timeline was continued");
+    std::fs::create_dir_all(directory).expect("created");
+    std::fs::rename(&late, &segment).expect("moved");
+    assert_has(&store.output(&["backup", "verify", "URL"]), &["the newest state"]);
 }

@@ -110,7 +110,8 @@ impl Archive {
         for timeline in self.timelines()? {
             all.extend(Catalog::new(timeline, self.list(&timeline.to_string(), "")?).branches());
         }
-        all.retain(|catalog| catalog.objects().next().is_some());
+        let bases: Vec<Object> = all.iter().filter_map(|at| at.bases.last().copied()).collect();
+        all.retain(|catalog| !catalog.objects().all(|object| is_abandoned_start(object, &bases)));
         all.sort_by_key(|catalog| catalog.objects().map(|object| object.cut.time_ms).max());
         Ok(all)
     }
@@ -213,6 +214,17 @@ impl Catalog {
         }
         missing
     }
+}
+
+/// Whether this is the empty first segment of a leader whose successor began another timeline. On
+/// its own it holds no data, and is no sign of a lost base.
+fn is_abandoned_start(object: &Object, bases: &[Object]) -> bool {
+    object.kind == Kind::Segment(Position::START)
+        && bases.iter().any(|base| {
+            base.timeline.lineage() == object.timeline.lineage()
+                && base.cut.position.index > object.cut.position.index
+                && base.cut.time_ms > object.cut.time_ms
+        })
 }
 
 impl Window {

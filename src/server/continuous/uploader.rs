@@ -216,8 +216,8 @@ impl<'a> Uploader<'a> {
         let position = Position { index, fingerprint: epoch.nonce };
         self.server.continuous.times.lock().polled(head.position.index, head.position.index);
         // A leader without a quorum can't know whether its state is still the current one.
-        if chain.tip.is_some_and(|tip| tip.position == position) {
-            self.server.read.linearizable().await?;
+        if chain.tip.is_none_or(|tip| tip.position == position) {
+            self.confirm_leadership().await?;
         }
         let earliest = chain.tip.map(|tip| tip.time_ms + 1);
         let earliest = earliest.filter(|time_ms| time_ms - now_ms() < SKEW_MS_MAX).unwrap_or(0);
