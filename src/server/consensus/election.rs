@@ -3,8 +3,8 @@
 //!
 //! A member campaigns after a randomized election timeout. The timer is reset:
 //!
-//! - by every message from a leader that responds to pings. Over lossy links a leader commits almost
-//!   nothing, yet enough of its messages arrive to prevent an election;
+//! - by every message from a leader that responds to pings. Over lossy links a leader commits
+//!   almost nothing, yet enough of its messages arrive to prevent an election;
 //! - when this member's vote becomes durable, so that a slow disk does not consume the timeout;
 //! - when it grants a pre-vote, but only once, since that candidate may be unable to win.
 //!
