@@ -203,18 +203,18 @@ async fn relay(mut client: TcpStream, port: u16, hold: UploadHold) -> std::io::R
     let (mut request, mut response) = ([0; 4096], [0; 4096]);
     loop {
         tokio::select! {
-                    Ok(bytes @ 1..) = client.read(&mut request) => {
-                        if request.starts_with(b"PUT ") {
-                            hold.reached.cancel();
-        hold.released.cancelled().await;
-                        }
-                        server.write_all(&request[..bytes]).await?;
-                    }
-                    Ok(bytes @ 1..) = server.read(&mut response) => {
-                        client.write_all(&response[..bytes]).await?;
-                    }
-                    else => return Ok(()),
+            Ok(bytes @ 1..) = client.read(&mut request) => {
+                if request.starts_with(b"PUT ") {
+                    hold.reached.cancel();
+                    hold.released.cancelled().await;
                 }
+                server.write_all(&request[..bytes]).await?;
+            }
+            Ok(bytes @ 1..) = server.read(&mut response) => {
+                client.write_all(&response[..bytes]).await?;
+            }
+            else => return Ok(()),
+        }
     }
 }
 
