@@ -347,7 +347,7 @@ fn a_bulk_append_bypasses_only_a_journal_on_the_same_fast_disk() {
         let disk = if is_elsewhere { other.path() } else { directory.path() };
         let options = Options {
             journal_dir: is_elsewhere.then(|| disk.into()),
-            fast_sync: if is_slow { Duration::ZERO } else { Duration::MAX },
+            fast_sync: if is_slow { Duration::from_nanos(1) } else { Duration::MAX },
             ..Options::default()
         };
         let (engine, _) =
