@@ -6,7 +6,7 @@
 
 use super::names::{Cut, Kind, Object, Position, Timeline};
 use super::{Archive, ArchiveError};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// Memory limit of a listing: nine months of a busy cluster's segments, in about 800 MiB.
 const OBJECTS_MAX: usize = 8_000_000;
@@ -187,6 +187,16 @@ impl Catalog {
             Window { timeline: self.timeline, segments: segments.copied().collect(), bases }
         };
         heads.into_iter().map(window).collect()
+    }
+
+    /// The bases that are gone although their marks remain, as patterns for their names. Retention
+    /// deletes a mark before its base. A mark after the newest base may have overtaken the listing.
+    pub fn lost_bases(&self) -> Vec<(String, Cut)> {
+        let present: BTreeSet<Cut> = self.bases.iter().map(|base| base.cut).collect();
+        let is_lost =
+            |mark: &&Object| Some(&mark.cut) < present.last() && !present.contains(&mark.cut);
+        let pattern = |mark: &Object| format!("{}/base/{}_*", mark.timeline, mark.cut);
+        self.verified.iter().filter(is_lost).map(|mark| (pattern(mark), mark.cut)).collect()
     }
 
     /// The objects that must have existed, as patterns for their names, each with the cut of the
