@@ -7,6 +7,7 @@
 //! also writes the file `RESTORED`, which gives a lower bound.
 
 use super::inspect::{self, DataSource};
+use super::members::LocalMembers;
 use rusd_storage::StorageError;
 use rusd_storage::engine::write_synced;
 use serde::{Deserialize, Serialize};
@@ -44,27 +45,34 @@ impl RestoreRecord {
 }
 
 impl HighWater {
-    /// Reads the high-water mark of the stopped member in `data_dir`, best effort.
-    pub fn of(data_dir: &Path) -> Self {
+    /// Reads the high-water mark and the membership in a stopped member's `data_dir`, best effort.
+    pub fn of(data_dir: &Path) -> (Self, LocalMembers) {
         let Ok(DataSource::Rusd(member)) = inspect::locate(data_dir) else {
-            return Self::default();
+            return Default::default();
         };
         let record = RestoreRecord::load(&member).unwrap_or_default();
-        record.replaced.max(Self::of_store(&member).unwrap_or(record.start))
+        let (stored, members) =
+            Self::of_store(&member).unwrap_or((record.start, LocalMembers::default()));
+        (record.replaced.max(stored), members)
     }
 
-    fn of_store(member: &Path) -> Result<Self, StorageError> {
+    fn of_store(member: &Path) -> Result<(Self, LocalMembers), StorageError> {
         let opened = inspect::open_rusd(member)?;
         let unapplied = inspect::to_apply(&opened);
         // A member publishes its client URLs before it serves. Until the first one has, a restore
         // can be repeated freely.
         let has_served = unapplied > 0
             || opened.state.members().iter().any(|member| !member.client_urls.is_empty());
+        let local = LocalMembers {
+            members: opened.state.members(),
+            removed: opened.state_machine.pinned_state().image.removed_members.clone(),
+            revision: *opened.state.revision().borrow(),
+        };
         // An entry creates at most one revision.
-        let revision = opened.state.revision().borrow().saturating_add_unsigned(unapplied);
+        let revision = local.revision.saturating_add_unsigned(unapplied);
         let term = opened.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);
         opened.engine.close()?;
-        Ok(if has_served { Self { revision, term } } else { Self::default() })
+        Ok(if has_served { (Self { revision, term }, local) } else { Default::default() })
     }
 
     fn max(self, other: Self) -> Self {

@@ -9,18 +9,15 @@
 //! A takeover of etcd's data uses the same names, so the next start completes the two renames if
 //! they are interrupted. Nothing changes before the first one. The data dir itself is not renamed:
 //! it may be a mount point.
-//!
-//! The members must match the backup's. Each host has its own flags, which restarts ignore and so
-//! may be stale: with different lists, two quorums could bootstrap two clusters (split brain).
 
+use super::members::MemberChoice;
 use super::restore::{Restore, RestoreError, Restored};
-use super::source::RecoveredSource;
+use super::source::{RecoveredSource, Source};
 use super::takeover::TakeOver;
-use crate::config::Diagnostic;
 use crate::identity;
-use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
-use rusd_storage::command::MemberRecord;
+use rusd_storage::REVISION_MAX;
 use rusd_storage::engine::{lock, sync_directory};
+use std::cmp::Ordering;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
@@ -31,24 +28,18 @@ const OLD_DATA_NAME: &str = "member.before-restore";
 
 impl Restore {
     /// Restores into the data dir, and also returns where the old data was moved. `takeover`
-    /// describes that data dir as startup sees it. `other_members` allows a membership that differs
-    /// from the backup's. A `recovered` point is restored in place of the snapshot file.
+    /// describes that data dir as startup sees it. A `recovered` point is restored in place of the
+    /// snapshot file.
     ///
     /// # Errors
-    /// The member is running, the flags are another member's or list other members, or the backup
-    /// is unusable. Nothing has changed.
+    /// The member is running, the flags are another member's, the members are uncertain, or the
+    /// backup is unusable. Nothing has changed.
     pub fn in_place(
         &self,
         takeover: &TakeOver,
-        other_members: bool,
+        choice: &MemberChoice,
         recovered: Option<RecoveredSource<'_>>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
-        InitialClusterFlags {
-            name: &self.name,
-            advertised: &self.peer_urls,
-            cluster: &self.cluster,
-        }
-        .verify()?;
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
@@ -70,7 +61,7 @@ impl Restore {
                     &member,
                     &new,
                     (if existed { &new } else { &self.data_dir }, owner),
-                    other_members,
+                    choice,
                     recovered,
                 );
                 // If the old data was already moved, the backup is all that a start would find:
@@ -95,19 +86,21 @@ impl Restore {
         member: &Path,
         new: &Path,
         created: (&Path, (u32, u32)),
-        other_members: bool,
+        choice: &MemberChoice,
         recovered: Option<RecoveredSource<'_>>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         // Held to the end, so that no member starts on the data being replaced.
         let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
         let locked = lock_existing()?;
         self.check_member_name(member)?;
-        let (stored, source) = self.read(recovered)?;
-        if !other_members
-            && let Some(difference) = difference(&source.contents()?.image.members, &self.cluster)
-        {
-            return Err(BootstrapError::InitialCluster(Diagnostic::from(difference)).into());
-        }
+        let source = self.read(recovered)?;
+        let local_revision = compare_revision(choice.local.revision, &source)?;
+        let stored = choice.identity(
+            &self.flags(),
+            &self.token,
+            &source.contents()?.image,
+            local_revision,
+        )?;
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
         let restored = self.fill(new, &source, &stored)?;
@@ -149,44 +142,16 @@ impl Restore {
     }
 }
 
-/// Describes how the new cluster's members differ from the backup's. Members match by name, or else
-/// by peer URLs: one that has never started has no name yet.
-fn difference(backup: &[MemberRecord], cluster: &[(String, Vec<String>)]) -> Option<String> {
-    fn has_name(member: &MemberRecord, name: &str, _: &[String]) -> bool {
-        member.name == name
-    }
-    fn has_urls(member: &MemberRecord, _: &str, urls: &[String]) -> bool {
-        member.peer_urls.len() == urls.len()
-            && urls.iter().all(|url| member.peer_urls.contains(url))
-    }
-    let mut missing: Vec<&MemberRecord> = backup.iter().collect();
-    let mut new: Vec<&(String, Vec<String>)> = cluster.iter().collect();
-    for is_same in [has_name as fn(&MemberRecord, &str, &[String]) -> bool, has_urls] {
-        missing.retain(|member| {
-            let at = new.iter().position(|(name, urls)| is_same(member, name, urls));
-            at.map(|at| new.remove(at)).is_none()
-        });
-    }
-    let label = |member: &&MemberRecord| {
-        if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
-    };
-    let missing: Vec<String> = missing.iter().map(label).collect();
-    let new: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
-    let what = match (missing.is_empty(), new.is_empty()) {
-        (true, true) => return None,
-        (false, true) => format!("it omits {}", missing.join(", ")),
-        (true, false) => format!("the backup has no member {}", new.join(", ")),
-        (false, false) => format!(
-            "it omits {}, and the backup has no member {}",
-            missing.join(", "),
-            new.join(", ")
-        ),
-    };
-    Some(format!(
-        "--initial-cluster does not match the backup's members: {what}. List the same members \
-         on all hosts, or they may bootstrap two clusters; if the change is intended, pass \
-         --other-members before the file"
-    ))
+/// Compares `revision` with the backup's newest one.
+fn compare_revision(revision: i64, backup: &Source<'_>) -> Result<Ordering, RestoreError> {
+    let ends_by = |last: i64| backup.has_revisions_left(REVISION_MAX.saturating_sub(last));
+    Ok(if !ends_by(revision)? {
+        Ordering::Less
+    } else if revision > 1 && ends_by(revision - 1)? {
+        Ordering::Greater
+    } else {
+        Ordering::Equal
+    })
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
@@ -250,47 +215,6 @@ mod tests {
             let free = free_name(directory.path());
             fs::create_dir(&free).expect("it is free");
             assert_eq!(name(free), expected);
-        }
-    }
-
-    #[test]
-    fn members_are_the_same_by_name_or_by_urls() {
-        let member = |name: &str, url: &str| MemberRecord {
-            name: name.into(),
-            peer_urls: vec![url.into()],
-            ..MemberRecord::default()
-        };
-        let backup =
-            [member("a", "http://a:1"), member("b", "http://b:1"), member("", "http://c:1")];
-        let message = |cluster: &[(&str, &str)]| {
-            let cluster: Vec<_> = cluster
-                .iter()
-                .map(|(name, url)| ((*name).to_owned(), vec![(*url).to_owned()]))
-                .collect();
-            difference(&backup, &cluster).unwrap_or_default()
-        };
-        assert_eq!(message(&[("c", "http://c:1"), ("b", "https://b:1"), ("a", "http://a:1")]), "");
-        assert_eq!(message(&[("c", "http://c:1"), ("x", "http://b:1"), ("a", "http://a:1")]), "");
-        for (cluster, part) in [
-            (&[("a", "http://a:1"), ("c", "http://c:1")][..], ": it omits b. "),
-            (&[("a", "http://a:1"), ("b", "http://b:1")], ": it omits http://c:1. "),
-            (
-                &[
-                    ("a", "http://a:1"),
-                    ("b", "http://b:1"),
-                    ("c", "http://c:1"),
-                    ("d", "http://d:1"),
-                ],
-                ": the backup has no member d. ",
-            ),
-            (
-                &[("a", "http://a:1"), ("b", "http://b:1"), ("d", "http://d:1")],
-                ": it omits http://c:1, and the backup has no member d. ",
-            ),
-            // One entry can't match two members.
-            (&[("a", "http://b:1"), ("c", "http://c:1")], ": it omits b. "),
-        ] {
-            assert!(message(cluster).contains(part), "{cluster:?}: {}", message(cluster));
         }
     }
 

@@ -22,6 +22,7 @@ mod import;
 pub mod in_place;
 pub mod inspect;
 pub mod keys;
+pub mod members;
 pub mod migrate;
 pub mod restore;
 pub mod rewrite;

@@ -15,6 +15,7 @@ use super::file_type::{InvalidBackup, check_file_type};
 use super::high_water::{HighWater, RestoreRecord};
 use super::import::{self, AddError, NullSink};
 use super::inspect::{self, InspectError};
+use super::members::MembersError;
 use super::source::{RecoveredSource, Source};
 use super::takeover::TakeOverError;
 use crate::identity::bootstrap::{BootstrapError, InitialClusterFlags};
@@ -68,6 +69,8 @@ pub struct Restore {
 pub enum RestoreError {
     #[error(transparent)]
     Flags(#[from] BootstrapError),
+    #[error(transparent)]
+    Members(#[from] MembersError),
     #[error("data-dir {0:?} not empty or could not be read")]
     NotEmpty(PathBuf),
     #[error(transparent)]
@@ -112,8 +115,10 @@ pub enum RestoreError {
 }
 
 /// The starting point of a restored member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
+    /// Its identity, with all members.
+    pub identity: StoredIdentity,
     /// Its revision.
     pub revision: i64,
     /// The backup's fingerprint. It must be the same on all members.
@@ -145,12 +150,7 @@ fn go_list(bytes: &[u8]) -> String {
 impl Restore {
     /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
-        InitialClusterFlags {
-            name: &self.name,
-            advertised: &self.peer_urls,
-            cluster: &self.cluster,
-        }
-        .verify()?;
+        self.flags().verify()?;
         let has_entries =
             std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
         match has_entries {
@@ -159,7 +159,9 @@ impl Restore {
             _ => return Err(RestoreError::NotEmpty(self.data_dir.clone())),
         }
         let existed = has_entries.is_ok();
-        let (stored, source) = self.read(None)?;
+        let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
+            .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
+        let source = self.read(None)?;
         let restored = self.fill(&self.data_dir.join("member"), &source, &stored);
         if restored.is_err() {
             clear(&self.data_dir, existed);
@@ -167,14 +169,20 @@ impl Restore {
         Ok(restored?.revision)
     }
 
-    /// Derives the member's identity and validates the backup. Leaves no files. A `recovered`
-    /// point takes the place of the snapshot file.
+    pub(super) fn flags(&self) -> InitialClusterFlags<'_> {
+        InitialClusterFlags {
+            name: &self.name,
+            advertised: &self.peer_urls,
+            cluster: &self.cluster,
+        }
+    }
+
+    /// Validates the backup. Leaves no files. A `recovered` point takes the place of the snapshot
+    /// file.
     pub(super) fn read<'a>(
         &self,
         recovered: Option<RecoveredSource<'a>>,
-    ) -> Result<(StoredIdentity, Source<'a>), RestoreError> {
-        let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
-            .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
+    ) -> Result<Source<'a>, RestoreError> {
         let source = match recovered {
             Some(point) => Source::Point(point),
             None => Source::File(self.open()?),
@@ -184,7 +192,7 @@ impl Restore {
         {
             return Err(RestoreError::Bump(by));
         }
-        Ok((stored, source))
+        Ok(source)
     }
 
     fn open(&self) -> Result<Database, RestoreError> {
@@ -241,7 +249,11 @@ impl Restore {
                 image.origin = source.origin_after_jump(bumped, &image).number();
             }
         }
-        let restored = Restored { revision: import.revision().max(1), origin: image.origin };
+        let restored = Restored {
+            identity: stored.clone(),
+            revision: import.revision().max(1),
+            origin: image.origin,
+        };
         let end = ImportEnd { image, applied: at, floor: at, vote, committed: at };
         let opened = import.finish(
             end,

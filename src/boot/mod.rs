@@ -396,7 +396,7 @@ async fn serve_clients(
         failed = without_quorum => failed,
     };
     if is_ready? {
-        ignored_flags::warn(&server.config, server.identity.member_id, &server.state.members());
+        ignored_flags::warn(&server.config, server.identity.member_id, &server.state);
         open_ports()?;
         tracing::info!("ready to serve client requests");
         log_summary(&server.config);

@@ -10,10 +10,10 @@ use super::backup::fail;
 use super::restore_point::{self, Chosen};
 use super::{EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, print_stderr};
 use crate::backup::high_water::HighWater;
+use crate::backup::members::{MemberChoice, MembersError};
 use crate::backup::restore::Restore;
 use crate::backup::takeover::TakeOver;
-use crate::config::{Config, Discovery, Flags, ParseError, StoreUrl};
-use crate::identity::StoredIdentity;
+use crate::config::{Config, Discovery, Flags, ParseError, StoreUrl, urls};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::error::Error;
@@ -50,7 +50,8 @@ pub fn command() -> Command {
              package the command is:\n  (set -a; ETCD_NAME=$(hostname)\n   \
              ETCD_DATA_DIR=/var/lib/etcd/default\n   [ ! -e /etc/default/etcd ] || . \
              /etc/default/etcd\n   . /etc/default/rusd\n   rusd restore backup.db \
-             $DAEMON_ARGS)\n\nIf the cluster has been restored since the backup was taken, \
+             $DAEMON_ARGS)\n\nThe members are those in the backup, so --initial-cluster may be \
+             outdated.\n\nIf the cluster has been restored since the backup was taken, \
              --bump-revision must be larger than in that restore. A host that still has its data \
              checks this.\n\nIf only one member is lost, use rusd replace instead: the member \
              then receives all data from its peers.\n\nA snapshot file does not include limits. \
@@ -66,10 +67,20 @@ pub fn command() -> Command {
             "Accept a database without a SHA-256 checksum, such as one copied from a \
                      data directory",
         ))
-        .arg(Arg::new("other-members").long("other-members").action(ArgAction::SetTrue).help(
-            "Accept an --initial-cluster whose members differ from the backup's; it \
-                     must be the same on all hosts",
-        ))
+        .arg(
+            Arg::new("members")
+                .long("members")
+                .value_name("NAME=URL,...")
+                .value_parser(urls::parse_cluster)
+                .help("Members to use instead of the backup's; must be the same on all hosts"),
+        )
+        .arg(
+            Arg::new("other-members")
+                .long("other-members")
+                .action(ArgAction::SetTrue)
+                .conflicts_with("members")
+                .help("Like --members, with the list in --initial-cluster"),
+        )
         .arg(
             Arg::new("file")
                 .value_name("FILE")
@@ -159,8 +170,15 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             Err(with_advice(message.clone(), advice.or_else(|| help::advice(&message))))
         }
     };
-    let checked = config.and_then(|(config, flags)| {
-        check_members_known(&config).and_then(|()| check_not_forced(&config))?;
+    let checked = config.and_then(|(mut config, flags)| {
+        if let Some(members) = matches.get_one::<urls::Cluster>("members") {
+            config.initial_cluster.clone_from(members);
+        } else if matches.get_flag("other-members") {
+            check_members_known(&config)?;
+        }
+        if config.force_new_cluster && config.initial_cluster.len() > 1 {
+            return Err(MembersError::Forced.to_string());
+        }
         Ok((config, flags))
     });
     match checked.map(|(config, flags)| restore(matches, &config, &flags)) {
@@ -211,23 +229,9 @@ fn check_members_known(config: &Config) -> Result<(), String> {
     match config.discovery {
         Discovery::Flags => Ok(()),
         _ => Err("discovery can't be used for a restore; list the members with \
-             --initial-cluster=NAME=URL,... instead"
+             --members=NAME=URL,... instead"
             .into()),
     }
-}
-
-/// `--force-new-cluster` may be left over from an earlier recovery. The first member to start with
-/// it would remove the others, which still have a quorum: a split brain in which both clusters
-/// accept writes.
-fn check_not_forced(config: &Config) -> Result<(), String> {
-    if config.force_new_cluster && config.initial_cluster.len() > 1 {
-        return Err(
-            "with --force-new-cluster this member would remove the others at its next start. \
-             Remove the flag from its configuration and from this command"
-                .into(),
-        );
-    }
-    Ok(())
 }
 
 fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<String, Box<dyn Error>> {
@@ -237,6 +241,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
     let bump = word.map(|word| word.start - word.point.revision);
     let bump = bump.or(matches.get_one::<i64>("bump-revision").copied());
     let file = matches.get_one::<PathBuf>("file").cloned().expect("clap requires it");
+    let (replaced, local) = HighWater::of(&config.data_dir);
     let restore = Restore {
         snapshot: file,
         name: config.name.clone(),
@@ -246,26 +251,41 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         token: config.initial_cluster_token.clone(),
         skip_hash_check: matches.get_flag("skip-hash-check"),
         bump: bump.filter(|by| *by > 0),
-        replaced: HighWater::of(&config.data_dir),
+        replaced,
     };
     let place = TakeOver {
         data_dir: config.data_dir.clone(),
         wal_dir: config.wal_dir.clone(),
         ttl_min_secs: config.lease_ttl_min_secs(),
     };
-    let other_members = matches.get_flag("other-members");
+    let choice = MemberChoice {
+        is_given: matches.get_flag("other-members") || matches.contains_id("members"),
+        is_forced: config.force_new_cluster,
+        lacks_token: config.join_existing && !flags.is_set("initial-cluster-token"),
+        local,
+    };
     let (restored, aside) = match &chosen {
-        None => restore.in_place(&place, other_members, None)?,
+        None => restore.in_place(&place, &choice, None)?,
         Some(chosen) => {
             let data_dir = absolute(&config.data_dir);
             let scratch = data_dir.ancestors().find(|above| above.is_dir());
             let (state, done) = (chosen.recover(scratch.unwrap_or(&data_dir))?, AtomicU64::new(0));
             let imported = |bytes: u64| _ = done.fetch_add(bytes, Relaxed);
-            let import = || restore.in_place(&place, other_members, Some((&state, &imported)));
+            let import = || restore.in_place(&place, &choice, Some((&state, &imported)));
             with_progress("Restoring", state.bytes(), &|| done.load(Relaxed), import)?
         }
     };
-    let names: Vec<&str> = restore.cluster.iter().map(|(name, _)| &name[..]).collect();
+    let cluster = restored.identity.initial_cluster();
+    let list = urls::cluster_text(&cluster);
+    let outdated = if list == urls::cluster_text(&restore.cluster) {
+        String::new()
+    } else {
+        format!(
+            "--initial-cluster was ignored; the backup's members are {list}. To choose others, \
+             restore all hosts with --members.\n"
+        )
+    };
+    let names: Vec<&str> = cluster.iter().map(|(name, _)| &name[..]).collect();
     let data_dir = absolute(&restore.data_dir);
     let (directory, name) = (data_dir.display(), &restore.name);
     let unchecked = match restore.bump.filter(|_| restore.replaced == HighWater::default()) {
@@ -280,14 +300,15 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         .map(|aside| format!("Moved the previous data to {}.\n", aside.display()))
         .unwrap_or_default();
     let source = word.map_or("from the same file".into(), |word| format!("with --to-point={word}"));
-    let next = match StoredIdentity::of_new_cluster(name, &restore.cluster, &restore.token) {
+    let next = if names.len() > 1 {
         // Equal history IDs prove equal files, and equal cluster IDs prove equal member lists.
-        Some(stored) if names.len() > 1 => format!(
+        format!(
             "Restore every member {source}, and start them as usual if all report the same IDs: \
              history {:x}, cluster {:x}.",
-            restored.origin, stored.cluster_id
-        ),
-        _ => format!("Start {name} as usual."),
+            restored.origin, restored.identity.cluster_id
+        )
+    } else {
+        format!("Start {name} as usual.")
     };
     let (unchecked, limits) = match word {
         // The backup knows the revisions of the clusters that upload to it, and has the limits.
@@ -300,7 +321,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
     };
     Ok(format!(
         "Restored {name} in {directory} at revision {}, in a cluster of \
-         {}.\n{aside}{unchecked}{next}\n{limits}",
+         {}.\n{outdated}{aside}{unchecked}{next}\n{limits}",
         restored.revision,
         names.join(", ")
     ))

@@ -25,8 +25,7 @@ pub use super::errors::{
     BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation, rolled_back, split_brain,
     wiped,
 };
-pub use super::initial_cluster::InitialClusterFlags;
-use super::initial_cluster::same_urls;
+pub use super::initial_cluster::{InitialClusterFlags, same_urls};
 use crate::config::{Config, Discovery, Registry, urls};
 use crate::identity::discovery::registry::{self, RegistryError};
 use crate::identity::discovery::srv;
@@ -168,7 +167,7 @@ fn reserved_member<'r>(
         || running().any(|remote| remote.cluster_id == stored.cluster_id)
         || running()
             .flat_map(|remote| &remote.members)
-            .any(|member| was_bootstrapped_with(member, token));
+            .any(|member| was_bootstrapped_with(member.id, &member.peer_urls, token));
     let is_this = |member: &&RemoteMember| {
         member.id == id
             || (reserved.is_none() && has_our_token && same_urls(&member.peer_urls, own))
@@ -184,16 +183,14 @@ fn reserved_member<'r>(
 }
 
 /// The default of `--initial-cluster-token`. It gives no evidence of a different cluster.
-const DEFAULT_TOKEN: &str = "etcd-cluster";
+pub const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// Whether a member's id derives from this token and its URLs, either current or from before the
 /// cluster moved to TLS. False for members that were added later.
-fn was_bootstrapped_with(member: &RemoteMember, token: &str) -> bool {
+pub fn was_bootstrapped_with(id: u64, peer_urls: &[String], token: &str) -> bool {
     let plain: Vec<String> =
-        member.peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
-    [&member.peer_urls, &plain]
-        .into_iter()
-        .any(|urls| super::member_id(urls, token, None) == member.id)
+        peer_urls.iter().map(|url| url.replacen("https://", "http://", 1)).collect();
+    [peer_urls, &plain].into_iter().any(|urls| super::member_id(urls, token, None) == id)
 }
 
 async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {

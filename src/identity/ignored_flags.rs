@@ -3,10 +3,11 @@
 
 use super::bootstrap::member_dir;
 use crate::config::{Config, DEFAULT_PEER_URL};
-use rusd_storage::command::MemberRecord;
+use rusd_storage::apply::State;
 
-/// Logs the contradictions between the flags and the current `members`. URLs are not resolved.
-pub fn warn(config: &Config, member_id: u64, members: &[MemberRecord]) {
+/// Logs the contradictions between the flags and the current members. URLs are not resolved.
+pub fn warn(config: &Config, member_id: u64, state: &State) {
+    let members = state.members();
     let Ok(Some(stored)) = super::load(&member_dir(config)) else { return };
     // Members that have left since the first start are expected in the flag.
     let known = members
@@ -21,8 +22,10 @@ pub fn warn(config: &Config, member_id: u64, members: &[MemberRecord]) {
         })
         .map(|(name, _)| name.as_str())
         .collect();
+    // A restore forgets the members that had left before it.
+    let is_restored_cluster = state.origin().is_restored() && members.len() > 1;
     // The chart lists new members before their pods have added them.
-    if !unknown.is_empty() && !config.is_orchestrated {
+    if !unknown.is_empty() && !config.is_orchestrated && !is_restored_cluster {
         tracing::warn!(
             not_members = unknown.join(","),
             data_dir = %config.data_dir.display(),

@@ -97,7 +97,8 @@ fn difference(advertised: &[String], cluster: &[String]) -> String {
         .map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
 }
 
-pub(super) fn same_urls(these: &[String], those: &[String]) -> bool {
+/// Whether two lists have the same URLs, literally or after DNS resolution.
+pub fn same_urls(these: &[String], those: &[String]) -> bool {
     let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
     if sorted(these) == sorted(those) {
         return true;

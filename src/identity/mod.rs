@@ -190,6 +190,14 @@ impl StoredIdentity {
         }
     }
 
+    /// Returns the initial members' names and peer URLs, sorted.
+    pub fn initial_cluster(&self) -> Vec<(String, Vec<String>)> {
+        let mut cluster: Vec<_> =
+            self.founders.iter().map(|it| (it.name.clone(), it.peer_urls.clone())).collect();
+        cluster.sort();
+        cluster
+    }
+
     /// Returns the ids.
     pub fn identity(&self) -> Identity {
         Identity {

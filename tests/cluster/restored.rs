@@ -1,7 +1,7 @@
 //! Disaster recovery with `rusd restore`: one command on each host restores a lost cluster.
 
 use crate::cluster::histories::{STEADY, disaster, must_have, put, save};
-use crate::cluster::operator::{retry, wait_equal};
+use crate::cluster::operator::{QUICK, grow, id_of, remove_with_retry, retry, wait_equal};
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, rusd};
@@ -78,11 +78,6 @@ async fn stale_member_lists_create_no_second_cluster() {
     cluster.kill(0);
     let list = |url: &str| format!("--initial-cluster={},x={url}", cluster.peers());
     let (old, other) = (list("http://127.0.0.1:1"), list("http://127.0.0.1:2"));
-    let refused = restore(&cluster, 0, &backup, &[&old]);
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("the backup has no member x. "),
-        "{refused:?}"
-    );
     let forced =
         restore_with(&cluster, 0, &["--other-members"], &backup, &[&old, "--force-new-cluster"]);
     assert!(
@@ -93,6 +88,8 @@ async fn stale_member_lists_create_no_second_cluster() {
         !cluster.members[0].data_dir.join("member.before-restore").exists(),
         "nothing was changed"
     );
+    let ignored = restore(&cluster, 0, &backup, &[&old]);
+    assert!(ignored.stdout.contains("in a cluster of m0.\n--initial-cluster was"), "{ignored:?}");
     let meant = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&old]));
     let differs = incarnation(&restore_with(&cluster, 0, &["--other-members"], &backup, &[&other]));
     let parts = |output: &str| {
@@ -103,6 +100,41 @@ async fn stale_member_lists_create_no_second_cluster() {
     };
     let (meant, differs) = (parts(&meant), parts(&differs));
     assert!(meant.0 == differs.0 && meant.1 != differs.1, "{meant:?} {differs:?}");
+}
+
+/// m1 is replaced by m2 at another address. m0 keeps the list that it was bootstrapped with.
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_from_before_and_after_a_replacement_are_restored() {
+    let mut cluster = Cluster::running(2, &QUICK).await;
+    let stale = format!("--initial-cluster={}", cluster.peers());
+    cluster.members[0].flags.push(stale);
+    put(&cluster, 0, "kept").await;
+    let before = save(&cluster, "before.db");
+    remove_with_retry(&cluster, 0, id_of(&cluster, 0, 1).await).await;
+    cluster.kill(1);
+    put(&cluster, 0, "removed").await;
+    let hosts = [0, grow(&mut cluster, 0, &QUICK, &[0]).await];
+    let after = save(&cluster, "after.db");
+    let current = format!("--members={}", cluster.initial_cluster);
+    for (backup, own) in [(&after, "--bump-revision=1000"), (&before, &current)] {
+        let ids = hosts.map(|host| {
+            cluster.kill(host);
+            if backup == &before {
+                let refused = restore_with(&cluster, host, &[], backup, &[]);
+                assert_eq!(refused.code, Some(1), "{refused:?}");
+                assert!(refused.stderr.replace('\'', "").contains(&current), "{refused:?}");
+            }
+            incarnation(&restore_with(&cluster, host, &[own], backup, &[]))
+        });
+        assert_eq!(ids[0], ids[1]);
+        for host in hosts {
+            cluster.start(host);
+        }
+        cluster.wait_all().await;
+        put(&cluster, 0, "since").await;
+        must_have(&cluster, &hosts, &["kept", "since"]).await;
+        assert!(!cluster.log(0).contains("--initial-cluster is ignored"), "{}", cluster.log(0));
+    }
 }
 
 /// A lease grant creates no revision, but a put with that lease fails on members that lack it and

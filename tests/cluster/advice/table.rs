@@ -128,6 +128,10 @@ const FOLLOWED: &[(&str, &str)] = &[
         "Stop it first, or choose another --data-dir",
         "store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on",
     ),
+    (
+        "this member would remove the others at its next start",
+        "cluster/restored.rs stale_member_lists_create_no_second_cluster",
+    ),
     ("Give it its own --data-dir", "store_faults/owners.rs another_members_directory_is_refused"),
     ("give each member a unique --name", "boot/registry.rs members_with_the_same_name_are_refused"),
     ("mount it with locks", "store_faults/shares.rs a_share_without_locks_is_refused"),
