@@ -7,8 +7,9 @@ use crate::harness::cluster::Cluster;
 use crate::harness::process::run;
 use crate::harness::{TEST_TIMEOUT, eventually, skipped};
 use crate::store_faults::store::{copy, refusal};
-use std::fs::{File, TryLockError};
+use std::fs::{File, Permissions, TryLockError};
 use std::io::Read;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// The number of journals in use here. A killed member's journal in a former `--wal-dir` is never
@@ -173,4 +174,49 @@ async fn without_a_lost_log_the_only_member_goes_on_with_the_rest() {
         }
         cluster.kill(0);
     }
+}
+
+/// The records after a damaged one are acknowledged writes.
+#[tokio::test]
+async fn a_forced_start_keeps_the_damaged_log() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+    cluster.kill(0);
+    let files = std::fs::read_dir(cluster.members[0].data_dir.join("member")).expect("it lists");
+    let mut paths = files.flatten().map(|entry| entry.path());
+    let log = paths.find(|path| path.extension().is_some_and(|it| it == "journal")).expect("a log");
+    let mut bytes = std::fs::read(&log).expect("it reads");
+    bytes.pop();
+    std::fs::write(&log, &bytes).expect("it writes");
+    for flags in [vec!["--force-new-cluster".into()], Vec::new()] {
+        cluster.members[0].flags = flags;
+        cluster.start(0);
+        cluster.wait_ready(0).await;
+        cluster.kill(0);
+        assert!(std::fs::read(log.with_extension("journal.damaged")).expect("it is kept") == bytes);
+    }
+}
+
+#[tokio::test]
+async fn the_parent_of_log_and_data_need_not_be_listable() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let disk = cluster.root().join("disk");
+    std::fs::create_dir(&disk).expect("a directory");
+    let chmod = |mode| std::fs::set_permissions(&disk, Permissions::from_mode(mode));
+    let member = &mut cluster.members[0];
+    if disk.metadata().expect("it exists").uid() == 0 {
+        // Without capabilities, permissions apply to root too.
+        member.prefix =
+            ["setpriv", "--bounding-set=-all", "--inh-caps=-all"].map(Into::into).into();
+    }
+    member.data_dir = disk.join("data");
+    member.flags = vec![format!("--wal-dir={}", disk.join("log").display())];
+    for mode in [0o300, 0o100] {
+        chmod(mode).expect("new permissions");
+        cluster.start(0);
+        cluster.wait_ready(0).await;
+        assert_eq!(used(&disk.join("log")), 1);
+        cluster.kill(0);
+    }
+    chmod(0o700).expect("new permissions");
 }

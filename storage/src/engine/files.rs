@@ -4,7 +4,7 @@
 //!
 //! | unsupported | consequence |
 //! |---|---|
-//! | directory fsync | names are as durable as that file system makes them |
+//! | directory fsync, or listing | names are as durable as that file system makes them |
 //! | permissions | the mount decides who may read the data |
 //! | preallocation | free space serves as the headroom, see `headroom` |
 //! | locks | startup fails: two servers could write to one data dir |
@@ -58,7 +58,12 @@ pub fn disable_copy_on_write(file: &File) {
 /// # Errors
 /// An I/O error, or the directory does not exist.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    match File::open(path)?.sync_all() {
+    let directory = match File::open(path) {
+        // A sync needs read permission, which using the directory's entries does not.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        opened => opened?,
+    };
+    match directory.sync_all() {
         Err(error)
             if matches!(
                 error.raw_os_error(),

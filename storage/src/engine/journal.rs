@@ -49,6 +49,8 @@ const ENTRY: u8 = 2;
 const FRAME: u8 = 3;
 /// Not `.log`, which operators and cleanup jobs tend to delete.
 const SUFFIX: &str = ".journal";
+/// The extension of a journal that may hold acknowledged writes, but can't be replayed in full.
+pub const DAMAGED_EXTENSION: &str = "journal.damaged";
 /// Bytes of an item's kind and length, and of an entry's position.
 const ITEM: usize = 5;
 const POSITION: usize = 16;
@@ -285,12 +287,28 @@ impl Journal {
 /// Removes orphaned journals next to the Db, left by an interrupted startup. The directory is
 /// locked, so they cannot belong to another process.
 pub fn remove_orphans(directory: &Path) {
+    for path in list(directory) {
+        remove(&path);
+    }
+}
+
+/// Renames the journals next to the Db, so that no start takes them for orphans.
+pub fn keep_damaged(directory: &Path) -> Result<(), StorageError> {
+    for path in list(directory) {
+        let kept = path.with_extension(DAMAGED_EXTENSION);
+        fs::rename(&path, &kept).map_err(failed("rename", &path))?;
+        tracing::warn!(path = %kept.display(), "kept the journal; it may hold acknowledged writes");
+    }
+    sync_directory(directory).map_err(failed("sync", directory))
+}
+
+fn list(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_journal = |name: &std::ffi::OsStr| {
         let id = name.to_str().and_then(|name| name.strip_prefix("rusd-")?.strip_suffix(SUFFIX));
         id.is_some_and(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
-    entries.filter(|entry| is_journal(&entry.file_name())).for_each(|entry| remove(&entry.path()));
+    entries.filter(|entry| is_journal(&entry.file_name())).map(|entry| entry.path()).collect()
 }
 
 /// Size of a vote in a record.

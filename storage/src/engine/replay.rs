@@ -2,7 +2,10 @@
 //! and the Db lacks. Also hands the writer thread the journal for this run.
 
 use super::files::{failed, is_out_of_space};
-use super::journal::{Journal, JournalContents, JournalRef, RecordId, read_file, remove};
+use super::journal::{
+    DAMAGED_EXTENSION, Journal, JournalContents, JournalRef, RecordId, keep_damaged, read_file,
+    remove,
+};
 use super::queue::Job;
 use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
@@ -13,11 +16,17 @@ use std::sync::mpsc;
 pub struct ReplayedJournal {
     /// The file to remove, unless it must be kept.
     obsolete: Option<PathBuf>,
+    /// Whether acknowledged records could not be replayed.
+    is_incomplete: bool,
 }
 
 impl ReplayedJournal {
     /// Waits until the content is durable in the Db, then removes the file.
     pub fn retire(self, engine: &Engine) -> Result<(), StorageError> {
+        if self.is_incomplete {
+            // Once the Db stops naming a journal, it counts as an orphan.
+            keep_damaged(&engine.directory())?;
+        }
         use_journal(engine, None)?;
         self.obsolete.iter().for_each(|path| remove(path));
         Ok(())
@@ -38,7 +47,9 @@ pub fn replay(
     let mut moved = directories
         .into_iter()
         .flatten()
-        .filter_map(|directory| Some(directory.join(mark.path.file_name()?)));
+        .filter_map(|directory| Some(directory.join(mark.path.file_name()?)))
+        // A start may have been interrupted after `keep_damaged`.
+        .flat_map(|path| [path.clone(), path.with_extension(DAMAGED_EXTENSION)]);
     let moved = moved.find(|path| path.exists());
     let path = moved.as_ref().unwrap_or(&mark.path);
     let found = read_file(path, mark, last_durable, options.without_sync)?;
@@ -51,9 +62,10 @@ pub fn replay(
     }
     // Keep a file found only at its recorded path: this store may be a copy of the one that owns
     // it. Keep an incomplete one too, in case the matching disk turns up.
-    let obsolete = moved.filter(|_| found.lost.is_none());
+    let is_incomplete = found.lost.is_some();
+    let obsolete = moved.filter(|_| !is_incomplete);
     queue_missing(engine, found, recovered)?;
-    Ok(ReplayedJournal { obsolete })
+    Ok(ReplayedJournal { obsolete, is_incomplete })
 }
 
 /// Queues what the Db lacks.
