@@ -9,6 +9,7 @@ use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use crate::identity::{InitialMember, StoredIdentity, remote};
 use axum::routing::get;
 use axum::{Json, Router};
+use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::StatusCode;
 use rusd_transport::{Dialer, Port};
@@ -30,13 +31,13 @@ pub async fn wait(
     progress: &StartupProgress,
 ) -> Result<(), BootError> {
     let quorum = voters.len() / 2 + 1;
-    let mut found = usize::from(voters.contains(&stored.member_id));
-    if found >= quorum {
+    let needed = quorum - usize::from(voters.contains(&stored.member_id));
+    if needed == 0 {
         return Ok(());
     }
     let shutdown = CancellationToken::new();
     let _close_connections = shutdown.clone().drop_guard();
-    let mut serving = FuturesUnordered::new();
+    let serving = FuturesUnordered::new();
     for port in ports {
         let listener = port.try_clone().and_then(Port::listen).map_err(BootError::Listener)?;
         let options = ServeOptions {
@@ -54,31 +55,60 @@ pub async fn wait(
          cluster. Switch the next member; until then etcd can still start on this data dir",
         voters.len()
     )));
-    let mut others: FuturesUnordered<_> = stored
+    let others: Vec<&InitialMember> = stored
         .founders
         .iter()
         .filter(|member| member.id != stored.member_id && voters.contains(&member.id))
-        .map(|member| runs_rusd(dialer, member, stored.cluster_id))
         .collect();
-    while found < quorum {
-        tokio::select! {
-            Some(()) = others.next() => found += 1,
-            Some(()) = serving.next() => {}
-            else => break,
-        }
+    let probe = |member| runs_rusd(dialer, member, stored.cluster_id);
+    tokio::select! {
+        () = wait_until_running(&others, needed, probe) => {}
+        () = serving.count().then(|_| std::future::pending()) => {}
     }
     progress.bootstrap_wait(None);
     Ok(())
 }
 
-/// Resolves once a rusd of this cluster responds at the member's URLs.
-async fn runs_rusd(dialer: &Dialer, member: &InitialMember, cluster_id: u64) {
-    while !remote::first(dialer, &member.peer_urls, REQUEST_TIMEOUT)
+/// Resolves once `needed` of the `peers` run rusd at the same time. A peer may go back to etcd, so
+/// when the last one responds, the earlier ones are asked again.
+async fn wait_until_running<P: Copy, F: Future<Output = bool>>(
+    peers: &[P],
+    needed: usize,
+    probe: impl Fn(P) -> F,
+) {
+    let probe = &probe;
+    let poll = |peer| async move {
+        while !probe(peer).await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        peer
+    };
+    let mut missing: FuturesUnordered<_> = peers.iter().copied().map(poll).collect();
+    let mut found = Vec::new();
+    while let Some(newest) = missing.next().await {
+        if found.len() + 1 >= needed {
+            let again = found.drain(..).map(|peer| probe(peer).map(move |runs| (peer, runs)));
+            for (peer, runs) in futures::future::join_all(again).await {
+                if runs {
+                    found.push(peer);
+                } else {
+                    missing.push(poll(peer));
+                }
+            }
+        }
+        found.push(newest);
+        if found.len() >= needed {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Whether a rusd of this cluster responds at the member's URLs.
+async fn runs_rusd(dialer: &Dialer, member: &InitialMember, cluster_id: u64) -> bool {
+    remote::first(dialer, &member.peer_urls, REQUEST_TIMEOUT)
         .await
         .is_some_and(|remote| remote.protocol.is_some() && remote.cluster_id == cluster_id)
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Other paths get 503, because etcd takes a 404 from its former leader for an expired lease.
@@ -98,4 +128,20 @@ fn router(stored: &StoredIdentity) -> Router {
             get(move || std::future::ready((headers.clone(), Json(members.clone())))),
         )
         .fallback(|| async { StatusCode::SERVICE_UNAVAILABLE })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_went_back_to_etcd_does_not_count() {
+        // The peers that run rusd in each simulated second.
+        let running = ["a", "", "b", "c", "ac"];
+        let start = tokio::time::Instant::now();
+        let now = || running[start.elapsed().as_secs() as usize];
+        let probe = |peer: char| std::future::ready(now().contains(peer));
+        wait_until_running(&['a', 'b', 'c', 'd'], 2, probe).await;
+        assert_eq!(now(), "ac");
+    }
 }
