@@ -9,7 +9,7 @@
 //! | | of a removed member | | moves it aside, continues without data |
 //! | | no | appears never to have run | bootstraps once all initial members are up, empty |
 //! | | no, with a restore point | appears never to have run | restores that instead |
-//! | | no | is unreachable | waits, and logs why |
+//! | | no | is unreachable, or was only this member | waits, and logs why |
 //! | | no | doesn't list these peer URLs | adds this member and starts it |
 //! | | no | lists it as started (volume lost) | removes it, adds it again, starts it |
 //! | `keep NAME...` | | | removes all other members, or fails |
@@ -403,14 +403,6 @@ fn bootstrap(config: &Config, flags: &[String]) -> Result<(), String> {
         mark_bootstrapping(&config.data_dir);
         return Ok(());
     }
-    // `find_cluster` does not wait if this is the only member.
-    if is_true(BOOTSTRAPPED_VARIABLE) {
-        return Err(format!(
-            "{} has no data, but this cluster has run before, so {point} is not restored. To \
-             restore it, install the chart again",
-            config.name
-        ));
-    }
     pod_snapshots::restore_point(config, flags, &variable(RESTORE_URL_VARIABLE), &point)
 }
 
@@ -435,15 +427,19 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
     let endpoints = endpoints().unwrap_or_else(|| "127.0.0.1:2379".into());
     let others: Vec<&str> =
         endpoints.split(',').filter(|url| !own.contains(&host_and_port(url))).collect();
-    if others.is_empty() {
+    let has_run = is_true(BOOTSTRAPPED_VARIABLE) || config.data_dir.join(REMOVED_DIR).exists();
+    if others.is_empty() && !has_run {
         return None;
     }
-    let has_run = is_true(BOOTSTRAPPED_VARIABLE) || config.data_dir.join(REMOVED_DIR).exists();
     let mut busy_since: Option<Instant> = None;
     let mut last_missing = "";
     loop {
         let reached: Vec<Reachability> = others.iter().map(|url| probe(url)).collect();
-        let missing = if reached.contains(&Reachability::Listening) {
+        let missing = if others.is_empty() {
+            // The pod must keep running, or no snapshot could be staged in it.
+            "a restore: it is the only member, and this cluster has run before. Use `rusd \
+             stage-restore`, or install the chart again"
+        } else if reached.contains(&Reachability::Listening) {
             if let Ok(members) = members() {
                 return Some(members);
             }
