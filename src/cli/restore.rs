@@ -281,8 +281,9 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         String::new()
     } else {
         format!(
-            "--initial-cluster was ignored; the backup's members are {list}. To choose others, \
-             restore all hosts with --members.\n"
+            "--initial-cluster was ignored; the backup's members are {list}. A member that \
+             starts without data needs that list. To choose others, restore all hosts \
+             with --members.\n"
         )
     };
     let names: Vec<&str> = cluster.iter().map(|(name, _)| &name[..]).collect();
