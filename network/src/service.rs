@@ -145,7 +145,7 @@ impl ServiceState {
                 (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
-        Err(peer_admission::rejection_status(&Rejection::by(&me, verdict)))
+        Err(peer_admission::rejection_status(&Rejection::reply(&me, caller, verdict)))
     }
 
     /// Logs an invalid message from an admitted member.

@@ -131,7 +131,7 @@ fn open_in(
     };
     let Some(member) = forced else { return Err(lost) };
     if bootstrap::was_forced(directory) {
-        tracing::warn!("{}", force_new_cluster::ALREADY_FORCED);
+        tracing::warn!("{}", bootstrap::ALREADY_FORCED);
         return Err(lost);
     }
     if !bootstrap::mark_rolled_back(directory, member) {

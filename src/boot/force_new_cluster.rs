@@ -10,17 +10,12 @@
 //! first one up, and the others, which are only slower, would be removed with all their data.
 
 use crate::config::Config;
-use crate::identity::bootstrap::{self, BootstrapError, member_dir};
+use crate::identity::bootstrap::{self, ALREADY_FORCED, BootstrapError, member_dir};
 use crate::identity::{StoredIdentity, remote};
 use rusd_storage::raft::OpenedStore;
 use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;
 use std::time::Duration;
-
-/// The message for a flag that was left in place after it was applied.
-pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is \
-     missing now is permanently lost too, start this member once without the flag, and then with \
-     it";
 
 /// Makes this member the only one, unless it already is.
 ///
@@ -77,7 +72,7 @@ pub async fn force(
 }
 
 /// Fails if the live voters form a quorum with this member. A voter counts as alive if one of its
-/// peer URLs responds with our cluster id.
+/// peer URLs responds with our cluster id, or lists our URLs: a restore may have changed the id.
 async fn reject_if_quorum_alive(
     dialer: &Dialer,
     stored: &StoredIdentity,
@@ -87,13 +82,17 @@ async fn reject_if_quorum_alive(
     let voters: Vec<u64> = membership.voter_ids().collect();
     let others =
         membership.nodes().filter(|(id, _)| **id != stored.member_id && voters.contains(id));
+    let own = membership.get_node(&stored.member_id).map(|node| &node.peer_urls);
     let probes = others.map(|(id, node)| async move {
         let response = remote::first(dialer, &node.peer_urls, timeout).await;
-        let remote = response.filter(|remote| remote.cluster_id == stored.cluster_id)?;
+        let remote = response.filter(|remote| {
+            remote.cluster_id == stored.cluster_id
+                || remote.members.iter().any(|member| Some(&member.peer_urls) == own)
+        })?;
         let name = remote
             .members
             .into_iter()
-            .find(|member| member.id == *id)
+            .find(|member| member.id == *id || member.peer_urls == node.peer_urls)
             .map(|member| member.name)
             .unwrap_or_default();
         Some(format!("{name} ({id:x})"))

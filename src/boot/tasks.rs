@@ -86,7 +86,8 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start("raft status", |_| consensus.clone().track_metrics());
     group.start("leader discovery", |_| consensus.clone().refresh_leader_cache());
     group.start_cancellable("heartbeats", heartbeats::run(consensus.clone()));
-    // The cluster that this member was restored from may still run.
+    // The cluster that this member was restored from may still run. The delay only spares clients
+    // some stale reads: the same side yields without it.
     let is_just_restored = server.state.origin().is_restored()
         && server.state.members().iter().all(|member| member.data_dir_id == 0);
     let delay = if is_just_restored { SINGLE_MEMBER_DELAY } else { Duration::ZERO };
@@ -102,7 +103,10 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         consensus.clone().reset_backoff_on_reconnect(liveness.clone())
     });
     group.start_cancellable("pending voter promotion", server.members.clone().promote_pending());
-    group.start_cancellable("fencing", fencing::watch(consensus.clone(), server.state.clone()));
+    group.start_background("fencing", server, |server| {
+        let read = move || server.read.linearizable();
+        Box::pin(fencing::watch(&server.consensus, &server.state, &server.engine, read))
+    });
     group.start("log purging", |_| LogPurger::of(server).run());
 }
 

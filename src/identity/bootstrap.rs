@@ -22,8 +22,8 @@ pub use super::directory::{
     reject_other_member, was_forced,
 };
 pub use super::errors::{
-    BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation, rolled_back, split_brain,
-    wiped,
+    ALREADY_FORCED, BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation,
+    rolled_back, split_brain, wiped,
 };
 pub use super::initial_cluster::{InitialClusterFlags, same_urls};
 use crate::config::{Config, Discovery, Registry, urls};
@@ -56,7 +56,11 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
                 return Err(BootstrapError::RolledBack(stored.member_id));
             }
         }
-        if identity::fenced::is_marked(&directory, config.force_new_cluster) {
+        let is_left_over = config.force_new_cluster && was_forced(&directory);
+        if identity::fenced::is_marked(&directory, config.force_new_cluster && !is_left_over) {
+            if is_left_over {
+                tracing::warn!("{ALREADY_FORCED}");
+            }
             return Err(BootstrapError::SplitBrain(stored.member_id));
         }
         reject_other_member(config, &directory, &stored)?;

@@ -110,6 +110,11 @@ pub enum BootstrapError {
     OtherMembersDataDir { path: PathBuf, stored: u64, theirs: String, name: String, ours: String },
 }
 
+/// The message for a flag that was left in place after it was applied.
+pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is ignored: remove the flag. If what is \
+     missing now is permanently lost too, start this member once without the flag, and then with \
+     it";
+
 /// How a removed member can rejoin. An empty data dir alone gives the same error again.
 pub const REJOIN_ADVICE: &str = "To rejoin, it must be added first (rusd add NAME --peer-urls=URL), and then start with an \
      empty data dir";

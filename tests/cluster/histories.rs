@@ -20,6 +20,10 @@ pub const OTHER_INCARNATION: &str = "another history of this cluster";
 /// The exit message of a member whose disk was rolled back.
 const ROLLED_BACK: &str = "has lost entries that it had acknowledged";
 
+/// What the majority logs about a member that was forced.
+const FORKED: &str =
+    "split brain: a member has forced a cluster of its own; its claims are ignored";
+
 /// Election timeout short enough for quick tests, and long enough that a busy machine causes no
 /// election.
 pub const STEADY: [&str; 3] =
@@ -361,6 +365,21 @@ async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
 
     others.iter().for_each(|member| cluster.resume(*member));
     put(&cluster, others[0], "together").await;
+    for member in others {
+        cluster.members[member].process().wait_line(FORKED).await;
+    }
+    // The forced member's membership gets a higher index than any entry of the others.
+    let theirs = retry("a status", || async { cluster.client(others[0]).status().await }).await;
+    loop {
+        let own = retry("a status", || async { cluster.client(forced).status().await }).await;
+        if own.raft_index > theirs.raft_index + 20 {
+            break;
+        }
+        put(&cluster, forced, "alone").await;
+    }
+    let learner = cluster.add(&[]);
+    let learner = add_with_retry(&cluster, forced, learner, true).await;
+    remove_with_retry(&cluster, forced, learner).await;
     // A restarting member probes all peers, including the forced one, before it has a leader.
     for member in others {
         cluster.kill(member);

@@ -61,21 +61,33 @@ async fn a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others
     must_have(&cluster, &[0], &["alone"]).await;
 }
 
+/// The restored member serves alone before the others reach it.
 #[tokio::test(flavor = "multi_thread")]
-async fn old_members_with_a_quorum_yield_to_a_restored_one() {
+async fn a_member_that_was_restored_alone_yields_to_the_majority() {
     let mut cluster = grown().await;
     let backup = save(&cluster, "backup.db");
+    put(&cluster, 0, "newer").await;
     (0..3).for_each(|member| cluster.kill(member));
     restore(&mut cluster, 0, &backup, rusd());
+    cluster.members[0].flags.push("--force-new-cluster".into());
     cluster.start(0);
     put(&cluster, 0, "restored").await;
     (1..3).for_each(|member| cluster.start(member));
-    // The first one that yields leaves the other without a quorum.
-    eventually("a fenced member", || async {
-        (1..3).any(|member| cluster.log(member).contains(SPLIT_BRAIN)).then_some(())
-    })
-    .await;
-    must_have(&cluster, &[0], &["kept", "restored"]).await;
+    must_exit(&mut cluster, 0, SPLIT_BRAIN).await;
+    put(&cluster, 1, "since").await;
+    must_have(&cluster, &[1, 2], &["kept", "newer", "since"]).await;
+    // With all members it gets another cluster id, but must not be forced beside them either.
+    let fenced = cluster.root().join("fenced");
+    fs::rename(&cluster.members[0].data_dir, &fenced).expect("it was there");
+    cluster.initial_cluster = cluster.peers();
+    restore(&mut cluster, 0, &backup, rusd());
+    cluster.start(0);
+    must_exit(&mut cluster, 0, "quorum is not lost").await;
+    // A flag that was left in place does not lift the fence.
+    (1..3).for_each(|member| cluster.kill(member));
+    cluster.members[0].data_dir = fenced;
+    cluster.start(0);
+    must_exit(&mut cluster, 0, SPLIT_BRAIN).await;
 }
 
 /// A member that has just started still names its former leader. It comes from a restore, and so
@@ -222,4 +234,26 @@ async fn empty_pods_do_not_bootstrap_while_an_initial_member_is_down() {
         retry("a serializable read", || survivor.read("kept", true)).await.as_deref(),
         Some(&b"here"[..])
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_pod_waits_for_a_restore_after_losing_its_volume() {
+    let mut cluster = Cluster::running(1, &QUICK).await;
+    put(&cluster, 0, "kept").await;
+    let backup = fs::File::open(save(&cluster, "backup.db")).expect("it was saved");
+    wipe(&mut cluster, 0);
+    as_pod(&mut cluster, 0, 0);
+    cluster.members[0].environment.push(("RUSD_FOUNDED".into(), "true".into()));
+    cluster.start(0);
+    eventually("a wait", || async { cluster.log(0).contains("waits for a restore").then_some(()) })
+        .await;
+    let mut stage = std::process::Command::new(rusd());
+    stage.args(["stage-restore", "--data-dir"]).arg(&cluster.members[0].data_dir).stdin(backup);
+    stage.env("ETCDCTL_ENDPOINTS", cluster.members[0].client_url());
+    stage.envs([("ETCDCTL_DIAL_TIMEOUT", "100ms"), ("ETCDCTL_COMMAND_TIMEOUT", "100ms")]);
+    let staged = stage.output().expect("it runs");
+    assert!(staged.status.success(), "{staged:?}");
+    cluster.kill(0);
+    cluster.start(0);
+    must_have(&cluster, &[0], &["kept"]).await;
 }

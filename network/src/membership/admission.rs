@@ -51,21 +51,20 @@ pub enum MemberBinding {
 pub fn admit(me: &Caller, caller: &Caller, record: MemberBinding) -> Verdict {
     let expects_another =
         caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
+    let is_other_history = differ(caller.incarnation, me.incarnation)
+        // The log has forked: a member that missed a peer's first start accepted it as new after a
+        // wipe.
+        || me.bindings.contradict(&caller.bindings)
+        // Older releases may disagree on the origin of one state. They agree on its data dirs.
+        || (differ(caller.origin.number(), me.origin.number())
+            && record != MemberBinding::Member(caller.data_dir_id));
     match record {
         _ if caller.cluster_id != me.cluster_id => Verdict::OtherCluster,
         _ if !me.is_compatible_with(caller) => Verdict::OtherVersion,
+        // Before the target: a restore gives a replaced member its first id back.
+        _ if is_other_history && caller.member_id != me.member_id => Verdict::OtherHistory,
         _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
         _ if caller.member_id == me.member_id => Verdict::Myself,
-        _ if differ(caller.incarnation, me.incarnation) => Verdict::OtherHistory,
-        // The log has forked: a member that missed a peer's first start accepted it as new after a
-        // wipe.
-        _ if me.bindings.contradict(&caller.bindings) => Verdict::OtherHistory,
-        // Older releases may disagree on the origin of one state. They agree on its data dirs.
-        _ if differ(caller.origin.number(), me.origin.number())
-            && record != MemberBinding::Member(caller.data_dir_id) =>
-        {
-            Verdict::OtherHistory
-        }
         MemberBinding::Removed => Verdict::Removed,
         MemberBinding::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,

@@ -47,6 +47,14 @@ impl Rejection {
         }
     }
 
+    /// The rejection that `me` sends to `caller`. It does not tell a larger cluster that it serves:
+    /// older releases rank the origin first, so both sides would yield.
+    pub fn reply(me: &Caller, caller: &Caller, verdict: Verdict) -> Self {
+        let is_smaller = me.serving_voters < caller.serving_voters;
+        let serving_voters = if is_smaller { 0 } else { me.serving_voters };
+        Self { serving_voters, ..Self::by(me, verdict) }
+    }
+
     /// The rejection of this member that follows from rejecting `caller` with this verdict. A
     /// member of a new incarnation doesn't know its former peers, and learns of them only from
     /// their RPCs.
@@ -98,6 +106,10 @@ pub struct LocalView<'a> {
     pub me: Caller,
     /// The effective voters.
     pub voters: &'a [u64],
+    /// Whether an id is that of a member, with or without a vote.
+    pub is_member: &'a dyn Fn(u64) -> bool,
+    /// Members whose claim of a removal a quorum has refuted: they have forced a new cluster.
+    pub forked: &'a [u64],
     /// Its last applied entry; `None` if it has no state.
     pub applied: Option<LogPosition>,
     /// The index of the last entry in its log.
@@ -167,7 +179,8 @@ impl Rejections {
     fn removed(&self, local_view: &LocalView<'_>, applied: LogPosition) -> Option<FencingReason> {
         let proofs = self.0.iter().filter(|(peer, rejection)| {
             let is_known = rejection.data_dir_id != 0
-                && rejection.data_dir_id == (local_view.data_dir_of)(**peer);
+                && rejection.data_dir_id == (local_view.data_dir_of)(**peer)
+                && !local_view.forked.contains(peer);
             rejection.verdict == Verdict::Removed && is_known && rejection.membership > applied
         });
         let is_behind = proofs
@@ -214,24 +227,33 @@ impl Rejections {
         })
     }
 
-    /// Split brain: two incarnations each have a quorum, and the other one takes precedence. A
-    /// single-member cluster that hasn't served a client yet yields to any.
+    /// Split brain: two incarnations each have a quorum, and the other one takes precedence.
+    ///
+    /// A single voter yields to any cluster that calls it as a member, whether or not it has served
+    /// yet, and that cluster never yields to it.
     fn loses_split_brain(&self, local_view: &LocalView<'_>) -> Option<FencingReason> {
         let me = Rejection::by(&local_view.me, Verdict::Welcome);
-        let yields = local_view.is_new() && local_view.voters == [local_view.me.member_id];
+        let is_alone = local_view.voters == [local_view.me.member_id];
         let mut rivals = self.0.iter().filter(|(_, it)| {
             matches!(it.verdict, Verdict::OtherHistory | Verdict::Wiped) && it.serving_voters > 0
         });
-        let (peer, _) = rivals
-            .find(|(_, rival)| yields || (me.serving_voters > 0 && rank(rival) > rank(&me)))?;
+        let (peer, _) = rivals.find(|(peer, rival)| {
+            let is_outranked = me.serving_voters > 0 && rank(rival) > rank(&me);
+            if (local_view.is_member)(**peer) {
+                is_outranked && rival.serving_voters > 1
+            } else {
+                is_outranked || is_alone
+            }
+        })?;
         Some(FencingReason::SplitBrain(*peer))
     }
 }
 
-/// The precedence of an incarnation. A restore is an operator's decision, whereas an empty cluster
-/// is bootstrapped by accident. After that the larger one wins. Both sides reach the same result.
-fn rank(of: &Rejection) -> (bool, bool, u64, u64) {
-    (of.origin.is_restored(), of.origin.is_imported(), of.serving_voters, of.incarnation)
+/// The precedence of an incarnation; both sides reach the same result. More voters win, so a
+/// minority of a cluster's voters can't form one that outranks it. Among equals, a restore is an
+/// operator's decision, whereas an empty cluster is bootstrapped by accident.
+fn rank(of: &Rejection) -> (u64, bool, bool, u64) {
+    (of.serving_voters, of.origin.is_restored(), of.origin.is_imported(), of.incarnation)
 }
 
 /// The last position that one member has acknowledged to this leader, for rollback detection.
@@ -294,6 +316,8 @@ mod tests {
         LocalView {
             me: Caller::new(1, 1, 10),
             voters,
+            is_member: &|_| true,
+            forked: &[],
             applied,
             last_index: 100,
             data_dir_of: &|id| id * 10,
@@ -421,11 +445,12 @@ mod tests {
         let (founded, restored) = (Origin::BOOTSTRAPPED, Origin::of_snapshot(77));
         let ascending = [
             (founded, 1, 9),
+            (restored, 2, 3),
             (founded, 3, 5),
             (founded, 3, 6),
             (Origin::IMPORTED, 3, 4),
-            (restored, 1, 3),
             (restored, 3, 2),
+            (founded, 5, 1),
         ];
         for (at, lower) in ascending.into_iter().enumerate() {
             for higher in &ascending[at + 1..] {
@@ -439,6 +464,31 @@ mod tests {
             !yields((founded, 1, 9), (restored, 0, 2)),
             "a peer without a quorum stops no cluster"
         );
+    }
+
+    #[test]
+    fn a_single_voter_yields_to_the_cluster_that_lists_it() {
+        let old =
+            Caller { origin: Origin::BOOTSTRAPPED, serving_voters: 1, ..Caller::new(1, 1, 10) };
+        let restored = Caller { origin: Origin::of_snapshot(77), ..old };
+        let yields = |me, rival, lists_rival| {
+            let view =
+                LocalView { me, is_member: &|_| lists_rival, ..local_view(&[1], Leaderless::No) };
+            fence(&view, &[(2, Rejection::by(&rival, Verdict::OtherHistory))]).is_some()
+        };
+        assert!(yields(restored, old, false));
+        assert!(yields(Caller { serving_voters: 0, ..restored }, old, false), "not elected yet");
+        assert!(!yields(old, restored, true), "its learner was restored");
+        let larger = Caller { serving_voters: 3, ..old };
+        assert_eq!(Rejection::reply(&restored, &larger, Verdict::OtherHistory).serving_voters, 0);
+    }
+
+    #[test]
+    fn a_forked_member_proves_no_removal() {
+        let view = LocalView { forked: &[2], ..local_view(&[1, 2, 3], Leaderless::Long) };
+        let claim = |peer| [(peer, rejection(Verdict::Removed, peer * 10, 3, 200))];
+        assert_eq!(fence(&view, &claim(2)), None);
+        assert_eq!(fence(&view, &claim(3)), Some(FencingReason::Removed));
     }
 
     #[test]

@@ -9,9 +9,10 @@ mod world;
 
 use stateright::{Checker, Model, Property};
 use steps::{Action, EventKind, Scenario, State, Violation, same_incarnation};
-use world::{DisabledRule, host_of};
+use world::{DisabledRule, host_of, initial_id};
 
 const ONE_SERVES: &str = "two incarnations don't both serve once they reach each other";
+const MAJORITY_STAYS: &str = "a serving majority never yields to a minority of its own members";
 const NO_MIX: &str = "incarnations never mix";
 const LAST_COPY: &str = "the only copy of data is never to be deleted";
 const NO_EXIT: &str = "no healthy member exits";
@@ -40,6 +41,7 @@ impl Model for Scenario {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(ONE_SERVES, one_serves),
+            Property::always(MAJORITY_STAYS, a_serving_majority_stays),
             Property::always(MAJORITY, a_majority_commits),
             Property::always(NO_MIX, |_, state: &State| state.violation != Some(Violation::Mixed)),
             Property::always(LAST_COPY, |_, state: &State| {
@@ -70,6 +72,28 @@ fn one_serves(scenario: &Scenario, state: &State) -> bool {
     };
     let mut pairs = serving.iter().flat_map(|one| serving.iter().map(move |other| (*one, *other)));
     !pairs.any(is_split) || serving.iter().any(|host| network.fence(*host).is_some())
+}
+
+/// A member that serves is fenced only if another incarnation serves that is more than a minority
+/// of its own members. Both can count on a majority while an empty member would follow either.
+fn a_serving_majority_stays(scenario: &Scenario, state: &State) -> bool {
+    let network = scenario.network(state);
+    let serving = || (0..scenario.hosts).filter_map(|host| Some((host, network.leaders[host]?)));
+    serving().all(|(host, leader)| {
+        let own = network.member(leader).listed();
+        let is_own = |other: &usize| own.iter().any(|id| host_of(*id) == *other);
+        let is_real_rival = |(_, rival): (usize, usize)| {
+            if same_incarnation(&network.disk(rival).log, &network.disk(leader).log) {
+                return false;
+            }
+            let hosts = network.followers(rival);
+            hosts.len() > own.len() / 2 || !hosts.iter().all(is_own)
+        };
+        // One that has not published itself serves no client, and may be a wiped one.
+        network.member(host).data_dir_of(network.disk(host).id) == 0
+            || serving().any(is_real_rival)
+            || network.fence(host).is_none()
+    })
 }
 
 /// The listed voters are those of an incarnation's longest log. One counts if it runs with the data
@@ -191,7 +215,29 @@ fn a_cluster_that_grew_from_one_member_has_every_fault() {
         EventKind::Change,
         EventKind::Partition,
     ];
-    check(&running(3, empty(3, 1, kinds, 2, 2)), &[(DisabledRule::Precedence, ONE_SERVES)]);
+    check(
+        &running(3, empty(3, 1, kinds, 2, 2)),
+        &[(DisabledRule::Precedence, ONE_SERVES), (DisabledRule::VotersFirst, MAJORITY_STAYS)],
+    );
+}
+
+#[test]
+fn two_of_five_members_are_restored() {
+    for initial_members in [2, 3] {
+        let grown = running(5, empty(5, initial_members, &[EventKind::Restore], 2, 1));
+        check(&grown, &[(DisabledRule::VotersFirst, MAJORITY_STAYS)]);
+    }
+}
+
+/// The restored member gets its first id back, by which the others no longer call it.
+#[test]
+fn a_replaced_first_member_is_restored() {
+    for members in [2, 3] {
+        let kinds = &[EventKind::Restore, EventKind::Partition];
+        let mut replaced = running(members, empty(members, 1, kinds, 2, 1));
+        replaced.before.extend([Action::Remove(1, initial_id(0)), Action::Add(1, 0)]);
+        check(&replaced, &[]);
+    }
 }
 
 #[test]

@@ -20,6 +20,8 @@ pub enum DisabledRule {
     IncarnationIds,
     /// A member with a leader ignores all rejections.
     Precedence,
+    /// The origin decides the precedence, whatever the number of voters.
+    VotersFirst,
     /// `Stranger` counts as another incarnation.
     TolerantJoin,
     /// A quorum of empty pods bootstraps a cluster.
@@ -223,7 +225,8 @@ impl<'a> Network<'a> {
             if let Some(member) =
                 network.members[host].as_mut().filter(|_| without != Some(DisabledRule::Precedence))
             {
-                member.me.serving_voters = voters;
+                let is_hidden = voters > 0 && without == Some(DisabledRule::VotersFirst);
+                member.me.serving_voters = if is_hidden { u64::MAX } else { voters };
             }
         }
         network
@@ -315,12 +318,17 @@ impl<'a> Network<'a> {
                 }
                 Some(verdict) => verdict,
             };
-            rejections.set(*id, Some(Rejection::by(&self.member(host_of(*id)).me, verdict)));
+            rejections.set(
+                *id,
+                Some(Rejection::reply(&self.member(host_of(*id)).me, &member.me, verdict)),
+            );
         }
         let has_leader = self.leaders[host].is_some();
         rejections.fence(&LocalView {
             me: member.me,
             voters: &member.voters(),
+            is_member: &|id| member.peers.contains(&id),
+            forked: &[],
             applied: member.applied,
             last_index: member.applied.map_or(0, |applied| applied.index),
             data_dir_of: &|id| member.data_dir_of(id),

@@ -1,17 +1,77 @@
 //! Fencing: takes this member out of service when its peers' rejections require it. The rules are
 //! in `rusd_network::membership`; this gathers the facts for them, and measures the time.
 
+use crate::identity::fenced;
+use crate::server::Error;
 use crate::server::consensus::Consensus;
-use rusd_network::membership::{Leaderless, LocalView};
+use parking_lot::Mutex;
+use rusd_network::membership::{Leaderless, LocalView, Verdict};
 use rusd_storage::apply::State;
-use std::sync::Arc;
+use rusd_storage::engine::Engine;
 use std::time::{Duration, Instant};
 
 /// Pause between two checks while a peer rejects this member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs until this member is fenced. Must be cancelled when consensus stops.
-pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
+/// Fences this member when it must stop. `read` is a linearizable read. Must be cancelled when
+/// consensus stops.
+pub async fn watch<F: Future<Output = Result<(), Error>>>(
+    consensus: &Consensus,
+    state: &State,
+    engine: &Engine,
+    read: impl Fn() -> F,
+) {
+    let forked = Mutex::new(fenced::load_forked(&engine.directory()));
+    tokio::join!(
+        decide(consensus, state, &forked),
+        refute_removals(consensus, state, engine, &forked, read)
+    );
+}
+
+/// Finds members that have forced a new cluster while this one has a quorum. They claim that this
+/// member was removed, which it would believe at its next restart or election. A linearizable read
+/// that begins after the claim would show a real removal.
+async fn refute_removals<F: Future<Output = Result<(), Error>>>(
+    consensus: &Consensus,
+    state: &State,
+    engine: &Engine,
+    forked: &Mutex<Vec<u64>>,
+    read: impl Fn() -> F,
+) {
+    let links = consensus.links();
+    let mut changed = links.rejections.subscribe();
+    loop {
+        let rejections = changed.borrow_and_update().clone();
+        let claimants: Vec<u64> = rejections
+            .peers()
+            .filter(|id| rejections.verdict_of(*id) == Some(Verdict::Removed))
+            .filter(|id| !forked.lock().contains(id))
+            .collect();
+        if claimants.is_empty() {
+            // The sender lives as long as `links`.
+            let _ = changed.changed().await;
+            continue;
+        }
+        let has_quorum = consensus.status().leader != 0 && read().await.is_ok();
+        if !has_quorum || state.is_removed(links.me().member_id) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        forked.lock().extend(&claimants);
+        let all = forked.lock().clone();
+        let directory = engine.directory();
+        let _ = tokio::task::spawn_blocking(move || fenced::save_forked(&directory, &all)).await;
+        for id in claimants {
+            tracing::error!(
+                peer = format!("{id:x}"),
+                "split brain: a member has forced a cluster of its own; its claims are ignored"
+            );
+        }
+    }
+}
+
+/// Runs until this member is fenced.
+async fn decide(consensus: &Consensus, state: &State, forked: &Mutex<Vec<u64>>) {
     let (links, timeouts) = (consensus.links(), consensus.timeouts());
     let mut changed = links.rejections.subscribe();
     let mut leaderless_since: Option<Instant> = None;
@@ -34,6 +94,8 @@ pub async fn watch(consensus: Arc<Consensus>, state: Arc<State>) {
         let fenced = rejections.fence(&LocalView {
             me: links.me(),
             voters: &voters,
+            is_member: &|id| !links.table.urls(id).is_empty(),
+            forked: &forked.lock(),
             applied: state.applied(),
             last_index: consensus.last_index(),
             data_dir_of: &|id| {
