@@ -14,7 +14,7 @@ use crate::server::requests::principal::Principal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pb::auth_server::Auth;
-use rusd_storage::auth::AuthView;
+use rusd_storage::auth::{AuthView, GrantPlan};
 use rusd_storage::command::{self, proposal::Command};
 use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
@@ -308,16 +308,20 @@ impl Auth for Api {
         });
         let grant = command::RoleGrantPermission { name, permission };
         self.server.read.linearizable().await?;
-        let (legacy_command, etcd_command) = (
-            Command::RoleGrantPermission(grant.clone()),
-            Command::RoleAddPermission(grant.clone()),
-        );
-        // All members must apply this entry identically, and older releases lack etcd's rule.
-        let by_etcds_rule = self.server.state.auth().depends_on_rule(&grant)
-            && self.server.propose.is_supported(&etcd_command);
-        let header = self
-            .change(if by_etcds_rule { etcd_command } else { legacy_command }, &credentials)
-            .await?;
+        let add = Command::RoleAddPermission(grant.clone());
+        let command = match self.server.state.auth().plan_grant(&grant) {
+            GrantPlan::Add if self.server.propose.is_supported(&add) => add,
+            GrantPlan::Add | GrantPlan::Replace => Command::RoleGrantPermission(grant),
+            GrantPlan::RevokeFirst => {
+                let command::Permission { key, range_end, .. } =
+                    grant.permission.clone().unwrap_or_default();
+                let revoke =
+                    command::RoleRevokePermission { role: grant.name.clone(), key, range_end };
+                self.change(Command::RoleRevokePermission(revoke), &credentials).await?;
+                Command::RoleGrantPermission(grant)
+            }
+        };
+        let header = self.change(command, &credentials).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 

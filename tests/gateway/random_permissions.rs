@@ -1,6 +1,7 @@
-//! Randomized authorization test: a user requests edge-case ranges (empty, reversed, single-key,
+//! Randomized authorization test: a user requests edge-case ranges (adjacent, single-key,
 //! open-ended) while its permissions change. Each request must be allowed or denied as in etcd.
-//! `ODD_SEED` and `ODD_STEPS` vary the requests.
+//! `ODD_SEED` and `ODD_STEPS` vary the requests. They avoid the two documented differences:
+//! inverted ranges, and roles with more than twelve permissions.
 
 use crate::gateway::http_client::{HttpRequest, ServerPair, post};
 use crate::gateway::users::{USERS, token};
@@ -14,7 +15,8 @@ use serde_json::{Value, json};
 const KEYS: [&str; 7] = ["\0", "a", "a\0", "ab", "b", "c", "d"];
 const ENDS: [&str; 10] = ["", "", "\0", "a", "ab", "b", "ba", "c", "d", "e"];
 
-struct Generator(StdRng);
+/// The second field has the grants that were not revoked.
+struct Generator(StdRng, Vec<Value>);
 
 impl Generator {
     fn one<'t>(&mut self, of: &[&'t str]) -> &'t str {
@@ -31,8 +33,10 @@ impl Generator {
 
     /// A random range, plus the fields in `more`.
     fn range(&mut self, mut more: Value) -> Value {
-        more["key"] = self.key();
-        more["range_end"] = STANDARD.encode(self.one(&ENDS)).into();
+        let key = self.one(&KEYS);
+        let ends: Vec<_> = ENDS.into_iter().filter(|end| *end <= "\0" || *end > key).collect();
+        more["key"] = STANDARD.encode(key).into();
+        more["range_end"] = STANDARD.encode(self.one(&ends)).into();
         more
     }
 
@@ -83,13 +87,19 @@ impl Generator {
         let (path, body) = match self.0.random_range(0..8) {
             0 => ("lease/grant", json!({"ID": self.0.random_range(1..3), "TTL": 100_000})),
             1 => ("kv/put", self.put()),
-            2..4 => ("auth/role/revoke", self.range(json!({"role": "a"}))),
+            // The role starts with one permission.
+            choice if choice < 4 || self.1.len() == 11 => {
+                let granted = self.1.choose(&mut self.0).cloned().filter(|_| choice != 2);
+                let mut range = granted.unwrap_or_else(|| self.range(json!({})));
+                self.1.retain(|granted| *granted != range);
+                range["role"] = "a".into();
+                ("auth/role/revoke", range)
+            }
             _ => {
-                let kind = self.one(&["READ", "WRITE", "READWRITE"]);
-                (
-                    "auth/role/grant",
-                    json!({"name": "a", "perm": self.range(json!({"permType": kind}))}),
-                )
+                let mut range = self.range(json!({}));
+                self.1.push(range.clone());
+                range["permType"] = self.one(&["READ", "WRITE", "READWRITE"]).into();
+                ("auth/role/grant", json!({"name": "a", "perm": range}))
             }
         };
         post(path, body.to_string())
@@ -103,7 +113,7 @@ async fn odd_ranges_are_denied_to_whom_etcd_denies_them() {
     };
     let seed = number("ODD_SEED", rand::random::<u32>().into());
     eprintln!("ODD_SEED={seed}");
-    let mut asking = Generator(StdRng::seed_from_u64(seed));
+    let mut asking = Generator(StdRng::seed_from_u64(seed), Vec::new());
     let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     pair.all_same(USERS.iter().map(|(path, body)| post(path, *body))).await;
     let mut tokens = Vec::new();

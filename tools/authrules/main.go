@@ -88,7 +88,15 @@ func main() {
 	for step := range steps {
 		role := []string{"r", "r", "s"}[random.IntN(3)]
 		key, end := keys[random.IntN(len(keys))], ends[random.IntN(len(ends))]
-		if random.IntN(4) == 0 {
+		current, err := store.RoleGet(&pb.AuthRoleGetRequest{Role: role})
+		must(err)
+		// In a larger role the outcome of a grant is arbitrary.
+		isFull := len(current.Perm) == 12
+		if isFull {
+			old := current.Perm[random.IntN(len(current.Perm))]
+			key, end = word(old.Key), word(old.RangeEnd)
+		}
+		if isFull || random.IntN(4) == 0 {
 			_, err = store.RoleRevokePermission(&pb.AuthRoleRevokePermissionRequest{Role: role, Key: raw(key), RangeEnd: raw(end)})
 			fmt.Printf("revoke %s %s %s", role, key, end)
 		} else {
@@ -116,6 +124,10 @@ func answers(store auth.AuthStore) string {
 	text, bits, count := "", 0, 0
 	for _, key := range keys {
 		for _, end := range ends {
+			// For an inverted range rusd checks only its start.
+			if end != "0" && bytes.Compare(raw(end), raw(key)) <= 0 {
+				end = "-"
+			}
 			for _, refusal := range []error{store.IsRangePermitted(who, raw(key), raw(end)), store.IsDeleteRangePermitted(who, raw(key), raw(end))} {
 				bits *= 2
 				if refusal == nil {

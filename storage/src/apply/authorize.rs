@@ -9,7 +9,7 @@
 //! receiving member authorizes them.
 
 use super::StateParts;
-use crate::auth::{AuthView, Permissions};
+use crate::auth::Permissions;
 use crate::command::operation::Operation;
 use crate::command::proposal::Command;
 use crate::command::{DeleteRange, LeaseExpire, LeaseRevoke, Proposal, Put, Txn};
@@ -24,17 +24,12 @@ pub enum AuthPrecheck {
     Allowed,
     /// It will be rejected, unless permissions change first.
     LikelyDenied,
-    /// It would pass at apply time, but etcd rejects the request, so rusd must too: it has an
-    /// inverted range.
-    Forbidden(AuthRejection),
 }
 
 /// An entry's user: its permissions, or why they can't be determined.
 struct Authorizer<'r> {
     parts: &'r StateParts,
     permissions: Result<Arc<Permissions>, AuthRejection>,
-    /// Whether a log entry is checked, as opposed to a client request.
-    at_apply: bool,
 }
 
 /// Authorizes an entry. Call only with auth enabled.
@@ -43,13 +38,7 @@ pub fn check(
     proposal: &Proposal,
     command: &Command,
 ) -> Result<(), AuthRejection> {
-    let auth = parts.auth.view();
-    let authorizer = Authorizer {
-        parts,
-        permissions: auth.authorize(&proposal.user, proposal.auth_revision),
-        at_apply: true,
-    };
-    authorize(&auth, &authorizer, &proposal.user, command)
+    authorize(parts, &proposal.user, proposal.auth_revision, command)
 }
 
 /// Authorizes a client request before it is proposed. Call only with auth enabled.
@@ -59,26 +48,20 @@ pub fn precheck(
     auth_revision: u64,
     command: &Command,
 ) -> AuthPrecheck {
-    let auth = parts.auth.view();
-    let mut authorizer =
-        Authorizer { parts, permissions: auth.authorize(user, auth_revision), at_apply: false };
-    let Err(rejection) = authorize(&auth, &authorizer, user, command) else {
-        return AuthPrecheck::Allowed;
-    };
-    authorizer.at_apply = true;
-    if authorize(&auth, &authorizer, user, command).is_ok() {
-        AuthPrecheck::Forbidden(rejection)
-    } else {
-        AuthPrecheck::LikelyDenied
+    match authorize(parts, user, auth_revision, command) {
+        Ok(()) => AuthPrecheck::Allowed,
+        Err(_) => AuthPrecheck::LikelyDenied,
     }
 }
 
 fn authorize(
-    auth: &AuthView,
-    authorizer: &Authorizer<'_>,
+    parts: &StateParts,
     user: &str,
+    auth_revision: u64,
     command: &Command,
 ) -> Result<(), AuthRejection> {
+    let auth = parts.auth.view();
+    let authorizer = Authorizer { parts, permissions: auth.authorize(user, auth_revision) };
     // Exhaustive on purpose: a new command must state who may use it.
     match command {
         Command::Put(put) => authorizer.put(put),
@@ -123,25 +106,11 @@ impl Authorizer<'_> {
     }
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let at_apply = self.at_apply;
-        self.require(|may| {
-            if at_apply {
-                may.may_read_by_entry(key, range_end)
-            } else {
-                may.may_read(key, range_end)
-            }
-        })
+        self.require(|may| may.may_read(key, range_end))
     }
 
     fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthRejection> {
-        let at_apply = self.at_apply;
-        self.require(|may| {
-            if at_apply {
-                may.may_write_by_entry(key, range_end)
-            } else {
-                may.may_write(key, range_end)
-            }
-        })
+        self.require(|may| may.may_write(key, range_end))
     }
 
     fn put(&self, put: &Put) -> Result<(), AuthRejection> {

@@ -28,9 +28,7 @@
 //! Passwords are hashed and verified before anything is proposed; this module holds only hashes,
 //! which no `Debug` output shows. For tokens see [`crate::command::TokenChange`].
 
-mod go_sort;
 mod grants;
-mod interval_tree;
 mod permissions;
 mod ranges;
 mod rules;
@@ -38,6 +36,7 @@ mod rules;
 mod tests;
 mod view;
 
+pub use grants::GrantPlan;
 pub use permissions::Permissions;
 pub(crate) use rules::RuleResult;
 pub use view::{AuthView, User};

@@ -3,7 +3,7 @@
 //! A rule only computes the change from the current state, so a rejected change has no effect.
 //! `None` is a no-op, which leaves the auth revision unchanged.
 
-use super::{AuthView, ROOT, grants};
+use super::{AuthView, GrantPlan, ROOT, grants};
 use crate::command::state::{Role, User, auth_change::Change};
 use crate::command::{
     Permission, RoleGrantPermission, RoleRevokePermission, UserAdd, UserChangePassword,
@@ -140,14 +140,12 @@ impl AuthView {
         self.grant_with(grant, grants::replacing_first)
     }
 
-    /// Whether the two rules give different results for a grant.
-    pub fn depends_on_rule(&self, grant: &RoleGrantPermission) -> bool {
-        let (Some(permission), Some(granted)) =
-            (&grant.permission, self.permissions_of(&grant.name))
-        else {
-            return false;
-        };
-        grants::replacing_first(granted, permission) != grants::replacing_any(granted, permission)
+    /// How a grant is to be logged.
+    pub fn plan_grant(&self, grant: &RoleGrantPermission) -> GrantPlan {
+        match (self.permissions_of(&grant.name), &grant.permission) {
+            (Some(granted), Some(permission)) => grants::plan(granted, permission),
+            _ => GrantPlan::Replace,
+        }
     }
 
     fn grant_with(

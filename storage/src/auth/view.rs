@@ -117,9 +117,8 @@ impl AuthView {
         if user.has_role(ROOT) {
             return Permissions::everything();
         }
-        Permissions::merged(
-            user.roles().iter().filter_map(|role| self.roles.get(&role[..])).cloned().collect(),
-        )
+        let roles = user.roles().iter().filter_map(|role| self.roles.get(&role[..]));
+        Permissions::merged(roles.flat_map(|permissions| permissions.iter()))
     }
 
     /// Whether the user has the role `root`.
