@@ -34,11 +34,16 @@ impl ForwardProxy {
     /// Reads the environment through `variable`, which returns an empty text for one that is unset.
     /// As in Go, an invalid URL means no proxy.
     pub fn from_environment(variable: impl Fn(&str) -> String) -> Option<Self> {
+        Self::from_variable("HTTPS_PROXY", variable)
+    }
+
+    /// Like [`Self::from_environment`], with the URL in the variable `name`.
+    pub fn from_variable(name: &str, variable: impl Fn(&str) -> String) -> Option<Self> {
         let either = |name: &str| match variable(name) {
             value if value.is_empty() => variable(&name.to_lowercase()),
             value => value,
         };
-        let url = either("HTTPS_PROXY");
+        let url = either(name);
         let url = if url.contains("://") { url } else { format!("http://{url}") };
         let url = url::Url::parse(&url).ok()?;
         let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
@@ -54,8 +59,18 @@ impl ForwardProxy {
         })
     }
 
+    /// The proxy's own URL, for plain HTTP requests, which need no tunnel.
+    pub fn url(&self) -> String {
+        format!("http://{}", authority(&self.host, self.port))
+    }
+
+    /// The value of `Proxy-Authorization`.
+    pub fn authorization(&self) -> Option<String> {
+        self.credentials.as_ref().map(|credentials| format!("Basic {credentials}"))
+    }
+
     /// Whether connections to this host go through the proxy.
-    pub(crate) fn applies_to(&self, host: &str, port: u16) -> bool {
+    pub fn applies_to(&self, host: &str, port: u16) -> bool {
         let host = host.to_lowercase();
         let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         !is_local && !self.exceptions.iter().any(|entry| matches(entry, &host, port))
@@ -75,10 +90,9 @@ impl ForwardProxy {
         }
         let mut stream =
             TcpStream::connect(&dns::resolve(&self.host, self.port).await?[..]).await?;
-        let to =
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let login = match &self.credentials {
-            Some(credentials) => format!("Proxy-Authorization: Basic {credentials}\r\n"),
+        let to = authority(host, port);
+        let login = match self.authorization() {
+            Some(login) => format!("Proxy-Authorization: {login}\r\n"),
             None => String::new(),
         };
         let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{login}\r\n");
@@ -98,6 +112,10 @@ impl ForwardProxy {
             _ => Err(io::Error::other(format!("CONNECT {to} was refused: {status:?}"))),
         }
     }
+}
+
+fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Whether an entry of `NO_PROXY` covers a host: `*`, a network, or an address or domain with an

@@ -1,29 +1,23 @@
 //! Blocking access to the object store, with bounded memory for objects of any size. Requests run
 //! on the caller's thread, so that signing and TLS never delay consensus or clients.
 
+use super::connect::UploadMethod;
 use super::envelope::ObjectSource;
+use super::retry::Retries;
 use super::{ArchiveError, Traffic, connect};
 use crate::config::StoreAccess;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt};
 use std::collections::VecDeque;
-use std::io::{self, Write};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicUsize;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// Size of all parts of an upload but the last: R2 needs equal sizes. S3's limit of 10,000 parts
-/// makes it 78 GiB an object.
-const PART_BYTES: usize = 8 << 20;
-/// The buffer of an object up to this size grows as needed.
-const SMALL_BYTES: usize = 256 << 10;
 /// Size of a ranged read.
 const PIECE_BYTES: u64 = 1 << 20;
-/// How long a failed upload tries to remove its parts.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit of a store's error text in a message.
 const REASON_CHARS_MAX: usize = 400;
 
@@ -39,13 +33,18 @@ pub struct Listed {
 
 /// The objects below one URL.
 pub struct Bucket {
-    store: Arc<dyn ObjectStore>,
+    pub store: Arc<dyn ObjectStore>,
+    /// The ways to upload, the safest first, and the position of the one that has worked.
+    pub methods: Vec<UploadMethod>,
+    pub method: AtomicUsize,
+    /// For listings, deletes and single puts.
+    pub retries: Retries,
     root: Path,
     /// The root of a `file://` URL.
     directory: Option<std::path::PathBuf>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
-    traffic: Arc<Traffic>,
+    pub traffic: Arc<Traffic>,
     cancel: CancellationToken,
 }
 
@@ -57,23 +56,46 @@ impl Bucket {
     ) -> Result<Self, ArchiveError> {
         let invalid = |error: &dyn std::error::Error| ArchiveError::Settings(error.to_string());
         let root = Path::parse(&access.url.path).map_err(|error| invalid(&error))?;
-        let store = connect::store(access, traffic.clone())?;
+        let methods = connect::store(access, traffic.clone())?;
+        let store = methods[0].0.clone();
         let runtime = Builder::new_current_thread().thread_name("rusd-backup").enable_all().build();
         let runtime = Some(runtime.map_err(|error| invalid(&error))?);
         let directory = (access.url.scheme == "file").then(|| access.url.path.clone().into());
-        Ok(Self { store, root, directory, runtime, traffic, cancel })
+        Ok(Self {
+            store,
+            methods,
+            method: 0.into(),
+            retries: Retries::Reported,
+            root,
+            directory,
+            runtime,
+            traffic,
+            cancel,
+        })
     }
 
-    fn path(&self, name: &str) -> Path {
+    pub fn path(&self, name: &str) -> Path {
         self.root.parts().chain(Path::from(name).parts()).collect()
     }
 
-    fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.as_ref().expect("it is not being dropped").block_on(work)
     }
 
-    fn run<T>(
+    pub fn run<T>(
         &self,
+        action: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, ArchiveError> {
+        let retries = if action == "download" { Retries::Long } else { Retries::Brief };
+        self.run_with(retries, action, name, request)
+    }
+
+    /// Runs a request with at least these retries.
+    pub fn run_with<T>(
+        &self,
+        retries: Retries,
         action: &'static str,
         name: &str,
         request: impl Future<Output = object_store::Result<T>>,
@@ -83,6 +105,7 @@ impl Bucket {
         if let Some(directory) = &self.directory {
             std::fs::read_dir(directory).map_err(ArchiveError::file("open", directory))?;
         }
+        let request = retries.max(self.retries).apply_to(request);
         match self.block_on(self.cancel.run_until_cancelled(request)) {
             None => Err(ArchiveError::Cancelled),
             Some(Err(object_store::Error::NotFound { .. })) if action == "download" => {
@@ -139,11 +162,6 @@ impl Bucket {
         self.run("delete", first, results.try_for_each(|_| std::future::ready(Ok(()))))
     }
 
-    /// Starts an object, which appears only when it is finished.
-    pub fn upload(&self, name: &str) -> Upload<'_> {
-        Upload { bucket: self, name: name.into(), buffer: Vec::new(), parts: None, bytes: 0 }
-    }
-
     /// Starts reading objects. The readahead spans objects, since most segments are small.
     pub fn download(&self, objects: Vec<Listed>, in_flight: usize) -> Download<'_> {
         let ranges: Vec<_> =
@@ -175,75 +193,6 @@ impl Drop for Bucket {
 fn without_path(word: &str) -> &str {
     let host = word.find("://").map_or(word.len(), |scheme| scheme + 3);
     word[host..].find(['/', '?']).map_or(word, |path| &word[..host + path])
-}
-
-/// An object being written: with one request if it is small, or else in parts.
-pub struct Upload<'a> {
-    bucket: &'a Bucket,
-    name: String,
-    buffer: Vec<u8>,
-    parts: Option<Box<dyn MultipartUpload>>,
-    bytes: u64,
-}
-
-impl Upload<'_> {
-    /// Completes the object, and returns its size.
-    pub fn finish(mut self) -> Result<u64, ArchiveError> {
-        if self.parts.is_some() && !self.buffer.is_empty() {
-            self.send_part()?;
-        }
-        let (bucket, name) = (self.bucket, &self.name);
-        match &mut self.parts {
-            Some(parts) => bucket.run("upload", name, parts.complete())?,
-            None => {
-                let payload = PutPayload::from(std::mem::take(&mut self.buffer));
-                bucket.run("upload", name, bucket.store.put(&bucket.path(name), payload))?
-            }
-        };
-        self.parts = None;
-        bucket.traffic.uploaded_bytes.add(self.bytes);
-        Ok(self.bytes)
-    }
-
-    fn send_part(&mut self) -> Result<(), ArchiveError> {
-        let (bucket, name) = (self.bucket, &self.name);
-        let parts = match self.parts.take() {
-            Some(parts) => parts,
-            None => bucket.run("upload", name, bucket.store.put_multipart(&bucket.path(name)))?,
-        };
-        let (parts, part) = (self.parts.insert(parts), std::mem::take(&mut self.buffer));
-        bucket.run("upload", name, async { parts.put_part(part.into()).await })
-    }
-}
-
-impl Write for Upload<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PART_BYTES - self.buffer.len());
-        // Doubling up to a whole part would leave as much again in the allocator's caches.
-        if self.buffer.len() + taken > SMALL_BYTES || self.parts.is_some() {
-            self.buffer.reserve_exact(PART_BYTES - self.buffer.len());
-        }
-        self.buffer.extend_from_slice(&bytes[..taken]);
-        self.bytes += taken as u64;
-        if self.buffer.len() == PART_BYTES {
-            self.send_part().map_err(io::Error::other)?;
-        }
-        Ok(taken)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Drop for Upload<'_> {
-    fn drop(&mut self) {
-        if let Some(mut parts) = self.parts.take() {
-            // If this fails too, the bucket's lifecycle rule has to remove the parts.
-            let abort = async { tokio::time::timeout(ABORT_TIMEOUT, parts.abort()).await };
-            let _ = self.bucket.block_on(abort);
-        }
-    }
 }
 
 /// Objects being read.

@@ -15,18 +15,23 @@ mod connect;
 mod digest;
 mod envelope;
 mod error;
+mod federation;
 mod fork;
 mod http;
 mod keyring;
 pub mod names;
 pub mod recover;
 pub mod retention;
+mod retry;
 pub mod segment;
+#[cfg(test)]
+mod store_tests;
 pub mod target;
 #[cfg(test)]
 mod tests;
 pub mod time;
 mod traffic;
+mod upload;
 pub mod verify;
 
 pub use error::{ArchiveError, TargetError};
@@ -34,7 +39,7 @@ pub use keyring::generate_key;
 pub use traffic::Traffic;
 
 use crate::config::StoreAccess;
-use bucket::{Bucket, Download, Listed, Upload};
+use bucket::{Bucket, Download, Listed};
 use envelope::{Opener, Sealer};
 use keyring::Keyring;
 use rusd_storage::engine::free_bytes;
@@ -43,6 +48,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+use upload::Upload;
 
 /// The backups at one URL.
 pub struct Archive {
@@ -70,6 +76,12 @@ impl Archive {
             spare_bytes: 0,
             reads_in_flight: 8,
         })
+    }
+
+    /// Makes listings, deletes and small uploads fail within seconds, for a caller that reports the
+    /// error and tries again. Downloads and the parts of large uploads still retry for minutes.
+    pub fn fail_fast(&mut self) {
+        self.bucket.retries = retry::Retries::Brief;
     }
 
     /// Checks what a member can check before it starts: its keys and credentials.
