@@ -61,8 +61,8 @@ multi-node: ## the validation plan T1..T14 on real processes
 	scripts/multi-node-test.sh
 
 .PHONY: operations
-operations: ## run the commands in docs/
-	scripts/operations-test.sh
+operations: ## run the commands in docs/ on an aged cluster; SEED repeats a run; needs MinIO, and root or user namespaces
+	SEED=$(SEED) scripts/operations-test.sh
 
 .PHONY: ui
 ui: ## lint the web UI and test it in a real browser; KEYS sets the store size
@@ -85,7 +85,8 @@ k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under w
 releases: ## the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
-	RELEASE=$$(sed -n 's/^const BEFORE_DOWNGRADES.*"\(.*\)";/\1/p' tests/etcd_files/upgrade.rs) scripts/last-release.sh || [ $$? -eq 3 ]
+	for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/etcd_files/upgrade.rs); do \
+		RELEASE=$$commit scripts/last-release.sh || [ $$? -eq 3 ] || exit; done
 
 upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
 	$(CARGO) test --workspace --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
@@ -109,7 +110,7 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 	scripts/etcd-tests.sh $(ONLY)
 
 .PHONY: keep-store
-keep-store: ## after each release: save its store, which all later releases must open, in tests/etcd_files/stores
+keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz

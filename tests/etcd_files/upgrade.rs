@@ -7,8 +7,14 @@ use crate::etcd_files::round::{Kind, restored, save};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use rusd::pb::authpb::Permission;
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
-use rusd::pb::etcdserverpb::{DefragmentRequest, DowngradeRequest};
+use rusd::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, DefragmentRequest,
+    DowngradeRequest,
+};
 use rusd::pb::inspect::OverviewRequest;
 use rusd::pb::inspect::inspect_client::InspectClient;
 use std::path::PathBuf;
@@ -16,6 +22,8 @@ use tonic::Code;
 
 /// A release that can't read the command that starts a downgrade.
 const BEFORE_DOWNGRADES: &str = "bf07ae6b62113dbf1770381966466796a2ed82f7";
+/// The last release that has only storage format 1.
+const BEFORE_COMPRESSION: &str = "2e5de2a075b1ae01edbf2a733753fcf30c61cba9";
 
 /// The rusd binary of `commit`, or else of the last release; `None` if there is no git history to
 /// build it from.
@@ -123,11 +131,48 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
     }
 }
 
+/// A role with many permissions for few keys, which the releases keep in different orders.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn both_releases_agree_on_the_grants_of_a_large_role() {
+    let Some(old) = release(None) else { return };
+    let mut cluster = Cluster::prepare(2, &[]);
+    cluster.members[0].binary = old;
+    cluster.start_all();
+    cluster.wait_all().await;
+    let mut clients =
+        [0, 1].map(|member| Client::long_timeout(&cluster.members[member].client_url()).auth);
+    clients[0].role_add(AuthRoleAddRequest { name: "r".into() }).await.expect("a role");
+    let mut random = rng();
+    let mut ranges: Vec<_> = (0..40_u8).map(|number| (number % 3, number)).collect();
+    // The older member never gets a grant for a range with two permissions: docs/upgrade.md.
+    for through in [0, 0, 1, 1, 0, 1] {
+        ranges.shuffle(&mut random);
+        for (key, end) in &ranges {
+            let perm = Some(Permission {
+                perm_type: random.random_range(0..3),
+                key: vec![b'a', *key].into(),
+                range_end: vec![b'b', *end].into(),
+            });
+            let grant = AuthRoleGrantPermissionRequest { name: "r".into(), perm };
+            clients[through].role_grant_permission(grant).await.expect("granted");
+            let mut roles = Vec::new();
+            for client in &mut clients {
+                let role = client.role_get(AuthRoleGetRequest { role: "r".into() }).await;
+                let mut granted = role.expect("a role").into_inner().perm;
+                granted.sort_by_key(|one| (one.range_end.clone(), one.perm_type));
+                roles.push(granted);
+            }
+            assert_eq!(roles[0], roles[1], "through member {through}");
+        }
+    }
+}
+
 /// The old release must not touch a compressed store, and must read all of a converted one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
 async fn a_compressed_store_goes_back_after_its_conversion() {
-    let Some(old) = release(None) else { return };
+    let Some(old) = release(Some(BEFORE_COMPRESSION)) else { return };
     let mut cluster = Cluster::running(1, &[]).await;
     let url = cluster.members[0].client_url();
     fill(&Client::long_timeout(&url), 2000, &mut rng()).await;
