@@ -4,16 +4,30 @@
 # PAGE#ANCHOR.N: the Nth in that section. scripts/operations/ has the hosts and the stand-ins for
 # sudo, systemctl and apt. Nothing outside a temporary directory and 127.0.0.0/8 is touched.
 #
-# operations-test.sh     RUSD_BIN chooses the binary.
+# The runbooks run on a cluster with TLS, users, continuous backup and a past (operations/past.sh).
+#
+# operations-test.sh     RUSD_BIN chooses the binary. SEED repeats the past and the runbooks' order.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bin=${RUSD_BIN:-target/release/rusd}
 [ -n "${RUSD_BIN:-}" ] || [ -x "$bin" ] || make build
-tools/build.sh etcdutl etcd
+if [ "${1:-}" != --unshared ]; then
+    tools/build.sh etcdutl etcd etcdctl throttle
+    tools/minio.sh
+    # The hosts' volumes are mounts, which must not outlive the test.
+    namespaces=(--mount)
+    [ "$(id -u)" = 0 ] || namespaces+=(--map-root-user)
+    exec unshare "${namespaces[@]}" scripts/operations-test.sh --unshared
+fi
+SEED=${SEED:-$RANDOM}
+echo "SEED=$SEED"
 SECONDS=0
 # shellcheck source=scripts/operations/harness.sh
 . scripts/operations/harness.sh
+# shellcheck source=scripts/operations/past.sh
+. scripts/operations/past.sh
 create_hosts "$bin"
+start_object_store
 
 pages=()
 for page in docs/*.md; do
@@ -29,7 +43,7 @@ current_revision() { admin "etcdctl get greeting -w fields" && sed -n 's/^"Revis
 # Only rusd has the metric rusd_server_version.
 all_members_run() { # all_members_run rusd|etcd
     healthy a b c
-    admin 'curl -fsS --cacert pki/ca.crt --cert pki/root.crt --key pki/root.key http://10.0.0.{1,2,3}:2379/metrics >metrics
+    admin 'curl -fsS --cacert pki/ca.crt --cert pki/root.crt --key pki/root.key {http://10.0.0.1,http://10.0.0.2,http://10.0.0.3}:2379/metrics >metrics
         grep -E "^(etcd|rusd)_server_version" metrics'
     expect ^etcd_ 3
     if [ "$1" = rusd ]; then expect ^rusd_ 3; else expect ^rusd_ 0; fi
@@ -63,7 +77,16 @@ enable_tls() {
     scheme=http on admin "curl -fsS http://10.0.0.1:2379/version" && fail "a still serves plain HTTP"
     on admin "curl -fsS --cacert pki/ca.crt https://10.0.0.1:2379/version" && fail "a requires no client certificate"
     run monitoring#metrics.2
+}
 
+enable_continuous_backup() {
+    local host
+    for host in a b c; do printf '%s\n' "${STORE_KEYS[@]}" >>"$WORK/$host/etc/default/rusd"; done
+    run continuous-backup#turn-it-on.1
+    run continuous-backup#turn-it-on.2
+}
+
+renew_certificates() {
     cp "$WORK/a/etc/rusd/member.crt" "$WORK/old.crt"
     run tls#renew-certificates.1
     run tls#renew-certificates.2
@@ -78,8 +101,8 @@ restart_and_upgrade() {
     has_value greeting hello
 }
 
-lose_members() {
-    local old step
+replace_member() {
+    local old
     old=$(member_id c)
     crash c
     run membership#replace-a-member.1
@@ -87,7 +110,10 @@ lose_members() {
     healthy a b c
     has_voters 3
     [ "$(member_id c)" != "$old" ] || fail "c kept its id"
+}
 
+lose_quorum() {
+    local step
     crash b c
     for step in 1 2; do run "disaster-recovery#quorum-loss.$step"; healthy a; done
     run disaster-recovery#quorum-loss.3
@@ -103,8 +129,21 @@ lose_members() {
 
 has_scheduled_backup() { compgen -G "$WORK/[abc]/mnt/backup/rusd/rusd-*.db" >/dev/null; }
 
+restore_snapshot() {
+    local step before
+    before=$(current_revision)
+    for step in 1 2 3 4 5; do run "backup-restore#restore-a-cluster.$step"; done
+    expect '^hello$'
+    [ "$(current_revision)" -gt $((before + 999000000)) ] || fail "the revision was not bumped"
+    [ -d "$WORK/a/var/lib/etcd/default/member.before-restore" ] || fail "the old data was not kept"
+}
+
+save_and_restore() {
+    run backup-restore#save-a-snapshot.1
+    restore_snapshot
+}
+
 back_up_and_restore() {
-    local step
     run backup-restore#scheduled-backups.1
     eventually has_scheduled_backup
 
@@ -129,19 +168,16 @@ back_up_and_restore() {
     has_value /config/limit 7
 
     admin "etcdctl put /config/limit 8"
-    for step in 1 2 3 4 5; do run "backup-restore#restore-a-cluster.$step"; done
-    expect '^hello$'
+    restore_snapshot
     has_value /config/limit 7
-    [ "$(current_revision)" -gt 1000000000 ] || fail "the revision was not bumped"
-    [ -d "$WORK/a/var/lib/etcd/default/member.before-restore" ] || fail "the old data was not kept"
 }
 
-is_uploaded() { on admin "rusd restore file://$WORK/bucket --to-revision=$1 --backup-key-file=backup.key --dry-run"; }
+is_uploaded() { on admin "rusd restore '$BACKUP_URL' --to-revision=$1 --backup-key-file=backup.key --dry-run"; }
 
-back_up_continuously() {
+restore_to_a_time() {
     local step host
-    run continuous-backup#turn-it-on.1
-    run continuous-backup#turn-it-on.2
+    # An earlier runbook may have begun a new timeline, which has none.
+    write_history
     admin "etcdctl put /config/limit 9"
     eventually is_uploaded "$(current_revision)"
     moment=$(date +%s.%3N)
@@ -163,17 +199,13 @@ back_up_continuously() {
     for step in 3 4; do run "backup-restore#restore-a-cluster-to-any-second.$step"; done
     healthy a b c
     has_value /config/limit 9
-    for host in a b c; do
-        on "$host" "sed -i -E '/^ETCD_RUSD_BACKUP_(TO|KEY_FILE)=/d' /etc/default/rusd && sudo systemctl restart rusd"
-        healthy a b c
-    done
 }
 
 alarms_and_limits() {
     run quotas#nospace-alarm.1
     expect '^Finished defragmenting' 3
     run monitoring#rusd-top.1
-    expect /config/
+    expect /data/
     run quotas#limits.1
     expect /registry/events/ 2
     expect "$net\\.7"
@@ -208,8 +240,8 @@ remove_d() {
     has_voters 3
 }
 
-change_members() {
-    local b
+add_and_remove_member() {
+    rm -rf "$WORK"/d/{etc/default/rusd,var/lib/etcd/*}
     run install#debian-package.1 d
     run membership#add-a-member.1
     run membership#add-a-member.2
@@ -217,7 +249,11 @@ change_members() {
     healthy d
     has_voters 4
     remove_d
+}
 
+change_members() {
+    local b
+    add_and_remove_member
     run membership#learners.1
     start_d
     admin "etcdctl member list"
@@ -246,6 +282,7 @@ proxy_and_discovery() {
     run cluster#bootstrap-with-discovery.2
     install_certificate_on_d
     run cluster#bootstrap-with-discovery.3
+    printf 'ETCD_DISCOVERY_%s\n' USER=root PASSWORD=secret >>"$WORK/d/etc/default/rusd"
     run cluster#bootstrap-with-discovery.4
     healthy d
     run cluster#bootstrap-with-discovery.5
@@ -257,7 +294,6 @@ authenticate() {
     # The common name of this certificate is not a user, so only the password can let it in.
     local no_user='export ETCDCTL_CERT=pki/member-a.crt ETCDCTL_KEY=pki/member-a.key'
     local root='export ETCDCTL_CERT=pki/root.crt ETCDCTL_KEY=pki/root.key'
-    run authentication#enable-authentication.1
     admin "$no_user"
     run authentication#enable-authentication.2
     on admin "etcdctl --user=app:other-secret put greeting changed" && fail "app wrote outside its prefix"
@@ -268,13 +304,14 @@ authenticate() {
     run authentication#disable-authentication.1
     expect '^Authentication Disabled$'
     admin "$root"
+    admin "echo secret | etcdctl user passwd root --interactive=false && etcdctl auth enable"
 }
 
 go_back_to_etcd() {
     local step
     for step in 2 3 4; do run "migration#back-to-etcd.$step"; done
     all_members_run etcd
-    has_value greeting hello
+    has_data a b c
 }
 
 # Makes the running etcd members look like installations of Debian's etcd-server.
@@ -282,7 +319,7 @@ become_etcd_server() {
     local host
     for host in a b c; do
         on "$host" "sudo systemctl stop rusd
-            grep -v ^ETCD_RUSD_ /etc/default/rusd >>/etc/default/etcd
+            cat /etc/default/rusd >>/etc/default/etcd
             rm /etc/default/rusd /usr/bin/rusd
             mv /etc/systemd/system/{rusd,etcd}.service
             mv /etc/systemd/system/{rusd,etcd}.service.d
@@ -293,7 +330,9 @@ become_etcd_server() {
 }
 
 migrate() {
-    local host
+    local host volume
+    # etcd preallocates its write-ahead log, and each step keeps a copy of the data.
+    for volume in "${volumes[@]}"; do mount --options-mode=ignore -o remount,size=1G "$volume"; done
     run migration#back-to-etcd.1
     admin "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save former.db
         /opt/etcd/etcdutl snapshot status former.db -w json"
@@ -310,6 +349,7 @@ migrate() {
     go_back_to_etcd
     become_etcd_server live
     for host in a b c; do
+        echo ETCD_RUSD_TAKE_OVER_USER=root:secret >>"$WORK/$host/etc/default/etcd"
         run migration#from-etcd-live.1 "$host"
         run migration#from-etcd-live.2 "$host"
     done
@@ -321,13 +361,10 @@ migrate() {
 
 bootstrap
 enable_tls
-restart_and_upgrade
-lose_members
-back_up_and_restore
-back_up_continuously
-alarms_and_limits
-change_members
-proxy_and_discovery
-authenticate
-migrate
+run authentication#enable-authentication.1
+enable_continuous_backup
+runbook age_cluster
+shuffle renew_certificates restart_and_upgrade replace_member lose_quorum back_up_and_restore restore_to_a_time \
+    alarms_and_limits change_members proxy_and_discovery authenticate
+for name in "${shuffled[@]}" migrate; do runbook "$name"; done
 require_all_blocks_ran

@@ -37,6 +37,7 @@ package() {
         e2e-tests | common-tests) echo "$here/tests go.etcd.io/etcd/tests/v3/${1%-tests}" ;;
         kube-apiserver | kube-controller-manager | kubectl) echo "$here/k8s k8s.io/kubernetes/cmd/$1" ;;
         gorules) echo "$here/gorules rusd/tools/gorules" ;;
+        throttle) echo "$here/throttle rusd/tools/throttle" ;;
         k8swalk) echo "$here/k8s rusd/tools/k8s/walk" ;;
         *) echo "tools: no such tool: $1" >&2; return 1 ;;
     esac

@@ -1,13 +1,16 @@
 # shellcheck shell=bash
 # Extracts command blocks from docs/ and runs them on simulated hosts. Sourced by operations-test.sh.
 #
-# A host is a directory, $WORK/HOST, and two loopback addresses. `admin` is the operator's
-# workstation. Before a block runs, it is translated:
+# A host is a directory, $WORK/HOST, a small volume and two loopback addresses. `admin` is the
+# operator's workstation. Before a block runs, it is translated:
 #
 #   /etc/, /var/ ...      move into the host's directory
 #   10.0.0.N, 127.0.0.1   become addresses in a random 127.X.Y.0/24, and the ports change
 #   http://               becomes https:// once $scheme says so
 #   NAME=a, IP=10.0.0.1   become the host's own, and REVISION=N becomes $revision
+#   URL=s3://...          becomes a bucket of MinIO, behind tools/throttle
+#   CLUSTER=...           becomes the member list that the previous block printed
+#   rusd doctor           gets --data-dir, since it sees the members of all hosts
 #   -o etcd               is dropped
 #   # repeat until ...    retries its line
 #
@@ -21,15 +24,22 @@ scheme=http revision=
 # Generous, because it only matters when something hangs.
 TIMEOUT_SECS=120
 declare -A number=([admin]=0 [a]=1 [b]=2 [c]=3 [d]=4)
+# The last byte of each host's current address.
+declare -A address=([a]=1 [b]=2 [c]=3 [d]=4)
+VOLUME_SIZE=320M QUOTA_BYTES=$((64 << 20))
+BACKUP_URL="s3://backups/rusd?endpoint=http://$net.200:19001&region=us-east-1"
+STORE_KEYS=(AWS_ACCESS_KEY_ID=testkey AWS_SECRET_ACCESS_KEY=testsecret123)
+volumes=()
+RANDOM=$SEED
 
 cleanup() {
     local code=$? file pid deadline=$((SECONDS + 10))
     trap '' INT TERM
-    # Each job is a `timeout`, which passes the signal on to its process group.
+    # A job that is a `timeout` passes the signal on to its process group.
     for pid in $(jobs -p); do kill "$pid" 2>/dev/null || true; done
     wait
     if [ "$code" != 0 ]; then
-        echo "FAILED after $SECONDS s. The members' last log lines:"
+        echo "FAILED after $SECONDS s with SEED=$SEED. The members' last log lines:"
         tail -n 5 "$WORK"/*/run/*.log 2>/dev/null | cut -c1-600 || true
     fi
     for file in "$WORK"/*/run/*.pid; do
@@ -37,6 +47,7 @@ cleanup() {
         kill -9 "$pid" 2>/dev/null || continue
         while [ -e "$file" ] && kill -0 "$pid" 2>/dev/null && [ "$SECONDS" -lt "$deadline" ]; do sleep 0.05; done
     done
+    [ ${#volumes[@]} = 0 ] || umount --lazy "${volumes[@]}"
     rm -rf "$WORK"
 }
 trap cleanup EXIT
@@ -58,7 +69,29 @@ create_hosts() { # create_hosts RUSD
     for host in "${!number[@]}"; do
         mkdir -p "$WORK/$host"/{etc/default,etc/systemd/system,home,opt/etcd,run,var/lib/etcd}
         touch "$WORK/$host/home/rusd_0.0.0_amd64.deb" "$WORK/$host/exports"
-        ln -s "$PWD/tools/bin/etcd" "$PWD/tools/bin/etcdutl" "$WORK/$host/opt/etcd/"
+        ln -s "$PWD"/tools/bin/{etcd,etcdctl,etcdutl} "$WORK/$host/opt/etcd/"
+        mount -t tmpfs -o "size=$VOLUME_SIZE,mode=755" tmpfs "$WORK/$host/var/lib/etcd"
+        volumes+=("$WORK/$host/var/lib/etcd")
+    done
+}
+
+start_object_store() {
+    [ -x tools/bin/minio ] || fail "MinIO is missing: see tools/minio.sh"
+    mkdir -p "$WORK/store/backups"
+    env -i HOME="$WORK" MINIO_ROOT_USER="${STORE_KEYS[0]#*=}" MINIO_ROOT_PASSWORD="${STORE_KEYS[1]#*=}" \
+        MINIO_{UPDATE,CALLHOME_ENABLE,BROWSER}=off tools/bin/minio server --quiet --address "$net.200:19000" "$WORK/store" \
+        >"$WORK/admin/run/minio.log" 2>&1 &
+    tools/bin/throttle "$SEED" "$net".200:1900{1,0} 2>"$WORK/admin/run/throttle.log" &
+    eventually on admin "curl -fsS $net.200:19000/minio/health/cluster"
+}
+
+# Sets $shuffled. A subshell would not follow the seed.
+shuffle() { # shuffle WORD...
+    local word at
+    shuffled=()
+    for word; do
+        at=$((RANDOM % (${#shuffled[@]} + 1)))
+        shuffled=("${shuffled[@]:0:at}" "$word" "${shuffled[@]:at}")
     done
 }
 
@@ -74,13 +107,14 @@ extract_blocks() {
 }
 
 translate() { # translate HOST: from stdin to stdout
-    local host=$1 n=${number[$1]}
+    local host=$1 n=${number[$1]} other addresses=
+    for other in a b c; do addresses+="s/\b10\.0\.0\.${number[$other]}\b/$net.${address[$other]}/g; "; done
     sed -E -e "s/^NAME=a /NAME=$host /; s/(^| )IP=10\.0\.0\.1 /\1IP=10.0.0.$n /; s/^REVISION=[0-9]+/REVISION=$revision/" \
         -e "s#(^|[ =\"'<>])/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)/#\1@ROOT@/\2/#g; s#@ROOT@#$WORK/$host#g" \
-        -e "s#http://([0-9\$])#$scheme://\1#g; s/ -o etcd / /" \
-        -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; s/\b10\.0\.0\./$net./g" \
+        -e "s#http://([0-9\$])#$scheme://\1#g; s/ -o etcd / /; s#rusd doctor\$#& --data-dir=$WORK/$host/var/lib/etcd/default#" \
+        -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; ${addresses}s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
-        -e "s#^URL=s3:.*#URL=file://$WORK/bucket#; s/^TIME=.*/TIME=@${moment:-}/; s/^POINT=.*/POINT=${point:-}/" \
+        -e "s#endpoint=https:#endpoint=http:#; s#^URL='?s3:.*#URL='${BACKUP_URL/&/\\\&}'#; s/^TIME=.*/TIME=@${moment:-}/; s/^POINT=.*/POINT=${point:-}/" \
         -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
 }
 
@@ -90,13 +124,13 @@ launch() { # launch HOST OUTPUT
     local host=$1 script localhost=$net.10${number[$1]}
     script=$(mktemp "$WORK/script.XXXXXX")
     translate "$host" >"$script"
-    if grep -oE '://[^/:, |]+|\b[0-9]+(\.[0-9]+){3}\b' "$script" | grep -vE '^(://)?(127\.|[$]IP$)'; then
+    if grep -oE '://[^/:, |]+|\b[0-9]+(\.[0-9]+){3}\b' "$script" | grep -vE '^(://)?(127\.|[$]IP$|backups$)'; then
         fail "this block would leave the loopback network: $(cat "$script")"
     fi
     # `set -e` ignores a failure in `a && b`, so the status of the last line is checked too.
     # shellcheck disable=SC2016
     env -i -C "$WORK/$host/home" PATH="$WORK/bin" HOME="$WORK/$host/home" WORK="$WORK" HOST="$host" REPOSITORY="$REPOSITORY" \
-        LOCALHOST="$localhost" CLIENT_PORT="$CLIENT_PORT" PEER_PORT="$PEER_PORT" \
+        LOCALHOST="$localhost" CLIENT_PORT="$CLIENT_PORT" PEER_PORT="$PEER_PORT" QUOTA_BYTES="$QUOTA_BYTES" "${STORE_KEYS[@]}" \
         ETCDCTL_ENDPOINTS="http://$localhost:$CLIENT_PORT" ETCDCTL_DIAL_TIMEOUT=20s ETCDCTL_COMMAND_TIMEOUT=20s \
         "$(type -P timeout)" "$TIMEOUT_SECS" bash -eo pipefail -c "
             . $WORK/$host/exports
@@ -111,7 +145,9 @@ on() { # on HOST COMMANDS
     wait $!
 }
 
-admin() { on admin "$1" || fail "$1: $(cat "$WORK/output")"; }
+must() { on "$@" || fail "$2: $(cat "$WORK/output")"; } # must HOST COMMANDS
+admin() { must admin "$1"; }
+endpoint() { echo "http://10.0.0.${number[$1]}:2379"; } # endpoint HOST
 
 eventually() { # eventually COMMAND...
     local deadline=$((SECONDS + TIMEOUT_SECS))
@@ -123,7 +159,7 @@ eventually() { # eventually COMMAND...
 
 healthy() { # healthy HOST...
     local host endpoints=
-    for host; do endpoints+=,http://10.0.0.${number[$host]}:2379; done
+    for host; do endpoints+=,$(endpoint "$host"); done
     eventually on admin "ETCDCTL_ENDPOINTS=${endpoints#,} ETCDCTL_COMMAND_TIMEOUT=4s etcdctl endpoint health"
 }
 

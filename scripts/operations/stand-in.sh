@@ -27,13 +27,13 @@ start() {
     [ ! -e "$run/$unit.pid" ] || return 0
     # Built-in defaults are replaced, so that nothing listens on the real localhost:2379.
     variables=("ETCD_"{LISTEN,ADVERTISE}"_CLIENT_URLS=http://$LOCALHOST:$CLIENT_PORT"
-        "ETCD_"{LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=http://$LOCALHOST:$PEER_PORT")
+        "ETCD_"{LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=http://$LOCALHOST:$PEER_PORT" "ETCD_QUOTA_BACKEND_BYTES=$QUOTA_BYTES")
     while read -r line; do variables+=("${line//%H/$HOST}"); done < <(setting "$unit" Environment)
     while read -r file; do
         [[ $file != -* || -e ${file#-} ]] || continue
         while read -r line; do
             [[ $line != DAEMON_ARGS=* ]] || arguments=${line#*=}
-            [[ $line != [A-Z]*=* ]] || variables+=("$line")
+            [[ $line != [A-Z]*=* ]] || variables+=("${line//[\"\']/}")
         done <"${file#-}"
     done < <(setting "$unit" EnvironmentFile)
     line=$(setting "$unit" ExecStart | tail -n 1)

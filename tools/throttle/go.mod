@@ -1,0 +1,3 @@
+module rusd/tools/throttle
+
+go 1.26
