@@ -59,7 +59,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
     for _ in 0..5 {
         fill(&client, "/registry/events/default/", 500, 2000).await;
     }
-    // Put a watcher on every member, since any may be queried.
+    // The watchers of all members count.
     let mut watches = Vec::new();
     let create = WatchCreateRequest {
         key: "/registry/nodes/".into(),
@@ -96,7 +96,7 @@ async fn the_prefix_that_fills_the_store_comes_first() {
         "{seen:#}"
     );
     assert_eq!(pods["history"], pods["bytes"]);
-    assert_eq!(row(&seen, "prefixes", "prefix", "/registry/nodes/")["watchers"], 1, "{seen:#}");
+    assert_eq!(row(&seen, "prefixes", "prefix", "/registry/nodes/")["watchers"], 3, "{seen:#}");
     assert_eq!(pods["watchers"], 0, "{seen:#}");
     // Compacted revisions stop counting once they are garbage-collected.
     let newest = seen["revision"].as_i64().expect("a revision");

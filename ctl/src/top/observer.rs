@@ -5,10 +5,12 @@ use crate::client::{
     quiet_client, unreachable,
 };
 use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::inspect::{ClientsRequest, ClientsResponse, PrefixesRequest, PrefixesResponse};
+use crate::pb::inspect::{
+    ClientsRequest, ClientsResponse, Prefix, PrefixesRequest, PrefixesResponse,
+};
 use crate::pb::{Member, StatusResponse};
 use crate::settings::Settings;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -28,13 +30,15 @@ pub struct MemberSample {
     pub page: HttpResponse,
     /// `None` if the member is not rusd, or the user lacks permission.
     pub clients: Option<ClientsResponse>,
+    /// Likewise.
+    prefixes: Option<PrefixesResponse>,
 }
 
 /// One sample of the whole cluster.
 pub struct Observation {
     pub at: Instant,
     pub members: Vec<MemberSample>,
-    /// Prefix statistics from one member, or why they are unavailable.
+    /// Prefix statistics with the watchers of all members, or why they are unavailable.
     pub prefixes: Result<PrefixesResponse, String>,
     pub notes: Vec<String>,
 }
@@ -89,11 +93,7 @@ impl Observer {
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
-        let request = PrefixesRequest { prefix: prefix.to_vec() };
-        let prefixes =
-            self.any.call::<_, PrefixesResponse>(method::PREFIXES, request, self.deadline());
-        let sampling = join_all(self.members.iter().map(|member| self.sample(member, prefix)));
-        let (prefixes, seen) = join(prefixes, sampling).await;
+        let seen = join_all(self.members.iter().map(|member| self.sample(member, prefix))).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
             match client {
@@ -103,10 +103,21 @@ impl Observer {
             members.push(seen);
             refusal = refusal.or(why);
         }
-        let notes = refusal
+        let mut notes: Vec<String> = refusal
             .map(|why| format!("Clients and slow requests unavailable: {why}."))
             .into_iter()
             .collect();
+        let responses: Vec<_> = members.iter().filter_map(|one| one.prefixes.as_ref()).collect();
+        let prefixes = match with_all_watchers(&responses) {
+            Some(prefixes) => Ok(prefixes),
+            None => self.prefixes(&self.any, prefix).await,
+        };
+        for sample in members.iter().filter(|one| prefixes.is_ok() && one.prefixes.is_none()) {
+            // A learner serves no watches.
+            if sample.status.as_ref().is_some_and(|status| !status.is_learner) {
+                notes.push(format!("Watchers on {} are not counted.", sample.member.name));
+            }
+        }
         Ok(Observation {
             at: Instant::now(),
             members,
@@ -129,6 +140,7 @@ impl Observer {
             latency: Duration::ZERO,
             page: HttpResponse::default(),
             clients: None,
+            prefixes: None,
         };
         let client = match self.client(member).await {
             Ok(client) => client,
@@ -146,7 +158,9 @@ impl Observer {
             ClientsRequest { prefix: prefix.to_vec() },
             self.deadline(),
         );
-        let (read, clients) = join(timeout(self.request_timeout, reading), request).await;
+        let (read, clients, prefixes) =
+            join3(timeout(self.request_timeout, reading), request, self.prefixes(&client, prefix))
+                .await;
         let (clients, refusal) = match clients {
             Ok(clients) => (Some(clients), None),
             Err(failure) => (None, Some(describe(&failure))),
@@ -160,10 +174,16 @@ impl Observer {
                 latency,
                 page,
                 clients,
+                prefixes: prefixes.ok(),
             },
             Some(client),
             refusal,
         )
+    }
+
+    async fn prefixes(&self, client: &Client, prefix: &[u8]) -> Result<PrefixesResponse, RpcError> {
+        let request = PrefixesRequest { prefix: prefix.to_vec() };
+        client.call(method::PREFIXES, request, self.deadline()).await
     }
 
     async fn client(&self, member: &Member) -> Result<Client, String> {
@@ -175,6 +195,31 @@ impl Observer {
         }
         member_client(&self.settings, &member.client_ur_ls).await
     }
+}
+
+/// Returns the most recent of the members' statistics, with the watchers of all.
+fn with_all_watchers(responses: &[&PrefixesResponse]) -> Option<PrefixesResponse> {
+    let mut merged = (*responses.iter().max_by_key(|response| response.revision)?).clone();
+    if let Some(whole) = &mut merged.whole {
+        let each = responses.iter().filter_map(|response| Some(response.whole.as_ref()?.watchers));
+        whole.watchers = each.fold(0, u64::saturating_add);
+    }
+    for part in &mut merged.parts {
+        let each = responses.iter().map(|response| watchers_of(part, &response.parts));
+        part.watchers = each.fold(0, u64::saturating_add);
+    }
+    Some(merged)
+}
+
+/// One member's watchers of a part. A member at another revision may have divided the keys
+/// differently; the most watched of its overlapping parts then stands in.
+fn watchers_of(wanted: &Prefix, parts: &[Prefix]) -> u64 {
+    let contains =
+        |outer: &Prefix, inner: &Prefix| !outer.is_key && inner.name.starts_with(&outer.name);
+    let overlaps = |part: &&Prefix| {
+        part.name == wanted.name || contains(part, wanted) || contains(wanted, part)
+    };
+    parts.iter().filter(overlaps).map(|part| part.watchers).max().unwrap_or_default()
 }
 
 /// Explains why statistics are unavailable.
