@@ -47,7 +47,8 @@ for name in etcd etcdctl etcdutl; do
     ln -s rusd "$root/usr/bin/$name"
     ln -s rusd.1.gz "$man/$name.1.gz"
 done
-describe rusd 'Depends: adduser' 'Recommends: ca-certificates' \
+# It needs only what every Debian has, so that it installs without a package mirror.
+describe rusd 'Depends: passwd' 'Suggests: ca-certificates' \
     'Pre-Depends: init-system-helpers (>= 1.54~)' 'Conflicts: etcd-server, etcd-client' \
     'Replaces: etcd-server, etcd-client' "Provides: etcd-server (= $etcd), etcd-client (= $etcd)" 'Section: net' 'Priority: optional' \
     'Description: etcd v3 server and command-line tools' \
