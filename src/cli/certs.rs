@@ -79,6 +79,11 @@ pub fn command() -> Command {
                 "Reissue existing certificates with the same keys; without names, all in DIR",
             ),
         )
+        .arg(
+            Arg::new("renew-ca").long("renew-ca").action(ArgAction::SetTrue).help(
+                "Like --renew, but first reissue the CA certificate with the same name and key",
+            ),
+        )
 }
 
 /// Why a certificate can't be issued.
@@ -201,13 +206,17 @@ fn issue_all(matches: &ArgMatches, owners: &[Subject]) -> Result<String, CertsEr
         );
     } else if !files.key.exists() {
         return Err(CertsError::NoKey { certificate: files.certificate, key: files.key });
+    } else if matches.get_flag("renew-ca") {
+        write(&files.certificate, &CertificateAuthority::renew(&files, days("ca-days"))?, 0o644)?;
+        let file = files.certificate.display();
+        let _ = writeln!(output, "{file}: renewed. Install it on all members and clients");
     }
     let authority = CertificateAuthority::open(&files)?;
     let mut issuing = Issuer {
         directory,
         authority,
         days: days("days"),
-        renews: matches.get_flag("renew"),
+        renews: matches.get_flag("renew") || matches.get_flag("renew-ca"),
         output,
     };
     let all = if owners.is_empty() && issuing.renews {
@@ -253,9 +262,16 @@ impl Issuer {
             0o644,
         )?;
         let expiry = Certificate::of_file(&certificate).map_err(IssueError::from)?.not_after();
+        let mut advice = String::new();
+        if expiry == self.authority.certificate().not_after() {
+            advice += ", when the CA expires; --renew-ca extends both";
+        }
+        if self.renews && wanted.hosts.is_empty() {
+            advice += ". Install it wherever that client runs";
+        }
         let _ = writeln!(
             self.output,
-            "{}: for {}, valid until {expiry}",
+            "{}: for {}, valid until {expiry}{advice}",
             certificate.display(),
             describe(wanted)
         );

@@ -22,6 +22,8 @@ const BACKDATE: Duration = Duration::hours(1);
 /// The IP SAN of client certificates. No connection has this source address, so they can't be used
 /// as peer certificates, as one without any SAN could.
 const CLIENT_ONLY_ADDRESS: &str = "0.0.0.0";
+/// Begins the common name of the CAs that are created here.
+const CA_NAME_PREFIX: &str = "rusd CA ";
 /// Maximum validity, which keeps the expiry before the year 9999.
 const MAX_VALID_DAYS: u32 = 1_000_000;
 
@@ -37,6 +39,8 @@ pub enum IssueError {
     OtherKey { certificate: PathBuf, key: PathBuf },
     #[error("the name of the CA in {} uses an unsupported encoding; sign with the tool that created it", .0.display())]
     Name(PathBuf),
+    #[error("{} holds several CAs, or one that another tool created and must renew", .0.display())]
+    NotRenewable(PathBuf),
     #[error("members wouldn't accept what this CA signs: {0}")]
     Refused(String),
 }
@@ -129,14 +133,23 @@ impl CertificateAuthority {
     /// # Errors
     /// Signing fails.
     pub fn create(key: &PrivateKey, days: u32) -> Result<String, IssueError> {
-        let mut params = dated(CertificateParams::default(), days);
         // Each CA has a unique name, so that two can share a file during a rotation.
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("rusd CA {:08x}", rand::random::<u32>()));
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok(params.self_signed(&key.0)?.pem())
+        self_signed(format!("{CA_NAME_PREFIX}{:08x}", rand::random::<u32>()), &key.0, days)
+    }
+
+    /// Reissues the PEM certificate of a CA from [`Self::create`]. Its name and key stay the same,
+    /// so the old and the new certificate both verify everything that it signs.
+    ///
+    /// # Errors
+    /// The files can't be read, or hold anything but one such CA.
+    pub fn renew(files: &PairFiles, days: u32) -> Result<String, IssueError> {
+        let Self { certificate, .. } = Self::open(files)?;
+        if !certificate.common_name.starts_with(CA_NAME_PREFIX)
+            || Certificate::all_of_file(&files.certificate)?.len() > 1
+        {
+            return Err(IssueError::NotRenewable(files.certificate.clone()));
+        }
+        self_signed(certificate.common_name, &PrivateKey::open(&files.key)?.0, days)
     }
 
     /// Reads a CA. The file may hold other certificates too.
@@ -208,6 +221,14 @@ impl CertificateAuthority {
         }
         Ok(made.pem())
     }
+}
+
+fn self_signed(name: String, key: &KeyPair, days: u32) -> Result<String, IssueError> {
+    let mut params = dated(CertificateParams::default(), days);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params.self_signed(key)?.pem())
 }
 
 /// Parameters for a certificate that is valid from now, without a name.
