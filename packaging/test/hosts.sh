@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 # The part `hosts` of scripts/package-test.sh, which sources this file: runs the command blocks of
-# docs/bundles.md. The hosts a to d are Debian systems with systemd, each in its own network
+# docs/bundles.md. The hosts a to e are Debian systems with systemd, each in its own network
 # namespace. Only scp, ssh and sudo are stand-ins.
 
 declare -A host_init=() host_booted=() host_cgroup=()
@@ -26,8 +26,8 @@ boot_host() { # boot_host NAME NUMBER
 workstation() {
     local PATH=$WORK/workstation/usr/bin:$PATH
     (
-        scp() { local host=${!#} && cp "${@:1:$#-1}" "$WORK/host-${host%:}/root/"; }
-        ssh() { local command=${*:3} && on "$2" "${command#sudo }"; }
+        scp() { local host=${!#} && cp "${@:1:$#-1}" "/proc/${host_init[${host%:}]}/root/root/"; }
+        ssh() { local command=${*:3} && on "$2" "${command//sudo /}"; }
         cd "$WORK/workstation" || exit
         # shellcheck source=/dev/null
         [ ! -e prod/client.env ] || . prod/client.env
@@ -56,7 +56,7 @@ test_hosts() {
     ip link add hosts type bridge
     ip addr add 10.0.0.100/24 dev hosts
     ip link set hosts up
-    for host in a b c d; do
+    for host in a b c d e; do
         boot_host "$host" $((++number)) || { skipped+=("hosts: systemd can't run here"); return; }
     done
     dpkg-deb -x "$package" "$WORK/workstation"
@@ -86,6 +86,26 @@ test_hosts() {
     has "and rusd status reports it" '^exit 1' "$(workstation 'rusd status')"
     on a 'systemctl start rusd'
 
+    # All hosts share the backup directory.
+    mkdir -m 777 "$WORK/backups"
+    for host in a b c d e; do nsenter -t "${host_init[$host]}" -m mount --bind "$WORK/backups" "$WORK/host-$host/mnt"; done
+    echo AWS_ACCESS_KEY_ID=unused >"$WORK/workstation/prod/backup.credentials"
+    has "the settings change" '^c: changed ETCD_RUSD_BACKUP' \
+        "$(workstation "$(documented 'Change the settings' | sed 's|^URL=.*|URL=file:///mnt/rusd|')")"
+    until_workstation "rusd status needs no flags on a host" '^All is well' 'ssh -t a rusd status'
+    until_workstation "nor does rusd doctor" '^ok +health' 'ssh -t a runuser -u etcd rusd doctor'
+
+    on c 'systemctl stop rusd && mv /var/lib/etcd/default /var/lib/etcd/old'
+    has "a host is replaced at its address" '^exit 0' "$(workstation "$(documented 'Replace a host' | sed s/10.0.0.5/10.0.0.3/)")"
+    until_workstation "and the cluster is healthy" '^All is well' 'rusd status'
+    on c 'systemctl stop rusd'
+    host_init[c]=${host_init[e]}
+    has "a host is replaced at a new address" '^exit 0' "$(workstation "$(documented 'Replace a host')")"
+    until_workstation "it can lead" '^exit 0' 'etcdctl move-leader c'
+    until_workstation "and continues the backup" '^rusd_backup_uploaded_bytes_total [1-9]' \
+        'curl -sS --noproxy "*" --cacert prod/ca.crt --cert prod/root.crt --key prod/root.key https://10.0.0.5:2379/metrics | grep ^rusd_backup'
+    until_workstation "and the cluster is healthy" '^All is well' 'rusd status'
+
     has "a bundle leaves other data alone" 'holds the data of another member' "$(workstation "$(documented 'Add a host')")"
     has "and that member running" '^data$' "$(on d 'etcdctl get precious')"
     on d 'systemctl stop rusd && rm -r /var/lib/etcd/default'
@@ -98,7 +118,7 @@ test_hosts() {
     has "without a restart" "^$before\$" "$(on a 'systemctl show -p MainPID rusd')"
     until_workstation "all four are healthy" '^4$' 'etcdctl endpoint health 2>&1 | grep -c "is healthy"'
 
-    for host in a b c d; do shut_down "$WORK/host-$host" "${host_booted[$host]}" "${host_cgroup[$host]}"; done
+    for host in a b c d e; do shut_down "$WORK/host-$host" "${host_booted[$host]}" "${host_cgroup[$host]}"; done
     ip link del hosts
     umount -R /run/netns
 }

@@ -5,28 +5,44 @@
 //! |---|---|---|
 //! | no members, or was made from these hosts | any number | bundles for a new cluster |
 //! | members | one | it is added to the running cluster, and gets a bundle |
+//! | members | one, with `--replace` | it takes the place of the dead member of that name |
 //! | members | none | all bundles are rewritten, as after `rusd certs --renew` |
 //!
-//! The directory is one of `rusd certs`. Each member also has its settings there, in
-//! `member-NAME.env`; the bundles and `client.env` are derived from these files.
+//! The directory is one of `rusd certs`. It also has the settings, which the operator may edit:
+//! `cluster.env` and each `member-NAME.env`. The bundles and `client.env` are derived from them.
+
+mod env_file;
+mod host;
+mod membership;
 
 use super::certs::{self, CertsError, MEMBER_PREFIX};
-use super::join::{self, ListedMember};
-use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr, subprocess};
+use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
+use crate::config::Flags;
 use clap::{Arg, ArgMatches, Command, value_parser};
-use rusd_transport::tls::Subject;
+use env_file::{EnvFile, UnterminatedValue};
+use host::{Host, is_plain_name};
+use membership::{MembershipError, RunningCluster};
+use rusd_transport::tls::{Certificate, Subject};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
-const INSTALLER: &str = include_str!("install.sh");
+const INSTALLER: &str = concat!(include_str!("settings.sh"), "\n", include_str!("install.sh"));
+/// The file with the settings of all members.
+const SHARED_FILE: &str = "cluster.env";
 /// The client certificate's common name, so that it keeps working with authentication enabled.
 const ROOT_USER: &str = "root";
-const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
+/// Lets the installer tell a replacement from the member whose data may still be on the host.
+const MEMBER_ID: &str = "RUSD_BUNDLE_MEMBER_ID";
+/// The variables that a new member never takes from the others.
+const NOT_INHERITED: [&str; 5] = [
+    "ETCD_NAME",
+    "ETCD_INITIAL_CLUSTER",
+    "ETCD_INITIAL_CLUSTER_STATE",
+    "ETCD_FORCE_NEW_CLUSTER",
+    MEMBER_ID,
+];
 
 pub fn command() -> Command {
     Command::new("bundle")
@@ -35,8 +51,9 @@ pub fn command() -> Command {
             "rusd bundle prod a=10.0.0.1 b=10.0.0.2 c=10.0.0.3\n    Creates certificates in the \
              directory prod, the installers a.sh, b.sh and c.sh, and client.env.\n\nrusd bundle \
              prod d=10.0.0.4\n    Adds d to that cluster, which must be running, and writes \
-             d.sh.\n\nrusd bundle prod\n    Rewrites all installers with the current \
-             certificates, for example after rusd certs prod --renew.",
+             d.sh.\n\nrusd bundle prod --replace c=10.0.0.5\n    Replaces the dead member c, at \
+             the same or a new address, and writes c.sh.\n\nrusd bundle prod\n    Rewrites all \
+             installers, after rusd certs prod --renew or a change of prod/cluster.env.",
         )
         .arg(
             Arg::new("directory")
@@ -55,6 +72,14 @@ pub fn command() -> Command {
                      added to its certificate",
                 ),
         )
+        .arg(
+            Arg::new("replace")
+                .long("replace")
+                .value_name("NAME=HOST,...")
+                .value_parser(Host::parse)
+                .conflicts_with("hosts")
+                .help("Replace a member that is down with an empty one on this host"),
+        )
 }
 
 /// Why bundles can't be written.
@@ -72,37 +97,43 @@ enum BundleError {
     )]
     OtherCluster(PathBuf),
     #[error(
-        "{} is for {hosts}. To change the address of a host that is not a member, delete its \
-         files. If no bundle was installed yet, start over with an empty directory", path.display()
+        "{} is for {hosts}. To give a member another address, use --replace; for a host that never \
+         became one, delete its files. If no bundle was installed yet, start \
+         over with an empty directory", path.display()
     )]
     OtherAddress { path: PathBuf, hosts: String },
-    #[error("failed to add {name} to the running cluster: {reason}")]
-    Add { name: String, reason: String },
-    #[error("member {0:x} has a peer URL with unsupported characters")]
-    PeerUrl(u64),
+    #[error("{} does not exist; without --replace, the host is added", .0.display())]
+    UnknownMember(PathBuf),
+    #[error("{} has no settings; copy them from its host's /etc/default/rusd", .0.display())]
+    NoSettings(PathBuf),
+    #[error("failed to add {name} to the running cluster: {error}")]
+    Add { name: String, error: MembershipError },
+    #[error("{}: {error}", path.display())]
+    Syntax { path: PathBuf, error: UnterminatedValue },
+    #[error("{0} names the CA's key, which must stay off the members' hosts")]
+    CaKey(String),
 }
 
-/// A member as named on the command line.
-#[derive(Clone, Debug)]
-struct Host {
-    name: String,
-    /// Never empty. The first is used in URLs.
-    addresses: Vec<String>,
+/// A cluster's directory, with the settings in it.
+struct BundleDirectory {
+    /// Absolute.
+    path: PathBuf,
+    shared: EnvFile,
+    members: BTreeMap<String, EnvFile>,
 }
-
-/// The content of each `member-NAME.env`, by name.
-type Members = BTreeMap<String, String>;
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let directory = matches.get_one::<PathBuf>("directory").expect("clap requires it");
-    let hosts: Vec<Host> = matches.get_many("hosts").into_iter().flatten().cloned().collect();
+    let replacement = matches.get_one::<Host>("replace");
+    let hosts: Vec<Host> =
+        matches.get_many("hosts").into_iter().flatten().chain(replacement).cloned().collect();
     let names: BTreeSet<&String> = hosts.iter().map(|host| &host.name).collect();
-    let urls: BTreeSet<String> = hosts.iter().map(|host| host.url(PEER_PORT)).collect();
+    let urls: BTreeSet<String> = hosts.iter().map(Host::peer_url).collect();
     if names.len().min(urls.len()) < hosts.len() {
         print_stderr("Error: two members have the same name or address\n");
         return ExitCode::from(EXIT_USAGE);
     }
-    match write_all(directory, &hosts) {
+    match write_all(directory, &hosts, replacement.is_some()) {
         Ok(output) => print(&output),
         Err(error) => {
             print_stderr(&format!("Error: {error}\n"));
@@ -112,236 +143,300 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 /// Returns the text to print.
-fn write_all(directory: &Path, hosts: &[Host]) -> Result<String, BundleError> {
-    let absolute = std::path::absolute(directory).map_err(failed(directory))?;
-    let mut members = read_members(&absolute)?;
-    if hosts.is_empty() && members.is_empty() {
-        return Err(BundleError::NoMembers(directory.into()));
-    }
-    if !hosts.is_empty() {
-        configure(&absolute, hosts, &mut members)?;
+fn write_all(path: &Path, hosts: &[Host], replaces: bool) -> Result<String, BundleError> {
+    let mut directory = BundleDirectory::read(path)?;
+    match hosts {
+        [] if directory.members.is_empty() => return Err(BundleError::NoMembers(path.into())),
+        [] => {}
+        [host] if replaces => directory.replace(host)?,
+        _ => directory.configure(hosts)?,
     }
     let mut output = String::new();
-    for (name, settings) in &members {
-        certs::write(
-            &absolute.join(format!("{name}.sh")),
-            &installer(&absolute, name, settings)?,
-            0o600,
-        )?;
+    for name in directory.members.keys() {
+        let bundle = path.join(format!("{name}.sh"));
+        certs::write(&bundle, &directory.installer(name)?, 0o600)?;
         if hosts.is_empty() || hosts.iter().any(|host| host.name == *name) {
-            // Writing to a String can't fail.
-            let _ = writeln!(
-                output,
-                "{}: copy it and the package to {name}, and run there: sudo sh {name}.sh ./rusd_*.deb",
-                directory.join(format!("{name}.sh")).display()
+            output += &format!(
+                "{}: copy it and the package to {name}, and run there: sudo sh {name}.sh ./rusd_*.deb\n",
+                bundle.display()
             );
         }
     }
-    let exports = client_variables(&absolute, &members)
+    if !path.join(SHARED_FILE).exists() {
+        certs::write(&path.join(SHARED_FILE), include_str!("cluster.env"), 0o600)?;
+    }
+    let exports = directory
+        .client_variables()
         .map(|(name, value)| format!("export {name}={}\n", single_quoted(&value)));
-    certs::write(&absolute.join("client.env"), &exports.concat(), 0o644)?;
+    certs::write(&path.join("client.env"), &exports.concat(), 0o644)?;
     Ok(format!(
         "{output}{}: source it to use rusd status and etcdctl\nKeep {} secret and backed up: it \
          holds the CA's key.\n",
-        directory.join("client.env").display(),
-        directory.display()
+        path.join("client.env").display(),
+        path.display()
     ))
 }
 
-/// Issues the hosts' certificates and saves their settings, which are added to `members`.
-fn configure(directory: &Path, hosts: &[Host], members: &mut Members) -> Result<(), BundleError> {
-    let mut named: Vec<String> =
-        hosts.iter().map(|host| format!("{}={}", host.name, host.url(PEER_PORT))).collect();
-    named.sort();
-    let named = named.join(",");
-    let is_new = members.is_empty()
-        || members.values().any(|settings| {
-            setting(settings, "ETCD_INITIAL_CLUSTER") == Some(&named)
-                && setting(settings, "ETCD_INITIAL_CLUSTER_STATE") == Some("new")
-        });
-    if !is_new && hosts.len() > 1 {
-        return Err(BundleError::OtherCluster(directory.into()));
+impl BundleDirectory {
+    fn read(path: &Path) -> Result<Self, BundleError> {
+        let absolute = std::path::absolute(path).map_err(failed(path))?;
+        let mut directory =
+            Self { path: absolute, shared: EnvFile::default(), members: BTreeMap::new() };
+        if !path.exists() {
+            return Ok(directory);
+        }
+        for entry in fs::read_dir(path).map_err(failed(path))? {
+            let path = entry.map_err(failed(path))?.path();
+            let file = path.file_name().and_then(|file| file.to_str()).unwrap_or_default();
+            let name = file.strip_prefix(MEMBER_PREFIX).and_then(|rest| rest.strip_suffix(".env"));
+            if let Some(name) = name.filter(|name| is_plain_name(name)) {
+                let settings = read_settings(&path)?;
+                if settings.variables().next().is_none() {
+                    return Err(BundleError::NoSettings(path.clone()));
+                }
+                directory.members.insert(name.into(), settings);
+            } else if file == SHARED_FILE {
+                directory.shared = read_settings(&path)?;
+            }
+        }
+        Ok(directory)
     }
-    let owners = hosts.iter().map(|host| Subject {
-        name: format!("{MEMBER_PREFIX}{}", host.name),
-        hosts: host.addresses.clone(),
-    });
-    let root = Subject { name: ROOT_USER.into(), hosts: Vec::new() };
-    certs::issue_missing(directory, &owners.chain([root]).collect::<Vec<_>>()).map_err(
-        |error| match error {
+
+    /// Creates the certificates and settings that the hosts lack. A host that is not among the
+    /// initial members is added to the running cluster.
+    fn configure(&mut self, hosts: &[Host]) -> Result<(), BundleError> {
+        let mut named: Vec<String> =
+            hosts.iter().map(|host| format!("{}={}", host.name, host.peer_url())).collect();
+        named.sort();
+        let named = named.join(",");
+        let is_initial = self.members.is_empty()
+            || hosts.len() > 1 && hosts.iter().all(|host| self.members.contains_key(&host.name))
+            || self.members.values().any(|settings| {
+                settings.get("ETCD_INITIAL_CLUSTER") == Some(&named)
+                    && settings.get("ETCD_INITIAL_CLUSTER_STATE") == Some("new")
+            });
+        if !is_initial && hosts.len() > 1 {
+            return Err(BundleError::OtherCluster(self.path.clone()));
+        }
+        self.issue_certificates(hosts)?;
+        let token = self
+            .members
+            .values()
+            .chain([&self.shared])
+            .find_map(|settings| settings.get("ETCD_INITIAL_CLUSTER_TOKEN"))
+            .map_or_else(|| format!("rusd-{:016x}", rand::random::<u64>()), str::to_owned);
+        for host in hosts {
+            let known = self.members.get(&host.name).cloned();
+            if !is_initial {
+                let settings =
+                    known.unwrap_or_else(|| self.inherit(host, host.settings("", &token)));
+                let settings = self.join(&host.name, settings, None)?;
+                self.save(&host.name, settings)?;
+            } else if known.is_none() {
+                self.save(&host.name, host.settings(&named, &token))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces a member. Its files change only once the cluster has agreed.
+    fn replace(&mut self, host: &Host) -> Result<(), BundleError> {
+        let [settings, certificate, key] =
+            ["env", "crt", "key"].map(|extension| self.member_file(&host.name, extension));
+        let old = self.members.get(&host.name).ok_or(BundleError::UnknownMember(settings))?;
+        let mut host = host.clone();
+        if host.addresses.len() == 1
+            && host.is_address_of(old)
+            && let Ok(certificate) = Certificate::of_file(&certificate)
+        {
+            let mut further = Subject::of(&certificate).hosts;
+            further.retain(|name| *name != host.addresses[0]);
+            host.addresses.extend(further);
+        }
+        // Fails early if the CA's key is missing.
+        self.issue_certificates(&[])?;
+        let settings = self.join(&host.name, host.readdress(old), Some(old))?;
+        // The old host's disk has the old key.
+        for file in [certificate, key].iter().filter(|file| file.exists()) {
+            fs::remove_file(file).map_err(failed(file))?;
+        }
+        self.issue_certificates(std::slice::from_ref(&host))?;
+        self.save(&host.name, settings)
+    }
+
+    /// Registers a member with the running cluster, and returns its completed settings.
+    fn join(
+        &self,
+        name: &str,
+        mut settings: EnvFile,
+        replaced: Option<&EnvFile>,
+    ) -> Result<EnvFile, BundleError> {
+        let variables = self.client_variables();
+        let variables = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
+        let cluster = RunningCluster(&variables);
+        let failed = |error| BundleError::Add { name: name.into(), error };
+        if let Some(old) = replaced {
+            cluster.retire(name, old, &settings).map_err(failed)?;
+        }
+        let id = cluster.add(name, &mut settings).map_err(failed)?;
+        if replaced.is_some() {
+            settings.set(MEMBER_ID, &id.to_string());
+        }
+        let missing = cluster.missing_settings(&self.with_shared(&settings));
+        if !missing.is_empty() {
+            print_stderr(&format!(
+                "Warning: {name} lacks settings that running members have: {}. Copy them from a \
+                 host's /etc/default/rusd to {}, and the files that they name, such as the backup \
+                 key, to that directory. Then run this command again.\n",
+                missing.join(", "),
+                self.path.join(SHARED_FILE).display()
+            ));
+        }
+        Ok(settings)
+    }
+
+    /// Adds the settings in which all members agree, apart from their addresses.
+    fn inherit(&self, host: &Host, mut settings: EnvFile) -> EnvFile {
+        let others: Vec<EnvFile> = self.members.values().map(|one| host.readdress(one)).collect();
+        for (name, value) in others.iter().take(1).flat_map(EnvFile::variables) {
+            let is_own_url = name.ends_with("_URLS") && settings.get(name).is_some();
+            // One member alone does not show which of its URLs suit others.
+            let is_own = NOT_INHERITED.contains(&name) || is_own_url && others.len() == 1;
+            if !is_own && others.iter().all(|other| other.get(name) == Some(value)) {
+                settings.set(name, value);
+            }
+        }
+        settings
+    }
+
+    fn issue_certificates(&self, hosts: &[Host]) -> Result<(), BundleError> {
+        let owners = hosts.iter().map(|host| Subject {
+            name: format!("{MEMBER_PREFIX}{}", host.name),
+            hosts: host.addresses.clone(),
+        });
+        let root = Subject { name: ROOT_USER.into(), hosts: Vec::new() };
+        let owners: Vec<Subject> = owners.chain([root]).collect();
+        certs::issue_missing(&self.path, &owners).map_err(|error| match error {
             CertsError::OwnerMismatch { path, there, .. } => {
                 BundleError::OtherAddress { path, hosts: there.hosts.join(",") }
             }
             error => error.into(),
-        },
-    )?;
-    let token = members
-        .values()
-        .find_map(|settings| setting(settings, "ETCD_INITIAL_CLUSTER_TOKEN"))
-        .map_or_else(|| format!("rusd-{:016x}", rand::random::<u64>()), str::to_owned);
-    let (cluster, state) =
-        if is_new { (named, "new") } else { (add(directory, &hosts[0], members)?, "existing") };
-    for host in hosts {
-        let settings = host.settings(&cluster, state, &token);
-        certs::write(&member_file(directory, &host.name, "env"), &settings, 0o644)?;
-        members.insert(host.name.clone(), settings);
+        })
     }
-    Ok(())
-}
 
-/// Adds a host to the running cluster unless it is a member, and returns its `--initial-cluster`.
-fn add(directory: &Path, host: &Host, members: &Members) -> Result<String, BundleError> {
-    let variables = client_variables(directory, members);
-    let variables = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let url = host.url(PEER_PORT);
-    let listed: Vec<ListedMember> = subprocess::rusd(
-        &["add", &host.name, &format!("--peer-urls={url}"), "--wait=false"],
-        &variables,
-    )
-    .and_then(|_| join::list_members(&variables))
-    .map_err(|reason| BundleError::Add { name: host.name.clone(), reason })?;
-    let mut entries = Vec::new();
-    for member in listed {
-        // Only the member's own name matters. Others may have none yet, or one unfit for a shell.
-        let name = if member.peer_urls.contains(&url) {
-            host.name.clone()
-        } else if is_plain_name(&member.name) {
-            member.name
-        } else {
-            format!("{:x}", member.id)
-        };
-        for url in member.peer_urls {
-            if !url.chars().all(|char| char.is_ascii_alphanumeric() || "-._:/[]".contains(char)) {
-                return Err(BundleError::PeerUrl(member.id));
+    fn save(&mut self, name: &str, settings: EnvFile) -> Result<(), BundleError> {
+        certs::write(&self.member_file(name, "env"), settings.text(), 0o600)?;
+        self.members.insert(name.into(), settings);
+        Ok(())
+    }
+
+    fn member_file(&self, name: &str, extension: &str) -> PathBuf {
+        self.path.join(format!("{MEMBER_PREFIX}{name}.{extension}"))
+    }
+
+    fn with_shared(&self, own: &EnvFile) -> EnvFile {
+        let mut all = EnvFile::default();
+        for (name, value) in self.shared.variables().chain(own.variables()) {
+            all.set(name, value);
+        }
+        all
+    }
+
+    fn client_variables(&self) -> [(&'static str, String); 4] {
+        let endpoints: Vec<&str> =
+            self.members.values().filter_map(|one| one.get("ETCD_ADVERTISE_CLIENT_URLS")).collect();
+        let file = |name: &str| self.path.join(name).display().to_string();
+        [
+            ("ETCDCTL_ENDPOINTS", endpoints.join(",")),
+            ("ETCDCTL_CACERT", file("ca.crt")),
+            ("ETCDCTL_CERT", file(&format!("{ROOT_USER}.crt"))),
+            ("ETCDCTL_KEY", file(&format!("{ROOT_USER}.key"))),
+        ]
+    }
+
+    /// Returns a member's bundle: `install.sh`, preceded by what it installs.
+    fn installer(&self, name: &str) -> Result<String, BundleError> {
+        let read = |path: PathBuf| fs::read_to_string(&path).map_err(failed(&path));
+        let settings = self.with_shared(&self.members[name]);
+        let mut carried = String::new();
+        let mut required = Vec::new();
+        for (file, variable) in named_files(&settings) {
+            let path = self.path.join(file);
+            match file {
+                "ca.key" => return Err(BundleError::CaKey(variable.into())),
+                "ca.crt" | "member.crt" | "member.key" => {}
+                _ if path.is_file() => {
+                    carried += &format!("    carry {file} {}\n", single_quoted(&read(path)?));
+                }
+                _ => {
+                    let path = path.display();
+                    print_stderr(&format!(
+                        "Warning: {path} does not exist, so {name} must have /etc/rusd/{file}.\n"
+                    ));
+                    required.push(file);
+                }
             }
-            entries.push(format!("{name}={url}"));
         }
+        let variables = [
+            ("name", name),
+            ("settings", settings.text().trim_end()),
+            ("ca", &read(self.path.join("ca.crt"))?),
+            ("certificate", &read(self.member_file(name, "crt"))?),
+            ("key", &read(self.member_file(name, "key"))?),
+            ("required", &required.join(" ")),
+        ]
+        .map(|(variable, value)| format!("{variable}={}\n", single_quoted(value)));
+        Ok(format!(
+            "#!/bin/sh\n# Written by `rusd bundle`. It holds a private key: delete it after use.\n\
+             {}carry_files() {{\n{carried}    :\n}}\n\n{INSTALLER}",
+            variables.concat()
+        ))
     }
-    Ok(entries.join(","))
 }
 
-impl Host {
-    fn parse(text: &str) -> Result<Self, String> {
-        let (name, addresses) =
-            text.split_once('=').ok_or("expected NAME=HOST, as in a=10.0.0.1")?;
-        if !is_plain_name(name) {
-            return Err("a name consists of letters and digits, with '-', '.' or '_' inside".into());
-        }
-        let address = |text: &str| match text.trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
-            Err(_) if is_plain_name(text) && text.contains(char::is_alphabetic) => {
-                Ok(text.to_lowercase())
+/// The files in `/etc/rusd` that the settings name, each with a variable that does.
+fn named_files(settings: &EnvFile) -> BTreeMap<&str, &str> {
+    let words = settings.variables().flat_map(|(variable, value)| {
+        value.split([',', '=', ' ']).map(move |word| (word, variable))
+    });
+    words
+        .filter_map(|(word, variable)| Some((word.strip_prefix("/etc/rusd/")?, variable)))
+        .filter(|(file, _)| is_plain_name(file))
+        .collect()
+}
+
+/// Reads a file of settings. It only warns about what a member would ignore or reject, since the
+/// hosts may run another release.
+fn read_settings(path: &Path) -> Result<EnvFile, BundleError> {
+    let text = fs::read_to_string(path).map_err(failed(path))?;
+    let file =
+        EnvFile::parse(&text).map_err(|error| BundleError::Syntax { path: path.into(), error })?;
+    let warn = |problem: String| print_stderr(&format!("Warning: {}: {problem}\n", path.display()));
+    for line in &file.ignored_lines {
+        warn(format!("line {line} is not NAME=VALUE, and is ignored"));
+    }
+    for (name, _) in file.variables().filter(|(_, value)| value.contains(" #")) {
+        warn(format!("the text after # is part of {name}; a comment needs its own line"));
+    }
+    let variables = file.variables().filter(|(name, _)| *name != "ETCD_CONFIG_FILE");
+    let variables: Vec<_> = variables.map(|(name, value)| (name.into(), value.into())).collect();
+    match Flags::read(&[], &variables) {
+        Ok(flags) => {
+            for notice in flags.notices.iter().filter(|notice| notice.warn) {
+                // The value may be a secret.
+                let name = notice.subject.split('=').next().unwrap_or_default();
+                warn(format!("{name}: {}", notice.message));
             }
-            _ => Err(format!(
-                "invalid host {text:?}; use the IP address or host name at which the other \
-                 members reach it, without scheme and port"
-            )),
-        };
-        let addresses = addresses.split(',').map(address).collect::<Result<_, _>>()?;
-        Ok(Self { name: name.into(), addresses })
-    }
-
-    fn url(&self, port: u16) -> String {
-        match &self.addresses[0] {
-            address if address.contains(':') => format!("https://[{address}]:{port}"),
-            address => format!("https://{address}:{port}"),
         }
+        Err(error) => warn(error.to_string()),
     }
-
-    /// Returns the lines for `/etc/default/rusd`. No value needs quoting.
-    fn settings(&self, cluster: &str, state: &str, token: &str) -> String {
-        // A member can't listen on a host name.
-        let listen = |port| match self.addresses[0].parse::<IpAddr>() {
-            Ok(_) => self.url(port),
-            Err(_) => format!("https://0.0.0.0:{port}"),
-        };
-        let tls = ["ETCD_", "ETCD_PEER_"].map(|prefix| {
-            format!(
-                "{prefix}CERT_FILE=/etc/rusd/member.crt\n{prefix}KEY_FILE=/etc/rusd/member.key\n\
-                 {prefix}TRUSTED_CA_FILE=/etc/rusd/ca.crt\n{prefix}CLIENT_CERT_AUTH=true\n"
-            )
-        });
-        format!(
-            "ETCD_NAME={}\nETCD_LISTEN_CLIENT_URLS={}\nETCD_ADVERTISE_CLIENT_URLS={}\n\
-             ETCD_LISTEN_PEER_URLS={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-             ETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE={state}\n\
-             ETCD_INITIAL_CLUSTER_TOKEN={token}\n{}",
-            self.name,
-            listen(CLIENT_PORT),
-            self.url(CLIENT_PORT),
-            listen(PEER_PORT),
-            self.url(PEER_PORT),
-            tls.concat()
-        )
-    }
-}
-
-/// Whether a name is safe in file names, shell commands and `--initial-cluster`.
-fn is_plain_name(name: &str) -> bool {
-    name.starts_with(|char: char| char.is_ascii_alphanumeric())
-        && name.chars().all(|char| char.is_ascii_alphanumeric() || "-._".contains(char))
+    Ok(file)
 }
 
 fn single_quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-fn setting<'s>(settings: &'s str, name: &str) -> Option<&'s str> {
-    settings.lines().rev().find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
-}
-
-fn member_file(directory: &Path, name: &str, extension: &str) -> PathBuf {
-    directory.join(format!("{MEMBER_PREFIX}{name}.{extension}"))
-}
-
 fn failed(path: &Path) -> impl Fn(io::Error) -> BundleError {
     move |error| BundleError::Io { path: path.into(), error }
-}
-
-fn read_members(directory: &Path) -> Result<Members, BundleError> {
-    let mut members = Members::new();
-    if !directory.exists() {
-        return Ok(members);
-    }
-    for entry in fs::read_dir(directory).map_err(failed(directory))? {
-        let path = entry.map_err(failed(directory))?.path();
-        let name = path
-            .file_name()
-            .and_then(|file| file.to_str()?.strip_prefix(MEMBER_PREFIX)?.strip_suffix(".env"));
-        if let Some(name) = name.filter(|name| is_plain_name(name)) {
-            members.insert(name.into(), fs::read_to_string(&path).map_err(failed(&path))?);
-        }
-    }
-    Ok(members)
-}
-
-fn client_variables(directory: &Path, members: &Members) -> [(&'static str, String); 4] {
-    let endpoints: Vec<&str> = members
-        .values()
-        .filter_map(|settings| setting(settings, "ETCD_ADVERTISE_CLIENT_URLS"))
-        .collect();
-    let file = |name: &str| directory.join(name).display().to_string();
-    [
-        ("ETCDCTL_ENDPOINTS", endpoints.join(",")),
-        ("ETCDCTL_CACERT", file("ca.crt")),
-        ("ETCDCTL_CERT", file(&format!("{ROOT_USER}.crt"))),
-        ("ETCDCTL_KEY", file(&format!("{ROOT_USER}.key"))),
-    ]
-}
-
-/// Returns a member's bundle: `install.sh`, preceded by the variables that it reads.
-fn installer(directory: &Path, name: &str, settings: &str) -> Result<String, BundleError> {
-    let read = |path: PathBuf| fs::read_to_string(&path).map_err(failed(&path));
-    let variables = [
-        ("name", name),
-        ("settings", settings.trim_end()),
-        ("ca", &read(directory.join("ca.crt"))?),
-        ("certificate", &read(member_file(directory, name, "crt"))?),
-        ("key", &read(member_file(directory, name, "key"))?),
-    ]
-    .map(|(variable, value)| format!("{variable}={}\n", single_quoted(value)));
-    Ok(format!(
-        "#!/bin/sh\n# Written by `rusd bundle`. It holds a private key: delete it after use.\n{}\n{INSTALLER}",
-        variables.concat()
-    ))
 }
