@@ -186,6 +186,17 @@ impl Metrics {
     }
 }
 
+/// Returns the few KiB of a scrape that the health checks read.
+pub fn render_for_checks(server: &Server) -> String {
+    let mut page = Page::default();
+    member::read(&mut page, server);
+    state::files(&mut page, &server.engine);
+    page.gauge("etcd_debugging_mvcc_current_revision", "", server.state.store().revision() as f64);
+    let text = page.into_text();
+    let text = String::from_utf8_lossy(&text);
+    text.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
+}
+
 impl Default for Metrics {
     fn default() -> Self {
         Self::new(false, Vec::new())

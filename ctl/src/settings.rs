@@ -252,7 +252,8 @@ impl User {
     }
 }
 
-fn variable(flag: &str) -> String {
+/// The environment variable of a flag.
+pub fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 

@@ -43,6 +43,7 @@ use crate::server::leases::leadership::RaftLeadership;
 use crate::server::leases::routing::LeaseRouter;
 use crate::server::limits::Limiter;
 use crate::server::members::Members;
+use crate::server::overview::PeerStatusCache;
 use crate::server::peers::{PeerHandler, RemoteLeases, StateRoster};
 use crate::server::requests::RequestMetrics;
 use crate::server::requests::propose::Proposer;
@@ -355,7 +356,7 @@ pub async fn start_consensus(
         continuous: Default::default(),
         certificates: secured.certificates(),
         revision_times: Default::default(),
-        peer_status: Default::default(),
+        peer_status: PeerStatusCache::new(crate::metrics::render_for_checks),
     });
     leadership.set_server(&server);
     tasks::for_consensus(&server, forwarding);

@@ -4,7 +4,7 @@
 use super::{EXIT_FAILURE, EXIT_USAGE, help, print};
 use crate::boot;
 use crate::config::{Config, ConfigError, Flags, ParseError, flags};
-use crate::doctor::{self, Check, Finding, Level, Scope};
+use crate::doctor::{self, Check, Finding, Level, RunningMember, Scope};
 use clap::{Arg, ArgMatches, Command};
 use rusd_gocompat::escape_unprintable;
 use rusd_network::MAX_REQUEST_BYTES;
@@ -24,8 +24,9 @@ pub fn command() -> Command {
             "Reads flags, environment variables and the configuration file exactly as a member \
              does:\n  rusd --name a --data-dir /var/lib/rusd ...          starts a member\n  \
              rusd doctor --name a --data-dir /var/lib/rusd ...   reports what would go wrong\n\n\
-             If only --data-dir is given and a member is running on it, that member's flags are \
-             used.\nThe checks change nothing and take less than 10 s. The exit code is 1 if any \
+             Without flags, it uses the settings of the member that runs on this host; --data-dir \
+             alone chooses among several.\nFor a running member it includes the checks of `rusd \
+             status`.\nThe checks change nothing and take less than 10 s. The exit code is 1 if any \
              check fails.",
         )
         .arg(
@@ -165,10 +166,33 @@ fn remedy_for(error: &ConfigError, flags: &Flags) -> String {
     }
 }
 
+/// Without flags, or with only `--data-dir`, switches to the settings of the running member.
+fn with_running_member(given: Flags) -> (Option<Finding>, Flags) {
+    let set: Vec<&str> =
+        flags::all().map(|flag| flag.name).filter(|name| given.is_set(name)).collect();
+    let found = match set[..] {
+        [] if !given.from_file => RunningMember::only(),
+        ["data-dir"] => Ok(RunningMember::on(given.text("data-dir").as_ref())),
+        _ => Ok(None),
+    };
+    let problem = match found {
+        Ok(None) => return (None, given),
+        Ok(Some(member)) => match member.adopt_environment() {
+            Ok(()) => {
+                let text = format!("using the settings of the running member: {member}");
+                return (Some(Finding::ok(text)), member.flags);
+            }
+            Err(error) => format!("failed to use the environment of {member}: {error}"),
+        },
+        Err(error) => error.to_string(),
+    };
+    let text = format!("checking the default settings, not a running member: {problem}");
+    (Some(Finding::warning(text, "`sudo rusd doctor --data-dir DIR`")), given)
+}
+
 /// Runs the checks for a member with these flags; `None` if interrupted.
 fn run_checks(flags: Flags) -> Option<Vec<Check>> {
-    let (running, flags) = doctor::flags_of_running(&flags)
-        .map_or((None, flags), |(process, flags)| (Some(process), flags));
+    let (running, flags) = with_running_member(flags);
     let (mut checks, config, scope) = match Config::new(&flags) {
         Ok(config) => (Vec::new(), config, Scope::All),
         Err(error) => {
@@ -183,11 +207,7 @@ fn run_checks(flags: Flags) -> Option<Vec<Check>> {
             )
         }
     };
-    if let Some(process) = running {
-        let text =
-            format!("only --data-dir was given; using the flags of the running member: {process}");
-        checks.push(Check { name: "flags", findings: vec![Finding::ok(text)] });
-    }
+    checks.extend(running.map(|finding| Check { name: "flags", findings: vec![finding] }));
     if io::stderr().is_terminal() {
         super::print_stderr(
             "Running checks and measuring fsync latency. This takes a few seconds.\n",

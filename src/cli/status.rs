@@ -1,6 +1,7 @@
 //! `rusd status`: health summary of a whole cluster. `rusd-ctl` implements it, with `etcdctl`'s
 //! flags and variables.
 
+use crate::doctor::RunningMember;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -36,5 +37,10 @@ pub fn completion_command() -> Command {
 pub fn run(_: &ArgMatches) -> ExitCode {
     // Arguments need not be UTF-8, so take them raw, skipping the binary and the subcommand.
     let arguments: Vec<OsString> = std::env::args_os().skip(2).collect();
-    rusd_ctl::status::main(arguments.into_iter(), std::env::vars_os())
+    rusd_ctl::status::main(arguments.into_iter(), std::env::vars_os(), || {
+        RunningMember::connection().unwrap_or_else(|error| {
+            super::print_stderr(&format!("Note: using the default endpoint: {error}.\n"));
+            None
+        })
+    })
 }

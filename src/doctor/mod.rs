@@ -24,6 +24,7 @@
 //! | `cluster.rs`, `timing.rs` | flags that contradict the cluster |
 //! | `quorum.rs` | loss of quorum; members of `--initial-cluster` that form another cluster |
 //! | `backups.rs`, `continuous.rs` | scheduled and continuous backups |
+//! | `running.rs`, `health.rs` | the running member; the checks of `rusd status` on its cluster |
 
 mod backups;
 mod certificates;
@@ -32,6 +33,7 @@ mod continuous;
 mod data_dir;
 mod fsync_latency;
 mod handshake;
+mod health;
 mod hosts;
 mod limits;
 mod mounts;
@@ -40,6 +42,7 @@ mod ports;
 mod probe;
 mod processes;
 mod quorum;
+mod running;
 mod space;
 mod target;
 mod timing;
@@ -47,13 +50,13 @@ mod timing;
 use crate::config::{Config, Flags};
 pub use fsync_latency::clean_up;
 use futures::future::join_all;
+pub use running::{DiscoveryError, RunningMember};
 use rusd_gocompat::shell_quote;
 use serde::Serialize;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use target::Target;
-pub use target::flags_of_running;
 
 /// Timeout for the checks, which run concurrently. Any longer and the command would seem hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
@@ -100,7 +103,8 @@ impl Finding {
         Self::new(Level::Ok, text, None)
     }
 
-    fn warning(text: impl Into<String>, next: impl Into<String>) -> Self {
+    /// A problem that does not keep the member from working.
+    pub fn warning(text: impl Into<String>, next: impl Into<String>) -> Self {
         Self::new(Level::Warning, text, Some(next.into()))
     }
 
@@ -187,7 +191,8 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
             [flags].into_iter().chain(host_checks.await).collect()
         }
         Scope::All => {
-            let (machine, ports, certificates, hosts, backups, others) = tokio::join!(
+            let ((reported, health), machine, ports, certificates, hosts, mut backups, others) = tokio::join!(
+                health::check(&target),
                 host_checks,
                 blocking_check("ports", ports::check),
                 with_timeout("certificates", certificates::check(&target)),
@@ -203,11 +208,13 @@ pub async fn run_checks(flags: Flags, config: Config, scope: Scope) -> Vec<Check
                         .unwrap_or_else(|_| vec![timed_out("others")])
                 },
             );
+            backups.findings.extend(reported);
             [flags]
                 .into_iter()
                 .chain(machine)
                 .chain([ports, certificates, hosts, backups])
                 .chain(others)
+                .chain([health])
                 .collect()
         }
     };

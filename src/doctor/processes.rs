@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::fs;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,12 @@ impl fmt::Display for Process {
 }
 
 impl Process {
+    /// This process, as `/proc` numbers it.
+    pub fn current() -> Self {
+        let pid = fs::read_link("/proc/self").ok().and_then(|link| link.to_str()?.parse().ok());
+        Self { pid: pid.unwrap_or_else(std::process::id) }
+    }
+
     fn file(&self, name: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/{name}", self.pid))
     }
@@ -51,9 +58,39 @@ impl Process {
     }
 
     /// Whether it has this file or socket open; false if that isn't readable.
-    fn has_open(&self, link: &Path) -> bool {
-        let files = fs::read_dir(self.file("fd")).into_iter().flatten().flatten();
-        files.into_iter().any(|file| fs::read_link(file.path()).is_ok_and(|to| to == link))
+    pub fn has_open(&self, link: &Path) -> bool {
+        self.open_files().is_some_and(|files| files.iter().any(|file| file == link))
+    }
+
+    /// Its open files and sockets; `None` without permission.
+    pub fn open_files(&self) -> Option<Vec<PathBuf>> {
+        match fs::read_dir(self.file("fd")) {
+            Ok(files) => {
+                Some(files.flatten().filter_map(|file| fs::read_link(file.path()).ok()).collect())
+            }
+            Err(error) => (error.kind() != ErrorKind::PermissionDenied).then(Vec::new),
+        }
+    }
+
+    /// Whether it is named like this program, and not known to be in another network namespace.
+    pub fn may_be_member(&self) -> bool {
+        let name = |process: &Self| fs::read_to_string(process.file("comm")).unwrap_or_default();
+        let network = |process: &Self| fs::read_link(process.file("ns/net")).ok();
+        let current = Self::current();
+        ["rusd\n", "etcd\n", &name(&current)].contains(&name(self).as_str())
+            && network(self).is_none_or(|theirs| Some(theirs) == network(&current))
+    }
+
+    /// Whether it belongs to this user or to a system account.
+    pub fn is_trusted(&self) -> bool {
+        let owner = |process: &Self| {
+            let status = fs::read_to_string(process.file("status")).ok()?;
+            let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+            ids.split_whitespace().next()?.parse::<u32>().ok()
+        };
+        // The ranges that Debian and systemd reserve for services.
+        matches!(owner(self), Some(0..1000 | 61184..65534))
+            || owner(self) == owner(&Self::current())
     }
 
     /// Its open file limit.
@@ -96,16 +133,22 @@ fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> 
 
 /// Returns the process listening on an address, if it is visible.
 pub fn port_owner(at: SocketAddr) -> Option<Process> {
+    let socket = listening_socket(at)?;
+    all().find(|process| process.has_open(&socket))
+}
+
+/// Returns the socket that listens on an address, as it appears among open files.
+pub fn listening_socket(at: SocketAddr) -> Option<PathBuf> {
     let lists = ["/proc/net/tcp", "/proc/net/tcp6"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
     let socket = lists.iter().find_map(|list| listener(list, at))?;
-    let link = PathBuf::from(format!("socket:[{socket}]"));
-    let processes = fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut processes = processes.map(|pid| Process { pid });
-    processes.find(|process| process.has_open(&link))
+    Some(PathBuf::from(format!("socket:[{socket}]")))
+}
+
+/// Lists the visible processes.
+pub fn all() -> impl Iterator<Item = Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some(Process { pid: entry.file_name().to_str()?.parse().ok()? }))
 }
 
 /// Finds the inode of a listening socket: `0: 0100007F:1F90 00000000:0000 0A 00000000:00000000

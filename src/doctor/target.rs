@@ -178,26 +178,13 @@ impl Target {
 }
 
 /// After a live takeover from etcd, the member's files are in `member.new` until its next start.
-fn member_dir(data_dir: &Path) -> PathBuf {
+pub fn member_dir(data_dir: &Path) -> PathBuf {
     let (usual, new) = (data_dir.join("member"), data_dir.join("member.new"));
     if !usual.is_dir() && identity::exists(&new) { new } else { usual }
 }
 
 fn only_data_dir(given: &Flags) -> bool {
     flags::all().all(|flag| given.is_set(flag.name) == (flag.name == "data-dir"))
-}
-
-/// If only `--data-dir` was given, returns the process running on it and that process's flags.
-pub fn flags_of_running(given: &Flags) -> Option<(String, Flags)> {
-    if !only_data_dir(given) {
-        return None;
-    }
-    let data_dir = std::path::absolute(given.text("data-dir")).ok()?;
-    let process = processes::lock_holder(&member_dir(&data_dir).join("LOCK"))?;
-    let flags = Flags::read(&process.arguments()?, &process.environment()).ok()?;
-    // Its relative paths resolve against its working directory.
-    std::env::set_current_dir(process.directory()).ok()?;
-    Some((process.to_string(), flags))
 }
 
 /// Reports a marker file in the data directory that forbids the member to start.

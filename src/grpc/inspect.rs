@@ -1,6 +1,8 @@
 //! The Inspect service, a rusd extension: space usage, client activity and recent metrics, for
 //! `rusd top` and the web UI. Key search is in `search.rs`.
 
+mod findings;
+
 use super::recipe::prefix_range;
 use super::{Api, blocking_read, search, unpack};
 use crate::client_stats::{Client, ClientCounter, RequestGroup};
@@ -12,6 +14,7 @@ use crate::server::prefix_stats::{self, PartitionStats};
 use pb::inspect_server::Inspect;
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::AlarmMember;
+use rusd_transport::Address;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +88,18 @@ impl Inspect for Api {
             .map(client)
             .filter(|client| client.calls + client.watchers > 0)
             .collect();
-        Ok(Response::new(pb::ClientsResponse { clients, slow: slow.collect() }))
+        let expiring = self.server.certificates.expiring_clients().map(|(client, left_secs)| {
+            let host = match client.address {
+                Address::Tcp(address) => address.ip().to_canonical().to_string(),
+                Address::Unix => "localhost".into(),
+            };
+            pb::ClientCertificate { subject: client.certificate.subject(), host, left_secs }
+        });
+        Ok(Response::new(pb::ClientsResponse {
+            clients,
+            slow: slow.collect(),
+            expiring_certificates: expiring.collect(),
+        }))
     }
 
     async fn recent(
@@ -104,12 +118,16 @@ impl Inspect for Api {
         request: Request<pb::OverviewRequest>,
     ) -> Result<Response<pb::OverviewResponse>, Status> {
         self.access.require_authenticated(&unpack(request).0).await?;
-        let (server, mut reports) = (&self.server, overview::describe_members(&self.server).await);
+        let server = &self.server;
+        let (mut reports, has_quorum) =
+            tokio::join!(overview::describe_members(server), findings::has_quorum(server));
         let members = server.state.members();
+        let findings = findings::collect(server, &reports, has_quorum);
+        let notes = findings::notes(&members, &reports);
         let alarms =
             server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
-            let figures = reports.remove(&member.id);
+            let figures = reports.remove(&member.id).map(|report| report.response);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());
             pb::MemberState {
                 id: member.id,
@@ -135,6 +153,8 @@ impl Inspect for Api {
                 .quota_bytes
                 .map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
             revision: server.state.store().revision(),
+            findings,
+            notes,
         }))
     }
 

@@ -46,7 +46,6 @@ const FILES: &[(&str, &str)] = files![
     "edit.js",
     "format.js",
     "groups.js",
-    "health.js",
     "history.js",
     "key.js",
     "keys.js",

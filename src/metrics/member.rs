@@ -101,6 +101,15 @@ fn certificates(page: &mut Page, server: &Server) {
     for (side, left) in server.certificates.left_secs() {
         certificates.add(&[("side", side)], left as f64);
     }
+    drop(certificates);
+    if let Some(left) = server.certificates.ca_left_secs() {
+        let help = "Seconds until the first CA certificate expires that this member depends on.";
+        page.gauge("rusd_ca_certificate_expiry_seconds", help, left as f64);
+    }
+    if let Some((_, left)) = server.certificates.clients().first() {
+        let help = "Seconds until the first certificate expires that this member's clients use.";
+        page.gauge("rusd_client_certificate_expiry_seconds", help, *left as f64);
+    }
 }
 
 /// Writes the learner promotion metrics. Failure reasons are etcd's.

@@ -72,7 +72,7 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
 }
 
 /// Writes file sizes that etcd has no metrics for, since its log and database are separate files.
-fn files(page: &mut Page, engine: &Engine) {
+pub(super) fn files(page: &mut Page, engine: &Engine) {
     page.gauge(
         "rusd_file_size_bytes",
         "Size of the file that holds log and state.",

@@ -122,7 +122,7 @@ async fn a_forced_or_refounded_cluster_neither_continues_nor_expires_the_old_tim
     let command = cluster.command(leader);
     let flags = command.get_args().map(|flag| flag.to_str().expect("UTF-8"));
     let doctor = store.rusd(&["doctor"].into_iter().chain(flags).collect::<Vec<_>>());
-    assert_has(&doctor.stdout, &["can be listed", "last upload: "]);
+    assert_has(&doctor.stdout, &["can be listed", "s ago, verified "]);
     drop(cluster);
 
     assert!(before.iter().all(|file| file.exists()));

@@ -96,3 +96,22 @@ async fn each_member_reports_the_state_of_all() {
     client.maintenance.clone().alarm(alarm).await.expect("it is raised");
     assert_eq!(overview(&cluster, 0).await.alarms, [format!("NOSPACE of member {}", names[1])]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_reports_the_faults_of_its_peers() {
+    let mut cluster = Cluster::prepare(2, &["--rusd-backup-interval=1s", "--rusd-backup-by=all"]);
+    let obstacle = cluster.root().join("file");
+    std::fs::write(&obstacle, "").expect("the directory is writable");
+    cluster.members[1].flags.push(format!("--rusd-backup-dir={}/backups", obstacle.display()));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let client = InspectClient::new(channel(&cluster.members[0].client_url(), TEST_TIMEOUT));
+    let findings = eventually("the findings of `rusd status`", || async {
+        let findings =
+            client.clone().overview(OverviewRequest {}).await.ok()?.into_inner().findings;
+        findings.iter().map(|one| &one.name).eq(["backup", "even_voters"]).then_some(findings)
+    })
+    .await;
+    assert_eq!(findings[0].members, ["m1"]);
+    assert_eq!([findings[0].is_critical, findings[1].is_critical], [true, false]);
+}

@@ -1,9 +1,10 @@
 //! Certificates issued by `rusd certs` are accepted by rusd and by Go (the real etcd and etcdctl).
+//! `rusd status` and `rusd doctor` use them, and warn before they expire.
 
 use crate::harness::client::etcdctl;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
-use crate::harness::{TEST_TIMEOUT, eventually, rusd, tool};
+use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped, tool};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -92,6 +93,100 @@ async fn members_and_clients_connect_with_issued_certificates() {
         assert!(renewed.code == Some(0) && renewed.stdout.lines().count() == 3, "{renewed:?}");
         let health = ask(&["endpoint", "health"]);
         assert_eq!(health.code, Some(0), "{health:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_warns_about_clients_and_the_ca_until_they_are_renewed() {
+    let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4"]);
+    let pki = cluster.root().join("pki");
+    let owners = [&OWNERS[..], &["--client=billing", "--ca-days=3"]].concat();
+    assert_eq!(certs(&pki, &owners).code, Some(0));
+    // Clients keep the first CA certificate throughout.
+    fs::copy(pki.join("ca.crt"), pki.join("first.pem")).expect("a copy");
+    secure(&mut cluster, &pki);
+    cluster.start_all();
+    cluster.wait_all().await;
+    let run_as = |user: &str, line: &str| {
+        let mut command = Command::new(rusd());
+        command.args(line.split(' ')).current_dir(&pki).args([
+            format!("--endpoints={}", cluster.endpoints()[0].replace("http:", "https:")),
+            format!("--cert={user}.crt"),
+            format!("--key={user}.key"),
+        ]);
+        command.args(["--cacert=first.pem", "--dial-timeout=40s", "--command-timeout=40s"]);
+        run(command, TEST_TIMEOUT)
+    };
+    let status = async |user: &str, expected: &[&str], fragment: &str| {
+        eventually(fragment, || async {
+            let output = run_as(user, "status -w json").stdout;
+            let report: serde_json::Value = serde_json::from_str(&output).ok()?;
+            let names =
+                report["findings"].as_array()?.iter().filter_map(|one| one["name"].as_str());
+            (names.eq(expected.iter().copied()) && output.contains(fragment)).then_some(output)
+        })
+        .await
+    };
+    for line in ["ctl user add root:pw", "ctl user grant-role root root", "ctl auth enable"] {
+        assert_eq!(run_as("root", line).code, Some(0), "{line}");
+    }
+    let all = ["ca_certificate", "certificate", "client_certificate"];
+    let unprivileged = status("billing", &all, "rusd certs DIR --renew-ca").await;
+    assert!(!unprivileged.contains("CN="), "only root may see client names: {unprivileged}");
+    assert_eq!(certs(&pki, &["--renew-ca"]).code, Some(0));
+    status("root", &["client_certificate"], "Due for renewal: CN=billing at 127.0.0.1.").await;
+    status("billing", &[], "\"is_well\":true").await;
+}
+
+/// The member has its own network namespace, in which the members of other tests do not count.
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_doctor_find_the_member_on_their_host() {
+    let isolate = ["unshare", "--net", "sh", "-c", "ip link set lo up && exec \"$0\" \"$@\""];
+    if !Command::new(isolate[0])
+        .args(&isolate[1..])
+        .arg("true")
+        .status()
+        .is_ok_and(|it| it.success())
+    {
+        return skipped("finding the running member", "no network namespace can be created");
+    }
+    let mut cluster = Cluster::prepare(1, &[]);
+    let root = cluster.root().to_owned();
+    assert_eq!(certs(&root.join("pki"), &[OWNERS[0], "--days=3"]).code, Some(0));
+    secure(&mut cluster, Path::new("pki"));
+    let member = &mut cluster.members[0];
+    member.prefix = isolate.map(String::from).into();
+    member.setup = Some(std::sync::Arc::new(move |command| _ = command.current_dir(&root)));
+    let variables = [
+        ("ETCD_RUSD_BACKUP_TO", "s3://bucket/a?endpoint=http://127.0.0.1:1"),
+        ("ETCD_RUSD_BACKUP_PLAINTEXT", "true"),
+        ("AWS_ACCESS_KEY_ID", "test"),
+        ("AWS_SECRET_ACCESS_KEY", "test"),
+    ];
+    member.environment.extend(variables.map(|(name, value)| (name.into(), value.into())));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let namespace = format!("--net=/proc/{}/ns/net", cluster.members[0].process().pid());
+    let on_host = |variables: &[&str], arguments: &[&str]| {
+        let mut command = Command::new("nsenter");
+        command.args([&namespace, "env"]).args(variables).arg(rusd()).args(arguments);
+        run(command, TEST_TIMEOUT).stdout
+    };
+    let finding = "The server and peer certificate of m0 expires in 2 days.";
+    let reports = async |command: &str| {
+        eventually(command, || async {
+            Some(on_host(&[], &[command])).filter(|text| text.contains(finding))
+        })
+        .await
+    };
+    assert!(!reports("status").await.contains("A client certificate"));
+    let doctor = reports("doctor").await;
+    assert!(doctor.contains("s3://bucket/a") && !doctor.contains("no credentials"), "{doctor}");
+    for explicit in [
+        on_host(&[], &["status", "--endpoints=127.0.0.1:1"]),
+        on_host(&["ETCDCTL_ENDPOINTS=127.0.0.1:1"], &["status"]),
+    ] {
+        assert!(explicit.contains("No endpoint reachable"), "{explicit}");
     }
 }
 

@@ -35,6 +35,9 @@ test("it shows the progress of the backup, and its faults", async (t) => {
 	await member.put("large", "x".repeat(50_000));
 	await page.getByText("Uploads are failing.").waitFor();
 	await fact("Not uploaded yet", /KiB$/);
+	await page.getByRole("link", { name: "Cluster" }).click();
+	await page.getByRole("heading", { name: "The continuous backup is not being uploaded" }).waitFor();
+	await page.getByRole("link", { name: "Backups" }).click();
 	const last = (await member.put("large", "")).header.revision;
 	await member.call("kv/compaction", { revision: last });
 	await page.getByText("Compaction no longer keeps").waitFor();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { open, start } from "./browser.js";
+import { open, signIn, start } from "./browser.js";
 import { cluster } from "./member.js";
 
 const [members, browser] = await Promise.all([cluster(["alfa", "bravo", "charlie"]), start()]);
@@ -37,10 +37,10 @@ test("the overview shows the members, the leader and unreachable members", async
 		.getByRole("row", { name: /^charlie/ })
 		.getByText("unreachable")
 		.waitFor();
-	assert.match(await page.getByRole("status").innerText(), /One more failure loses quorum and blocks writes\./);
+	assert.match(await page.getByRole("status").innerText(), /One more voter failure loses quorum\./);
 
 	await bravo.stop();
-	await heading(page, "No leader");
+	await heading(page, "Quorum lost: 1 of 3 voters reachable, 2 needed");
 
 	await Promise.all([bravo.start(), charlie.start()]);
 	await heading(page, "Cluster healthy");
@@ -60,8 +60,11 @@ test("alarms show a remedy", async (t) => {
 	const { members: all } = await alfa.call("cluster/member/list");
 	await alfa.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	const page = await open(t, browser, `${alfa.url}/ui`);
-	await heading(page, /^Out of space: NOSPACE of member /);
-	assert.match(await page.getByRole("status").innerText(), /rusd ctl compact now && rusd ctl defrag && rusd ctl alarm disarm/);
+	await heading(page, /^NOSPACE alarm on \w+: the cluster rejects writes$/);
+	assert.match(
+		await page.getByRole("status").innerText(),
+		/rusd ctl compaction \d+\nrusd ctl --endpoints=\S+ defrag\nrusd ctl alarm disarm/,
+	);
 	await alfa.call("maintenance/alarm", { action: "DEACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	await heading(page, "Cluster healthy");
 });
@@ -89,4 +92,17 @@ test("metrics can be read at any sample, and as a table", async (t) => {
 			.count(),
 		13,
 	);
+});
+
+test("signing in without a quorum says why it fails", async (t) => {
+	await alfa.call("auth/user/add", { name: "root", password: "r" });
+	await alfa.call("auth/user/grant", { user: "root", role: "root" });
+	await alfa.call("auth/enable");
+	await Promise.all([bravo.stop(), charlie.stop()]);
+	await alfa.until("no leader", async () =>
+		(await (await fetch(`${alfa.client}/metrics`)).text()).includes("\netcd_server_has_leader 0"),
+	);
+	const page = await open(t, browser, `${alfa.url}/ui`);
+	await signIn(page, "root", "r");
+	await page.getByRole("alert").filter({ hasText: "this member cannot reach a quorum" }).waitFor();
 });

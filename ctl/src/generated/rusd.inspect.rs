@@ -59,6 +59,20 @@ pub struct ClientsResponse {
     /// The last 100 slow requests, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub slow: ::prost::alloc::vec::Vec<SlowCall>,
+    /// The client certificates in use that are due for renewal, earliest first.
+    #[prost(message, repeated, tag = "3")]
+    pub expiring_certificates: ::prost::alloc::vec::Vec<ClientCertificate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientCertificate {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    /// The address of its latest connection, without the port.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// Negative once it has expired.
+    #[prost(int64, tag = "3")]
+    pub left_secs: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Client {
@@ -196,6 +210,37 @@ pub struct OverviewResponse {
     pub quota_bytes: i64,
     #[prost(int64, tag = "7")]
     pub revision: i64,
+    /// What the health checks of `rusd status` find, most urgent first.
+    #[prost(message, repeated, tag = "8")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Checks that were skipped, and why.
+    #[prost(string, repeated, tag = "9")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Finding {
+    /// As listed by `rusd status --help`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first sentence names the fault.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub next: ::prost::alloc::vec::Vec<Step>,
+    /// Whether writes, data or backups are affected already.
+    #[prost(bool, tag = "5")]
+    pub is_critical: bool,
+}
+/// A suggested command.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Step {
+    /// The member on whose host to run it; empty for any host.
+    #[prost(string, tag = "1")]
+    pub on: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub command: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberState {

@@ -3,9 +3,10 @@
 
 use super::foreign::{self, ForeignEndpoint};
 use super::inspector::{Inspector, ProbeResult, Unreachable};
-use super::member::{Member, Recheck};
+use super::member::{CERTIFICATE_WARN_SECS, Member, Recheck};
 use crate::client::{Client, NO_RESPONSE, NOT_FOR_LEARNERS, method};
 use crate::exit::{NO_CONNECTION, Outcome, fail};
+use crate::pb::inspect::{ClientsRequest, ClientsResponse};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Timeout for the member list and for hashes. Without quorum a linearizable list never returns.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A healthy member applies committed entries within this time, even under load.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -101,9 +102,10 @@ impl Cluster {
                 (_, result) => result,
             });
         }
-        let (rechecks, agreed) = futures::join!(
+        let (rechecks, agreed, clients) = futures::join!(
             compare(&seen, &mut cluster.notes),
-            linearizable_members(&seen, cluster_id)
+            linearizable_members(&seen, cluster_id),
+            join_all(seen.iter().map(|seen| expiring_clients(seen.as_ref().ok())))
         );
         cluster.has_quorum = agreed.is_some();
         let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
@@ -114,6 +116,9 @@ impl Cluster {
             .zip(rechecks)
             .map(|((member, seen), rechecks)| Member::new(member, seen, rechecks))
             .collect();
+        for (member, clients) in cluster.members.iter_mut().zip(clients) {
+            member.expiring_clients = clients.unwrap_or_default();
+        }
         cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
         (cluster, agreed)
     }
@@ -215,6 +220,17 @@ async fn compare(
         notes.push(format!("KV hashes not compared on all members: {why}."));
     }
     rechecks
+}
+
+/// Names a member's clients whose certificates are due for renewal. Only root may know them.
+async fn expiring_clients(seen: Option<&ProbeResult>) -> Option<Vec<String>> {
+    let left = seen?.page.metric("rusd_client_certificate_expiry_seconds")?;
+    let client = seen?.client.as_ref().filter(|_| left < CERTIFICATE_WARN_SECS as f64)?;
+    let until = Some(Instant::now() + REQUEST_TIMEOUT);
+    let response: ClientsResponse =
+        client.call(method::CLIENTS, ClientsRequest::default(), until).await.ok()?;
+    let certificates = response.expiring_certificates.iter();
+    Some(certificates.map(|one| format!("{} at {}", one.subject, one.host)).collect())
 }
 
 async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> {

@@ -1,11 +1,12 @@
 //! Cluster health checks, each with the commands to run next. The checks are pure functions of the
-//! observed state and send no requests.
+//! observed state and send no requests. `rusd status`, `rusd doctor` and the web UI all run them.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `report.rs` | the checks' input (`CheckContext`) and output (`Finding`) |
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
-//! | `member_checks.rs` | per-member checks: space, certificates, alarms |
+//! | `member_checks.rs` | per-member checks: space, alarms |
+//! | `certificate_checks.rs`, `continuous_checks.rs` | certificates; the continuous backup |
 
 use super::member::{Member, Role};
 use super::member_checks;
@@ -26,7 +27,7 @@ impl CheckContext<'_> {
             self.inconsistencies(),
             self.lagging(),
             member_checks::space(self),
-            member_checks::certificates(self),
+            super::certificate_checks::findings(self),
             member_checks::backups(self),
             super::continuous_checks::findings(self),
             member_checks::complaints(self),
@@ -122,6 +123,10 @@ impl CheckContext<'_> {
             () if reasons.contains("unknown authority") => {
                 ("Pass the CA certificate with --cacert=FILE.", None)
             }
+            () if reasons.contains("expired") => (
+                "Renew the certificates where the CA is, and install them on members and clients.",
+                Some(Step { on: None, command: "rusd certs DIR --renew".into() }),
+            ),
             () if reasons.contains("remote error: tls") => {
                 ("A trusted client certificate is required: --cert=FILE --key=FILE.", None)
             }

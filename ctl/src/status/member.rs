@@ -2,11 +2,13 @@
 
 use super::continuous::ContinuousBackup;
 use super::inspector::{ProbeResult, Unreachable};
-use crate::client::{NO_RESPONSE, NOT_FOR_LEARNERS};
+use crate::client::{HttpResponse, NO_RESPONSE, NOT_FOR_LEARNERS};
 use crate::pb::{self, HashKvResponse, StatusResponse};
 use chrono::{DateTime, Utc};
 use serde::{Serialize, Serializer};
 
+/// Matches the threshold at which a rusd member starts to warn in its log.
+pub const CERTIFICATE_WARN_SECS: i64 = 30 * 24 * 60 * 60;
 /// Member ID of an endpoint that is not in a member list.
 const UNKNOWN_ID: &str = "0";
 
@@ -82,6 +84,15 @@ pub struct Member {
     /// Expiry of the certificate presented to peers.
     #[serde(serialize_with = "as_time")]
     pub peer_certificate_ends: Option<i64>,
+    /// The earliest expiry of a CA that it depends on.
+    #[serde(serialize_with = "as_time")]
+    pub ca_certificate_ends: Option<i64>,
+    /// The earliest expiry of a certificate that its clients use.
+    #[serde(serialize_with = "as_time")]
+    pub client_certificate_ends: Option<i64>,
+    /// The clients whose certificates are due for renewal, if the user may know them.
+    #[serde(skip)]
+    pub expiring_clients: Vec<String>,
     /// Its clock offset from this machine's.
     pub clock_offset_secs: Option<i64>,
     /// KV hash from the last compaction up to a revision that all members have.
@@ -169,10 +180,6 @@ impl Member {
     }
 
     fn read(&mut self, seen: &ProbeResult, recheck: Recheck) {
-        let page = &seen.page;
-        let size =
-            |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
-        let is = |name: &str| page.metric(name) == Some(1.0);
         match seen.id().map(|id| format!("{id:x}")) {
             Some(id) if self.id == UNKNOWN_ID => self.id = id,
             Some(id) if self.id != id => {
@@ -181,6 +188,26 @@ impl Member {
             _ => {}
         }
         self.endpoint = Some(seen.endpoint.clone());
+        self.read_metrics(&seen.page);
+        self.certificate_ends = seen.certificate_ends.or(self.certificate_ends);
+        self.clock = seen.clock;
+        // `Date` has whole seconds, so report 0 if that is within the bounds.
+        self.clock_offset_secs =
+            seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
+        match &seen.status {
+            Ok(status) => self.read_status(status, recheck),
+            // A learner issues no tokens, and no other endpoint was given.
+            Err(why) if why == NOT_FOR_LEARNERS => {}
+            // Authentication needs a leader.
+            Err(why) if why.contains(NO_RESPONSE) && !self.has_leader => {}
+            Err(why) => self.complaints.push(why.clone()),
+        }
+    }
+
+    pub fn read_metrics(&mut self, page: &HttpResponse) {
+        let size =
+            |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
+        let is = |name: &str| page.metric(name) == Some(1.0);
         let is_rusd = page.text.lines().any(|line| line.starts_with("rusd_"));
         self.program = (!page.text.is_empty()).then_some(if is_rusd { "rusd" } else { "etcd" });
         self.role = match () {
@@ -204,22 +231,12 @@ impl Member {
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.continuous_backup = ContinuousBackup::read(page);
-        self.certificate_ends = seen.certificate_ends;
-        let left = page.metric("rusd_certificate_expiry_seconds{side=\"peer\"}");
-        self.peer_certificate_ends =
-            left.map(|left| Utc::now().timestamp().saturating_add(left as i64));
-        self.clock = seen.clock;
-        // `Date` has whole seconds, so report 0 if that is within the bounds.
-        self.clock_offset_secs =
-            seen.clock.map(|(least, most)| 0f64.max(least).min(most).round() as i64);
-        match &seen.status {
-            Ok(status) => self.read_status(status, recheck),
-            // A learner issues no tokens, and no other endpoint was given.
-            Err(why) if why == NOT_FOR_LEARNERS => {}
-            // Authentication needs a leader.
-            Err(why) if why.contains(NO_RESPONSE) && !self.has_leader => {}
-            Err(why) => self.complaints.push(why.clone()),
-        }
+        let expiry =
+            |name: &str| Some(Utc::now().timestamp().saturating_add(page.metric(name)? as i64));
+        self.certificate_ends = expiry("rusd_certificate_expiry_seconds{side=\"client\"}");
+        self.peer_certificate_ends = expiry("rusd_certificate_expiry_seconds{side=\"peer\"}");
+        self.ca_certificate_ends = expiry("rusd_ca_certificate_expiry_seconds");
+        self.client_certificate_ends = expiry("rusd_client_certificate_expiry_seconds");
     }
 
     /// The Status RPC overrides the metrics, which may be a few seconds stale.

@@ -1,5 +1,4 @@
-//! Health checks of individual members: alarms, quota, disk space, certificate expiry, backups
-//! and fragmentation.
+//! Health checks of individual members: alarms, quota, disk space, backups and fragmentation.
 
 use super::member::Member;
 use super::report::{CheckContext, Finding, Step, names};
@@ -7,11 +6,7 @@ use crate::print::iec_bytes;
 
 /// Quota usage at which a finding is reported.
 const QUOTA_WARN_PERCENT: u64 = 80;
-/// Matches the threshold at which a rusd member starts to warn in its log.
-const CERT_WARN_DAYS: i64 = 30;
 const DAY_SECS: i64 = 24 * 60 * 60;
-/// The metric gives the remaining time, so the expiry derived from it is off by a few seconds.
-const EXPIRY_TOLERANCE_SECS: u64 = 60;
 /// Smaller databases are not worth defragmenting.
 const MIN_DEFRAG_BYTES: u64 = 100 << 20;
 
@@ -136,49 +131,6 @@ pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
                 member,
                 text,
                 vec![Step { on: Some(member.name.clone()), command: "df -h".into() }],
-            ));
-        }
-    }
-    found
-}
-
-pub fn certificates(scene: &CheckContext<'_>) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for member in &scene.cluster.members {
-        let sides = match (member.certificate_ends, member.peer_certificate_ends) {
-            // Most members use one certificate for both.
-            (Some(client), Some(peer)) if client.abs_diff(peer) < EXPIRY_TOLERANCE_SECS => {
-                vec![("client and peer", "--cert-file and --peer-cert-file", client)]
-            }
-            (client, peer) => {
-                let client = client.map(|expiry| ("client", "--cert-file", expiry));
-                client
-                    .into_iter()
-                    .chain(peer.map(|expiry| ("peer", "--peer-cert-file", expiry)))
-                    .collect()
-            }
-        };
-        for (audience, flag, expiry) in sides {
-            let left = expiry - scene.now_secs;
-            if left >= CERT_WARN_DAYS * DAY_SECS {
-                continue;
-            }
-            let when = if left < 0 {
-                format!("expired {} ago", days(-left))
-            } else {
-                format!("expires in {}", days(left))
-            };
-            let text = format!(
-                "The {audience} certificate of {} {when}. Replace the file given by {flag}; no \
-                 restart is needed.",
-                member.name
-            );
-            let command = "openssl x509 -noout -subject -enddate -in FILE".into();
-            found.push(finding(
-                "certificate",
-                member,
-                text,
-                vec![Step { on: Some(member.name.clone()), command }],
             ));
         }
     }

@@ -11,15 +11,18 @@
 //! Accepts etcdctl's flags and environment variables. Exits with 0 if healthy, 1 if something needs
 //! attention, and another code on a usage or authentication error.
 
+mod certificate_checks;
 mod cluster;
 mod continuous;
 mod continuous_checks;
 mod findings;
 mod foreign;
 mod inspector;
+mod local;
 mod member;
 mod member_checks;
 mod report;
+mod reported;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -30,10 +33,16 @@ use crate::print::{Format, json, stdout};
 use crate::tree::GLOBAL;
 use crate::{Invocation, execute};
 pub(crate) use cluster::Cluster;
+pub use cluster::REQUEST_TIMEOUT;
 pub(crate) use inspector::Inspector;
+pub use local::LocalConnection;
 pub(crate) use member::{Member, Role};
+use report::CheckContext;
 pub(crate) use report::ConnectionArgs;
-use report::{CheckContext, Finding};
+pub use report::{Finding, Step};
+pub use reported::{
+    ClusterReport, MemberReport, ReportedState, check_metrics, describe_continuous_backup,
+};
 use rusd_gocompat::shell_quote;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -72,10 +81,12 @@ const COMMAND: Command = Command {
 static PROGRAM: Command =
     Command { usage: "rusd", persistent_flags: GLOBAL, subcommands: &[COMMAND], ..DEFAULT_COMMAND };
 
-/// Runs `rusd status`. `arguments` are those after the command name.
+/// Runs `rusd status`. `arguments` are those after the command name. `find_local` is called if
+/// they and the environment name no endpoints.
 pub fn main(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
+    find_local: impl FnOnce() -> Option<LocalConnection>,
 ) -> ExitCode {
     let path = path();
     let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
@@ -96,7 +107,51 @@ pub fn main(
     }
     let environment =
         environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    execute(Invocation { path, flags, args, raw_args, environment }, |call| Box::pin(status(call)))
+    let mut call = Invocation { path, flags, args, raw_args, environment };
+    if !local::is_given(&call, &["endpoints", "discovery-srv"])
+        && let Some(connection) = find_local()
+    {
+        connection.apply(&mut call);
+    }
+    execute(call, |call| Box::pin(status(call)))
+}
+
+/// Why a cluster could not be inspected.
+#[derive(Debug)]
+pub struct CheckError(pub String);
+
+/// Inspects the cluster of a member on this host, and runs all checks. Only the variables for
+/// signing in are used.
+///
+/// # Errors
+/// A certificate is unusable, or authentication fails.
+pub async fn check(
+    member: &LocalConnection,
+    environment: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<Vec<Finding>, CheckError> {
+    let environment = environment
+        .filter(|(name, _)| name == "ETCDCTL_USER" || name == "ETCDCTL_PASSWORD")
+        .map(|(name, value)| (name.into_vec(), value.into_vec()))
+        .collect();
+    let flags = path().flags();
+    let mut call =
+        Invocation { path: path(), flags, args: Vec::new(), raw_args: Vec::new(), environment };
+    // Never prompt for a password.
+    if !call.variable("ETCDCTL_USER").contains(&b':')
+        && call.variable("ETCDCTL_PASSWORD").is_empty()
+    {
+        call.environment.clear();
+    }
+    member.apply(&mut call);
+    let connection = connection_args(&call);
+    let inspect =
+        async { Cluster::inspect(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
+    let cluster = inspect.await.map_err(|exit| match exit {
+        Exit::Error(_, message) | Exit::Usage(message) => CheckError(message),
+        Exit::Reported(code) => CheckError(format!("exit code {code}")),
+    })?;
+    let now_secs = chrono::Utc::now().timestamp();
+    Ok(CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings())
 }
 
 fn path() -> CommandPath {
@@ -197,6 +252,9 @@ disk space, time to the earliest certificate expiry, and alarms. Problems
 follow, with the commands to run next. etcd members report neither free disk
 space nor their peer certificate.
 
+Without endpoints it uses the URLs and certificates of the member that runs on
+this host. That needs root, or the member's user.
+
 Exits with 0 if the cluster is healthy, and 1 if something needs attention.
 
 -w json prints an object. Unreported values are null:
@@ -209,6 +267,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     db_size_bytes, db_size_in_use_bytes, quota_bytes
     disk_size_bytes, disk_free_bytes, disk_low_bytes
     certificate_ends, peer_certificate_ends, clock_offset_secs
+    ca_certificate_ends, client_certificate_ends
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     is_backup_failing null without scheduled backups
@@ -222,7 +281,8 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
 
 Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,
-revisions_differ, member_lags, quota, disk, certificate, complaint,
+revisions_differ, member_lags, quota, disk, certificate, ca_certificate,
+client_certificate, complaint,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unset.

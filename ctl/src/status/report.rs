@@ -13,10 +13,27 @@ pub struct Finding {
     pub name: &'static str,
     /// Names of the affected members.
     pub members: Vec<String>,
-    /// The fault and its consequences.
+    /// The fault, in the first sentence, and its consequences.
     pub text: String,
     /// Commands to run next.
     pub next: Vec<Step>,
+}
+
+impl Finding {
+    /// Whether writes, data or backups are affected already.
+    #[must_use]
+    pub fn is_critical(&self) -> bool {
+        const CRITICAL: [&str; 7] = [
+            "clusters_differ",
+            "no_majority",
+            "no_leader",
+            "histories_differ",
+            "revisions_differ",
+            "backup",
+            "continuous_backup",
+        ];
+        self.name.starts_with("alarm") || CRITICAL.contains(&self.name)
+    }
 }
 
 /// A suggested command.
@@ -24,6 +41,7 @@ pub struct Finding {
 pub struct Step {
     /// The member on whose host to run it; `None` for this host.
     pub on: Option<String>,
+    /// A shell command.
     pub command: String,
 }
 

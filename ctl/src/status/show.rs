@@ -113,7 +113,10 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         member.db_size_bytes.zip(member.quota_bytes).and_then(|(size, quota)| percent(size, quota));
     let share = share.map(|share| format!(" {share}%")).unwrap_or_default();
     let first_expiry =
-        member.certificate_ends.into_iter().chain(member.peer_certificate_ends).min();
+        [member.certificate_ends, member.peer_certificate_ends, member.ca_certificate_ends]
+            .into_iter()
+            .flatten()
+            .min();
     let certificate = first_expiry
         .map(|ends| if ends <= now_secs { "expired".to_owned() } else { days(ends - now_secs) });
     let own = member

@@ -467,6 +467,12 @@ pub struct DescribeResponse {
     /// what etcd calls the db size in use
     #[prost(uint64, tag = "5")]
     pub live_bytes: u64,
+    /// those that the health checks read, as Prometheus text
+    #[prost(string, tag = "6")]
+    pub metrics: ::prost::alloc::string::String,
+    /// Unix time; 0 = an older release
+    #[prost(fixed64, tag = "7")]
+    pub clock_millis: u64,
 }
 /// The sender's latest verification, if `timeline` is not 0. Its clock may differ from the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

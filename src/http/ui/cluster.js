@@ -2,10 +2,9 @@
 // Cluster view: overall health, the member list, and this member's metrics for the last hour.
 
 import { rpc } from "./api.js";
-import { facts, heading, section, table } from "./components.js";
+import { facts, heading, quiet, section, table } from "./components.js";
 import { h } from "./dom.js";
 import { count, number, plural, size } from "./format.js";
-import { findings, LAG_THRESHOLD, lag, name } from "./health.js";
 import * as recents from "./recent.js";
 import { link } from "./route.js";
 
@@ -32,7 +31,12 @@ export function cluster(page) {
 				h(
 					"div",
 					{ class: "panel overview" },
-					h("div", { role: "status" }, findings(overview).map(finding)),
+					h(
+						"div",
+						{ role: "status" },
+						health(overview),
+						overview.notes?.map((note) => quiet(note)),
+					),
 					figures(overview, recent),
 				),
 			overview && section("Members", members(overview)),
@@ -48,15 +52,32 @@ export function cluster(page) {
 	}
 }
 
-/** The most severe finding is the page heading. @param {Finding} finding @param {number} at */
-function finding({ tone, text, advice, command, relatedView }, at) {
+/** The member's findings, which are those of `rusd status`. @param {Overview} overview */
+function health({ findings, members = [], leader_id }) {
+	if (findings?.length) return findings.map(finding);
+	const leader = members.find((member) => member.id === leader_id);
+	const summary =
+		members.length === 1 ? "Single-member cluster." : `${count(members.length)} members reachable. Leader: ${name(leader)}.`;
+	return [h("div", { class: "finding good" }, heading("Cluster healthy"), h("p", {}, summary))];
+}
+
+/** The most urgent finding is the page heading. @param {Finding} finding @param {number} at */
+function finding({ name, text, next = [], is_critical }, at) {
+	const [first, ...rest] = text.split(". ");
+	const fault = first.replace(/\.$/, "");
+	const isAboutSpace = name === "quota" || name === "alarm_nospace";
 	return h(
 		"div",
-		{ class: `finding ${tone}` },
-		at ? h("h2", {}, text) : heading(text),
-		advice && h("p", {}, advice, relatedView && " ", relatedView && h("a", { href: link(relatedView) }, "View usage by prefix")),
-		command && h("code", {}, command),
+		{ class: `finding ${is_critical ? "bad" : "warn"}` },
+		at ? h("h2", {}, fault) : heading(fault),
+		h("p", {}, rest.join(". "), " ", isAboutSpace && h("a", { href: link("prefixes") }, "View usage by prefix")),
+		next.map(({ on, command }) => h("div", {}, on && `On ${on}: `, h("code", {}, command))),
 	);
+}
+
+/** @param {Member | undefined} member */
+function name(member) {
+	return member?.name || (member ? `member ${BigInt(member.id ?? 0).toString(16)}` : "none");
 }
 
 /** @param {Overview} overview */
@@ -75,7 +96,7 @@ function members(overview) {
 				member.id === overview.member_id && h("span", { class: "quiet" }, " this member"),
 			],
 		},
-		{ name: "Status", isShort: true, cell: (member) => state(member, all) },
+		{ name: "Status", isShort: true, cell: (member) => state(member, overview) },
 		{
 			name: quota ? `DB size (quota ${size(quota)})` : "DB size",
 			isShort: true,
@@ -102,11 +123,11 @@ function bars(member, largest) {
 	return [h("i", { class: "taken", style: share("db_size") }), h("i", { style: share("db_in_use") })];
 }
 
-/** @param {Member} member @param {Member[]} all */
-function state(member, all) {
+/** @param {Member} member @param {Overview} overview */
+function state(member, { members = [], findings = [] }) {
 	if (!member.answers) return h("span", { class: "state bad" }, "unreachable");
-	const behind = lag(member, all);
-	const tone = behind > LAG_THRESHOLD ? "warn" : "";
+	const behind = Math.max(...members.map((other) => number(other.applied_index))) - number(member.applied_index);
+	const tone = findings.some((one) => one.name === "member_lags" && one.members?.includes(name(member))) ? "warn" : "";
 	// Under write load a small lag is normal.
 	return h("span", { class: `state ${tone}` }, behind > 10 ? `${plural(behind, "entry", "entries")} behind` : "up to date");
 }

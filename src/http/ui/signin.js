@@ -1,12 +1,22 @@
 // @ts-check
 // Sign-in form, which uses etcd's Authenticate RPC, and the "permission denied" notice.
 
-import { rpc } from "./api.js";
+import { metrics, rpc } from "./api.js";
 import { escapeBytes, fromBase64, same } from "./bytes.js";
 import { field, focus, heading, note, quiet, submitted } from "./components.js";
 import { h } from "./dom.js";
 import { link } from "./route.js";
 import { saveSession, session } from "./session.js";
+
+const NO_QUORUM =
+	"this member cannot reach a quorum, and signing in needs one. " +
+	"Start the members that are down; “rusd doctor” on this member's host names them.";
+
+/** Fails at once where signing in would only time out. The metrics need no credentials. */
+async function requireLeader() {
+	const values = await metrics("etcd_server_has_leader").catch(() => null);
+	if (values?.get("etcd_server_has_leader") === 0) throw new Error("no leader");
+}
 
 /** @param {() => void} redraw @param {() => void} done */
 export function signIn(redraw, done) {
@@ -17,6 +27,7 @@ export function signIn(redraw, done) {
 		isLoading = true;
 		redraw();
 		try {
+			await requireLeader();
 			const { token } = await rpc("auth/authenticate", { name, password: field("password") });
 			saveSession({ name, token });
 			problem = "";
@@ -24,7 +35,9 @@ export function signIn(redraw, done) {
 		} catch (error) {
 			const { message } = /** @type {Error} */ (error);
 			const isWrong = message.includes("invalid user ID or password");
-			problem = isWrong ? "Invalid username or password." : `Sign-in failed: ${message}`;
+			problem = isWrong
+				? "Invalid username or password."
+				: `Sign-in failed: ${/timed out|no leader/.test(message) ? NO_QUORUM : message}`;
 		}
 		isLoading = false;
 		redraw();

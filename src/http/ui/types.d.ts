@@ -87,15 +87,6 @@ type Change = { sign: " " | "+" | "-" | "~"; text: string };
 /** A field of a protobuf message. */
 type Field = { number: number; value: bigint | Bytes };
 
-interface Finding {
-	tone: "good" | "warn" | "bad";
-	text: string;
-	advice?: string;
-	command?: string;
-	/** A view that helps to diagnose it. */
-	relatedView?: string;
-}
-
 // Responses of `rusd.inspect.Inspect`. The gateway encodes 64-bit integers as strings and omits
 // empty fields.
 
@@ -106,6 +97,15 @@ interface Overview {
 	alarms?: string[];
 	quota_bytes?: string;
 	revision?: string;
+	findings?: Finding[];
+	notes?: string[];
+}
+interface Finding {
+	name: string;
+	members?: string[];
+	text: string;
+	next?: { on?: string; command: string }[];
+	is_critical?: boolean;
 }
 interface Member {
 	id: string;

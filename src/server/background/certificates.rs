@@ -2,10 +2,10 @@
 //! connect, which breaks the cluster.
 //!
 //! A warning is logged 30 days, 7 days and 1 day before expiry, and an error at expiry and daily
-//! after it.
+//! after it. Clients' certificates get the warnings too.
 
-use rusd_transport::tls::{Acceptor, CertificateInUse, Connector};
-use std::collections::BTreeMap;
+use rusd_transport::tls::{Acceptor, CertificateInUse, ClientCertificate, Connector};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_util::sync::CancellationToken;
@@ -16,6 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const DAY: i64 = 24 * 60 * 60;
 /// Seconds before expiry at which a warning is logged.
 const WARNING_THRESHOLDS: [i64; 3] = [30 * DAY, 7 * DAY, DAY];
+/// How the subjects of members' certificates from `rusd certs` begin.
+const MEMBER_SUBJECT_PREFIX: &str = "CN=member-";
+
+/// A client certificate's subject and expiry, and the number of the warning.
+type ClientNotice = (String, String, i64);
 
 /// The certificates that this member's connections depend on.
 #[derive(Clone, Debug, Default)]
@@ -38,10 +43,61 @@ impl Certificates {
         })
     }
 
+    /// Returns the certificates that clients use, earliest first, with the seconds until they
+    /// expire. Members' certificates, which `rusd status` borrows, are monitored as such.
+    pub fn clients(&self) -> Vec<(ClientCertificate, i64)> {
+        let own = self.in_use();
+        let now_secs = now_secs();
+        let acceptors = self.serving.iter().filter(|(side, _)| *side == "client");
+        let of_client = |client: ClientCertificate| {
+            let subject = client.certificate.subject();
+            let expiry = client.certificate.valid_secs.1;
+            let is_member = subject.starts_with(MEMBER_SUBJECT_PREFIX)
+                || own.keys().any(|one| one.subject == subject && one.expiry.0 == expiry);
+            (!is_member).then_some((client, expiry - now_secs))
+        };
+        acceptors.flat_map(|(_, one)| one.client_certificates()).filter_map(of_client).collect()
+    }
+
+    /// Returns those of [`Self::clients`] that are due for renewal.
+    pub fn expiring_clients(&self) -> impl Iterator<Item = (ClientCertificate, i64)> {
+        self.clients().into_iter().filter(|(_, left_secs)| notice_count(*left_secs) > 0)
+    }
+
+    /// Returns the seconds until the first CA expires that connections depend on.
+    pub fn ca_left_secs(&self) -> Option<i64> {
+        let remote = self.serving.iter().flat_map(|(_, acceptor)| acceptor.client_certificates());
+        let issuers = remote.map(|client| client.certificate.issuer()).collect();
+        let certificates: Vec<_> = self.in_use().into_keys().collect();
+        Some(ca_expiry(&certificates, issuers)? - now_secs())
+    }
+
+    /// Logs the warnings about clients that are due and not in `logged`. Returns all that are due.
+    fn warn_about_clients(&self, logged: &BTreeSet<ClientNotice>) -> BTreeSet<ClientNotice> {
+        let mut due = BTreeSet::new();
+        for (ClientCertificate { certificate, address, .. }, left_secs) in self.expiring_clients() {
+            let notice = (certificate.subject(), certificate.not_after(), notice_count(left_secs));
+            if !logged.contains(&notice) {
+                let when = match left_secs {
+                    ..0 => "has expired".to_owned(),
+                    _ => format!("expires in {}", rounded(left_secs)),
+                };
+                tracing::warn!(
+                    subject = notice.0, remote = %address, ends = notice.1,
+                    "a client certificate {when}; renew it, and install it on that client"
+                );
+            }
+            due.insert(notice);
+        }
+        due
+    }
+
     /// Logs warnings at startup and whenever they are due, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
         let mut warned = NoticeCounts::default();
+        let mut client_notices = BTreeSet::new();
         loop {
+            client_notices = self.warn_about_clients(&client_notices);
             let (certificates, now_secs) = (self.in_use(), now_secs());
             warned.due_notices(&certificates, now_secs).iter().for_each(ExpiryNotice::log);
             let pause = next_check_in(
@@ -70,6 +126,23 @@ impl Certificates {
         }
         certificates
     }
+}
+
+/// Returns the earliest expiry of a CA that is needed: it has signed one of this member's
+/// certificates, is among `issuers`, or is the last of its file. A rotated CA is none of these.
+fn ca_expiry(certificates: &[CertificateInUse], mut issuers: BTreeSet<String>) -> Option<i64> {
+    let signed = certificates.iter().filter(|one| !one.is_trusted_ca && one.issuer != one.subject);
+    issuers.extend(signed.map(|one| one.issuer.clone()));
+    let is_needed = |one: &&CertificateInUse| {
+        let mut later =
+            certificates.iter().filter(|other| other.file == one.file && other.expiry > one.expiry);
+        if issuers.contains(&one.subject) {
+            later.all(|other| other.subject != one.subject)
+        } else {
+            one.is_trusted_ca && later.next().is_none()
+        }
+    };
+    certificates.iter().filter(is_needed).map(|one| one.expiry.0).min()
 }
 
 fn now_secs() -> i64 {
@@ -149,7 +222,7 @@ impl ExpiryNotice {
     fn log(&self) {
         let Self {
             certificate:
-                CertificateInUse { file, is_trusted_ca: vouches, subject, expiry: (_, ends) },
+                CertificateInUse { file, is_trusted_ca: vouches, subject, expiry: (_, ends), .. },
             sides: side,
             left_secs,
         } = self;
@@ -205,6 +278,7 @@ mod tests {
                 file: file.into(),
                 is_trusted_ca: vouches,
                 subject: "CN=a".into(),
+                issuer: "CN=ca".into(),
                 expiry: (ends_secs, String::new()),
             },
             "peer",
@@ -227,6 +301,21 @@ mod tests {
             .flat_map(|now| warned.due_notices(certificates, now))
             .map(|notice| notice.left_secs)
             .collect()
+    }
+
+    #[test]
+    fn only_a_ca_that_is_needed_counts() {
+        let ca = |subject: &str, expiry| CertificateInUse {
+            subject: subject.into(),
+            ..certificate("ca", true, expiry).0
+        };
+        let own = certificate("a", false, 1).0;
+        let rotated = [own.clone(), ca("CN=old", 10), ca("CN=ca", 20), ca("CN=next", 30)];
+        assert_eq!(ca_expiry(&rotated, [].into()), Some(20));
+        assert_eq!(ca_expiry(&rotated, ["CN=old".into()].into()), Some(10), "a client needs it");
+        assert_eq!(ca_expiry(&rotated[1..], [].into()), Some(30));
+        assert_eq!(ca_expiry(&[own.clone(), ca("CN=ca", 5), ca("CN=ca", 9)], [].into()), Some(9));
+        assert_eq!(ca_expiry(&[own], [].into()), None);
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! The server side of the TLS handshake, with optional client certificate verification (mTLS).
 
+use super::client_certificates::{ClientCertificate, ClientCertificates};
 use super::in_use::CertificateInUse;
 use super::pair::CertResolver;
 use super::settings::{Settings, TlsError, Versions};
 use super::verify::Verifier;
-use super::x509::Certificate;
 use super::{addresses, rejection};
 use crate::go_errors;
 use crate::stream::{Address, Buffered, RejectedConnection, RemotePeer, Stream};
@@ -14,7 +14,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use std::io;
 use std::sync::{Arc, Once};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 /// Accepts TLS connections. All connections of a port share it.
@@ -24,6 +24,7 @@ pub struct Acceptor {
     presented: Arc<CertResolver>,
     verifier: Option<Arc<Verifier>>,
     check_addresses: bool,
+    clients: ClientCertificates,
 }
 
 impl Acceptor {
@@ -60,6 +61,7 @@ impl Acceptor {
             presented,
             verifier,
             check_addresses: settings.check_addresses,
+            clients: ClientCertificates::default(),
         })
     }
 
@@ -77,6 +79,11 @@ impl Acceptor {
             .into_iter()
             .chain(self.verifier.iter().flat_map(|verifier| verifier.in_use()))
             .collect()
+    }
+
+    /// Returns the certificates that clients use, earliest expiry first.
+    pub fn client_certificates(&self) -> Vec<ClientCertificate> {
+        self.clients.in_use(Instant::now())
     }
 
     pub(crate) async fn accept(
@@ -101,7 +108,8 @@ impl Acceptor {
             }
         };
         let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let certificate = presented.and_then(|leaf| Certificate::parse(leaf).ok()).map(Arc::new);
+        let certificate =
+            presented.and_then(|leaf| self.clients.record(leaf, address, Instant::now()));
         let remote = RemotePeer { address, certificate };
         if let (true, Some(certificate), Address::Tcp(from)) =
             (self.check_addresses, &remote.certificate, address)

@@ -14,6 +14,8 @@ pub struct CertificateInUse {
     pub is_trusted_ca: bool,
     /// The certificate's subject.
     pub subject: String,
+    /// The subject of the CA that signed it.
+    pub issuer: String,
     /// When it expires, in Unix seconds and formatted.
     pub expiry: (i64, String),
 }
@@ -21,7 +23,13 @@ pub struct CertificateInUse {
 impl CertificateInUse {
     fn new(certificate: &Certificate, file: &Path, is_trusted_ca: bool) -> Self {
         let expiry = (certificate.valid_secs.1, certificate.not_after());
-        Self { file: file.to_owned(), is_trusted_ca, subject: certificate.subject(), expiry }
+        Self {
+            file: file.to_owned(),
+            is_trusted_ca,
+            subject: certificate.subject(),
+            issuer: certificate.issuer(),
+            expiry,
+        }
     }
 }
 

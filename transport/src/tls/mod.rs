@@ -14,7 +14,7 @@
 //! | `x509/` | certificate parsing and path validation, by Go's rules |
 //! | `trust.rs`, `verify.rs` | trusted CAs; revocation and allow lists |
 //! | `rejection.rs` | explanations of rejected handshakes, for operators |
-//! | `in_use.rs` | the certificates to monitor for expiry |
+//! | `in_use.rs`, `client_certificates.rs` | the certificates to monitor for expiry |
 //! | `addresses.rs` | a peer's SANs against its source address |
 //! | `files.rs`, `pem.rs`, `pair.rs` | reloading and parsing the files |
 //! | `file_content.rs` | diagnostics for files with the wrong content |
@@ -25,6 +25,7 @@
 
 mod acceptor;
 mod addresses;
+mod client_certificates;
 mod connector;
 mod file_content;
 mod files;
@@ -42,6 +43,7 @@ mod verify;
 mod x509;
 
 pub use acceptor::Acceptor;
+pub use client_certificates::ClientCertificate;
 pub use connector::Connector;
 pub use generate::{GenerateError, generate};
 pub use in_use::CertificateInUse;
