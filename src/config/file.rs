@@ -380,7 +380,36 @@ fn read_flag(
         };
         error.with_advice(advice::suggest_value(flag, value))
     })?;
+    if let (Value::Number(number), Some(text)) = (value, &text)
+        && flag.kind == FlagKind::Duration
+        && flag.name.starts_with("rusd-")
+    {
+        check_bare_duration(&mut file.flags, flag, &number.to_string(), text)?;
+    }
     file.values.extend(text.map(|text| (flag, text)));
+    Ok(())
+}
+
+/// Warns of a number without a unit, which is read as `text`. A retention that would be below a day
+/// was probably meant in a larger unit, and is rejected before it deletes anything.
+fn check_bare_duration(
+    flags: &mut Flags,
+    flag: &Flag,
+    number: &str,
+    text: &str,
+) -> Result<(), FileError> {
+    let duration = super::value::duration(text).unwrap_or_default();
+    if duration.is_zero() {
+        return Ok(());
+    }
+    let advice = Some(suggestions::value(flag.name, flag.kind, number));
+    if flag.name == "rusd-backup-retention" && duration.as_secs() < 24 * 60 * 60 {
+        let error = format!("{}: {number} has no unit", flag.name);
+        return Err(FileError::Value { error }.with_advice(advice));
+    }
+    let understood = rusd_gocompat::format_duration(duration);
+    let message = format!("{number} has no unit, and is read as {understood}");
+    flags.note_with(true, &message, flag.name, advice);
     Ok(())
 }
 
@@ -444,6 +473,28 @@ mod tests {
         assert_eq!((flags.urls("listen-peer-urls").len(), flags.is_set("data-dir")), (2, false));
         assert_eq!(parse("{\"name\": \"j\"}").expect("JSON").text("name"), "j");
         assert_eq!(parse("").expect("nothing").text("name"), "default");
+    }
+
+    #[test]
+    fn own_durations_take_days_and_distrust_bare_numbers() {
+        let name = "rusd-backup-retention";
+        let read = |text: &str| parse(&format!("{name}: {text}"));
+        for (text, hours) in [("7d", 168), ("1d12h", 36), ("0.5d", 12), ("0", 0)] {
+            let flag = Flags::read(&[format!("--{name}={text}")], &[]);
+            let variable = Flags::read(&[], &[("ETCD_RUSD_BACKUP_RETENTION".into(), text.into())]);
+            for flags in [read(text).expect(text), flag.expect(text), variable.expect(text)] {
+                assert_eq!(flags.duration(name).as_secs(), hours * 3600, "{text}");
+            }
+        }
+        for text in ["7", "'7'", "168", "2592000000", "d", "-1d", "1h1d", "1d2", "9999999d"] {
+            assert!(read(text).is_err(), "{text}");
+        }
+        for (flags, read_as) in [(read("604800"), "168h"), (parse("rusd-backup-interval: 6"), "6s")]
+        {
+            let notice = &flags.expect("accepted").notices[0];
+            assert!(notice.warn && notice.message.contains(read_as), "{notice:?}");
+        }
+        assert!(Flags::read(&["--corrupt-check-time=1d".into()], &[]).is_err(), "as in etcd");
     }
 
     #[test]

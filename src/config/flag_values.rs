@@ -37,8 +37,20 @@ pub(super) fn check(name: &str, text: &str) -> Result<(), String> {
     match flags::find_legacy(name) {
         // etcd ignores such a flag, whatever its value.
         Some(LegacyFlag::Removed(FlagKind::Bool)) => Ok(()),
-        _ => value::check(flags::kind(name).ok_or("flag is not defined")?, text),
+        _ => value::check(flags::kind(name).ok_or("flag is not defined")?, &go_syntax(name, text)),
     }
+}
+
+/// rusd's own durations may begin with days, which Go's syntax lacks: `7d`, `1d12h`.
+fn go_syntax(name: &str, text: &str) -> String {
+    let without_days = || {
+        let (days, rest) = text.split_once('d')?;
+        days.parse::<f64>().ok().filter(|days| days.is_sign_positive())?;
+        let nanos = rusd_gocompat::parse_duration(&format!("{days}h")).ok()?.checked_mul(24)?;
+        Some(format!("{nanos}ns{rest}"))
+    };
+    let is_own = name.starts_with("rusd-") && flags::kind(name) == Some(FlagKind::Duration);
+    without_days().filter(|_| is_own).unwrap_or_else(|| text.into())
 }
 
 impl Flags {
@@ -165,7 +177,7 @@ impl Flags {
 
     /// Returns a duration. A negative one counts as zero.
     pub fn duration(&self, name: &str) -> Duration {
-        value::duration(self.text(name)).expect("checked when it was set")
+        value::duration(&go_syntax(name, self.text(name))).expect("checked when it was set")
     }
 
     /// Returns a sorted list of URLs. An empty string means the default, as in etcd.

@@ -45,6 +45,10 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => {
             Unit::of(flag).number(text).map(|number| number.to_string())
         }
+        // Seconds would be a harmful guess.
+        FlagKind::Duration if flag.starts_with("rusd-") && unquote(text).parse::<f64>().is_ok() => {
+            return "it takes a time with its unit, such as 30m, 12h or 7d".into();
+        }
         FlagKind::Duration => duration(text),
         FlagKind::Urls | FlagKind::Origins => addresses(flag, text),
         FlagKind::Gates => gates(text),

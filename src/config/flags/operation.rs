@@ -331,8 +331,8 @@ pub const RUSD_ONLY: &[Flag] = &[
         Duration,
         "168h",
         Implemented,
-        "How far back the continuous backup can be restored; 0 keeps everything. A base is \
-         deleted only after a newer one is verified.",
+        "How far back the continuous backup can be restored, such as 7d; 0 keeps everything. \
+         A base is deleted only after a newer one is verified.",
     ),
     flag(
         "rusd-backup-base-interval",
