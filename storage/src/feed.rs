@@ -9,15 +9,19 @@
 //! first proposal. Copies of a cluster reach the same terms and indexes with different entries, but
 //! never with the same number. So a log index and that number identify the whole history up to it.
 
-use crate::command::state::{self, Change, Delta, Epoch, delta};
+mod queue;
+
+use crate::command::state::{self, Change, Delta, Epoch, QueuedChange, delta};
 use crate::types::LogPosition;
 use prost::Message;
-use std::collections::VecDeque;
+use queue::Queue;
 
 /// Memory limit of the queue. Beyond it the oldest changes are dropped, and the backup has a gap.
-const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Memory that a queued change takes besides its delta.
-const CHANGE_OVERHEAD_BYTES: usize = 80;
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The limit during an outage. It is lower because each image that is stored meanwhile has a copy.
+const OUTAGE_BYTES_MAX: usize = 16 << 20;
+/// Memory limit for expanding patches, in case [`Feed::split`] finds no place.
+const EXPANDED_BYTES_MAX: usize = 256 << 20;
 /// Number of terms after which an upload can still be recognized as this cluster's.
 const EPOCHS_MAX: usize = 64;
 
@@ -28,7 +32,7 @@ pub struct FeedHead {
     pub position: LogPosition,
     /// The revision after it.
     pub revision: i64,
-    /// Roughly the bytes of all commands applied since the state was loaded.
+    /// Roughly the bytes of all commands and queued changes since the state was loaded.
     pub bytes: u64,
 }
 
@@ -40,8 +44,7 @@ pub struct Feed {
     applying: u64,
     /// The queue has every change of the entries after this index.
     complete_after: u64,
-    changes: VecDeque<Change>,
-    queued_bytes: usize,
+    queue: Queue,
     /// Consecutive terms, the newest last. That is the head's term, or else there are none.
     epochs: Vec<Epoch>,
     /// History up to this revision may be gone, whatever the backup holds.
@@ -64,11 +67,34 @@ impl Feed {
         (index <= self.head.position.index && epoch.nonce != 0).then_some(*epoch)
     }
 
+    /// The index after which no change is lost.
+    pub fn complete_after(&self) -> u64 {
+        self.complete_after
+    }
+
     /// The changes of the entries after `after` and up to `last`; `None` if some are lost.
     pub fn changes(&self, after: u64, last: u64) -> Option<Vec<Change>> {
-        let wanted = |change: &&Change| after < change.index && change.index <= last;
-        (self.complete_after <= after)
-            .then(|| self.changes.iter().filter(wanted).cloned().collect())
+        let entries = self.queue.entries().iter().take_while(|entry| entry.index <= last);
+        let wanted = entries.clone().filter(|entry| entry.index > after);
+        let expanded: usize = wanted.map(QueuedChange::omitted_bytes).sum();
+        if self.complete_after > after || expanded > EXPANDED_BYTES_MAX {
+            return None;
+        }
+        let is_wanted = |change: &Option<Change>| change.as_ref().is_none_or(|at| at.index > after);
+        queue::expand(entries).filter(is_wanted).collect()
+    }
+
+    /// The index and the revision at which the roles and users that changed after `after` exceed
+    /// `bytes_max`. A segment should end there: they take much more memory than in the queue.
+    pub fn split(&self, after: u64, bytes_max: usize) -> Option<(u64, i64)> {
+        let mut bytes = 0;
+        let entries = self.queue.entries().iter();
+        let last =
+            entries.filter(|entry| entry.index > after && entry.subject != 0).find(|entry| {
+                bytes += entry.delta.len() + entry.omitted_bytes();
+                bytes > bytes_max && self.epoch(entry.index).is_some()
+            })?;
+        Some((last.index, last.revision))
     }
 
     /// Disowns all earlier uploads, in a copy of a member.
@@ -78,7 +104,14 @@ impl Feed {
 
     /// Drops the changes up to `index`, which are uploaded.
     pub fn release(&mut self, index: u64) {
-        while self.changes.front().is_some_and(|change| change.index <= index) {
+        while self.queue.entries().front().is_some_and(|entry| entry.index <= index) {
+            self.drop_oldest();
+        }
+    }
+
+    /// Drops the oldest changes, as far as the queue is too large to keep through an outage.
+    pub fn trim(&mut self) {
+        while self.queue.bytes() > OUTAGE_BYTES_MAX {
             self.drop_oldest();
         }
     }
@@ -89,24 +122,20 @@ impl Feed {
     }
 
     fn push(&mut self, index: u64, delta: &Delta) {
-        let encoded = delta.encode_to_vec();
-        self.enqueue(Change { index, revision: delta.revision, delta: encoded.into() });
+        let change =
+            Change { index, revision: delta.revision, delta: delta.encode_to_vec().into() };
+        self.enqueue(change, queue::subject_of(delta));
     }
 
-    fn enqueue(&mut self, change: Change) {
-        self.queued_bytes += change.delta.len() + CHANGE_OVERHEAD_BYTES;
-        self.head.bytes += CHANGE_OVERHEAD_BYTES as u64;
-        self.changes.push_back(change);
-        while self.queued_bytes > QUEUE_BYTES_MAX {
+    fn enqueue(&mut self, change: Change, subject: u32) {
+        self.head.bytes += self.queue.push(change, subject) as u64;
+        while self.queue.bytes() > QUEUE_BYTES_MAX {
             self.drop_oldest();
         }
     }
 
     fn drop_oldest(&mut self) {
-        if let Some(change) = self.changes.pop_front() {
-            self.queued_bytes -= change.delta.len() + CHANGE_OVERHEAD_BYTES;
-            self.complete_after = self.complete_after.max(change.index);
-        }
+        self.complete_after = self.complete_after.max(self.queue.pop().unwrap_or(0));
     }
 
     /// Notes an entry that is about to be applied. `nonce` is its proposal's random number, or 0.
@@ -153,13 +182,34 @@ impl Feed {
         std::mem::take(&mut self.needs_image)
     }
 
-    /// The stored form, for an image.
+    /// The stored form, for an image. To older releases the queue begins after the last patch.
     pub(crate) fn image(&self) -> state::Feed {
+        let entries = self.queue.entries();
+        let last_patch = entries.iter().rposition(|entry| entry.omitted_bytes() > 0);
+        let count = last_patch.map_or(0, |at| at + 1);
         state::Feed {
-            complete_after: self.complete_after,
-            changes: self.changes.iter().cloned().collect(),
+            complete_after: self.complete_after.max(last_patch.map_or(0, |at| entries[at].index)),
+            changes: queue::expand(entries.range(count..)).flatten().collect(),
             epochs: self.epochs.clone(),
             erased: self.erased,
+            earlier: entries.range(..count).cloned().collect(),
+            earlier_after: self.complete_after,
+        }
+    }
+
+    fn load(&mut self, stored: &state::Feed) {
+        self.epochs.clone_from(&stored.epochs);
+        self.erased = stored.erased;
+        self.complete_after =
+            if stored.earlier.is_empty() { stored.complete_after } else { stored.earlier_after };
+        for (entry, change) in stored.earlier.iter().zip(queue::expand(stored.earlier.iter())) {
+            match change {
+                Some(change) => self.enqueue(change, entry.subject),
+                None => self.complete_after = self.complete_after.max(stored.complete_after),
+            }
+        }
+        for change in &stored.changes {
+            self.enqueue(change.clone(), queue::subject_of_stored(change));
         }
     }
 
@@ -175,9 +225,7 @@ impl Feed {
                     ..Self::default()
                 };
                 if let Some(feed) = &image.feed {
-                    (self.complete_after, self.epochs) = (feed.complete_after, feed.epochs.clone());
-                    self.erased = feed.erased;
-                    feed.changes.iter().for_each(|change| self.enqueue(change.clone()));
+                    self.load(feed);
                 }
             }
             // The second half of a stored image.
@@ -284,9 +332,43 @@ mod tests {
     #[test]
     fn a_full_queue_drops_its_oldest_changes() {
         let mut feed = Feed::default();
-        let count = (QUEUE_BYTES_MAX / CHANGE_OVERHEAD_BYTES) as u64;
+        let count = (QUEUE_BYTES_MAX / queue::OVERHEAD_BYTES) as u64;
         (1..=count).for_each(|index| feed.push(index, &revoked(7, 2)));
-        assert!(feed.queued_bytes <= QUEUE_BYTES_MAX);
+        assert!(feed.queue.bytes() <= QUEUE_BYTES_MAX);
+        feed.trim();
+        assert!(feed.queue.bytes() <= OUTAGE_BYTES_MAX);
         assert_eq!((indexes(&feed, 0), indexes(&feed, count - 1)), (None, Some(vec![count])));
+    }
+
+    #[test]
+    fn a_growing_user_takes_linear_memory_and_survives_a_restart() {
+        let user = |count: u64| {
+            let roles = (0..count).rev().map(|number| format!("{number:0100}")).collect();
+            let user = state::User { name: "user".into(), roles, ..Default::default() };
+            let change = Some(state::auth_change::Change::User(user));
+            let change = delta::Delta::Auth(state::AuthChange { revision: count, change });
+            Delta { revision: count as i64, ..Delta::of(change) }
+        };
+        let mut before = Feed::default();
+        for index in 1..=700 {
+            apply(&mut before, 1, index, 11);
+            before.add(&user(index));
+        }
+        let stored = before.image();
+        assert!(stored.encoded_len() < 300_000, "{}", stored.encoded_len());
+        assert_eq!((stored.complete_after, stored.changes.len()), (700, 0), "for older releases");
+        let mut feed = Feed::default();
+        feed.load(&stored);
+        feed.end(before.head.position, 700, 0);
+        let mut after = 0;
+        while after < 700 {
+            let (last, _) = feed.split(after, 1 << 20).unwrap_or((700, 700));
+            let changes = feed.changes(after, last).expect("none is lost");
+            assert!(changes.iter().map(|change| change.delta.len()).sum::<usize>() < 2 << 20);
+            let expected = (after + 1..=last).map(|index| user(index).encode_to_vec());
+            assert!(changes.into_iter().map(|change| change.delta).eq(expected));
+            feed.release(last);
+            after = last;
+        }
     }
 }

@@ -186,6 +186,23 @@ pub struct Change {
     #[prost(bytes = "bytes", tag = "3")]
     pub delta: ::prost::bytes::Bytes,
 }
+/// A Change whose delta may omit what it shares with the previous one of the same subject:
+/// storage/src/feed/queue.rs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuedChange {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub delta: ::prost::bytes::Bytes,
+    #[prost(fixed32, tag = "4")]
+    pub subject: u32,
+    #[prost(uint32, tag = "5")]
+    pub prefix_bytes: u32,
+    #[prost(uint32, tag = "6")]
+    pub suffix_bytes: u32,
+}
 /// The changes that continuous backup has not uploaded yet: all of those after `complete_after`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Feed {
@@ -198,6 +215,12 @@ pub struct Feed {
     /// history up to this revision may be gone, whatever the backup holds
     #[prost(int64, tag = "4")]
     pub erased: i64,
+    /// What precedes `changes`, and the index after which both together are complete. Older releases
+    /// ignore it.
+    #[prost(message, repeated, tag = "5")]
+    pub earlier: ::prost::alloc::vec::Vec<QueuedChange>,
+    #[prost(uint64, tag = "6")]
+    pub earlier_after: u64,
 }
 /// Everything except keys and values, at one log position. It supersedes older deltas.
 #[derive(Clone, PartialEq, ::prost::Message)]
