@@ -7,12 +7,9 @@ use super::{Archive, ArchiveError};
 use bytes::Bytes;
 use prost::Message;
 use rusd_storage::command::state::Change;
-use rusd_storage::mvcc::{ReadError, Store};
+use rusd_storage::mvcc::Store;
 use rusd_storage::{KeyValue, Record, Revision, SUB_MAX};
 use std::io;
-
-/// How much history is read at a time.
-const READ_BYTES: usize = 256 << 10;
 
 /// An applied position with the time at which it was the current one.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -108,7 +105,7 @@ pub(super) fn upload_failed(error: io::Error) -> ArchiveError {
 
 impl Archive {
     /// Uploads a segment with the records that `store` has after `head.after_revision`, and returns
-    /// its size.
+    /// its size before compression.
     ///
     /// # Errors
     /// The upload failed, or compaction has removed some of the records.
@@ -118,45 +115,26 @@ impl Archive {
         head: &SegmentHead,
         store: &Store,
     ) -> Result<u64, ArchiveError> {
-        let (mut from, last) = (head.after_revision + 1, object.cut.revision);
-        let read = || {
-            if from > last {
-                return Ok(Vec::new());
-            }
-            let (records, next) = match store.remaining_history(from, last, READ_BYTES) {
-                Err(ReadError::Storage(error)) => return Err(error.into()),
-                // A compaction at `from` may remove a part of that revision.
-                Ok(read) if store.oldest() < from => read,
-                _ => return Err(ArchiveError::HistoryLost),
-            };
-            from = next;
-            Ok(records)
-        };
-        self.upload_records(object, head, read)
-    }
-
-    /// `read` returns the records in batches, and then an empty one.
-    pub(super) fn upload_records(
-        &self,
-        object: &Object,
-        head: &SegmentHead,
-        mut read: impl FnMut() -> Result<Vec<Record>, ArchiveError>,
-    ) -> Result<u64, ArchiveError> {
         let mut out = self.create(&object.name())?;
         out.message(head).map_err(upload_failed)?;
+        let mut bytes = head.encoded_len();
         let mut sequence = Sequence::after(head.after_revision);
-        while let Some(records) = Some(read()?).filter(|records| !records.is_empty()) {
-            for record in records {
-                if !sequence.accepts(record.revision) {
-                    return Err(ArchiveError::HistoryLost);
-                }
-                out.message(&StoredRecord::from(record)).map_err(upload_failed)?;
+        let mut write = |record: Record| {
+            if !sequence.accepts(record.revision) {
+                return Err(ArchiveError::HistoryLost);
             }
-        }
-        if sequence.0.main != object.cut.revision {
+            let record = StoredRecord::from(record);
+            bytes += record.encoded_len();
+            out.message(&record).map_err(upload_failed)
+        };
+        let last = object.cut.revision;
+        if !store.stream_history(head.after_revision + 1, last, &mut write)?
+            || sequence.0.main != last
+        {
             return Err(ArchiveError::HistoryLost);
         }
-        out.finish().map_err(upload_failed)?.finish()
+        out.finish().map_err(upload_failed)?.finish()?;
+        Ok(bytes as u64)
     }
 
     /// Reads consecutive segments that follow `revision`. `visit` gets each record with the head of

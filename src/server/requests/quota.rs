@@ -55,6 +55,7 @@ impl Quota {
         let puts = server.measures.keys.puts.get();
         self.puts.swap(puts, Relaxed) != puts
             && server.config.quota_bytes.is_some_and(|limit| self.measured.load(Relaxed) >= limit)
+            && current_limit(server) <= server.state.held_bytes()
     }
 
     /// Whether the disk is so full that writes must stop.
@@ -65,6 +66,17 @@ impl Quota {
     fn allows(&self, limit: u64, cost: u64) -> bool {
         self.measured.load(Relaxed) + self.admitted.load(Relaxed) + cost < limit
     }
+}
+
+/// The size at which writes stop. Continuous backup delays compactions, which must not stop them,
+/// so the quota doubles until a compaction has freed its space. The backup gives way well before
+/// that is reached (`continuous/hold.rs`). Measure the store after this call.
+pub fn current_limit(server: &Server) -> u64 {
+    let quota = server.config.quota_bytes.unwrap_or(u64::MAX);
+    if server.config.backups.continuous.is_some() && server.state.store().is_compacting() {
+        return quota.saturating_mul(2);
+    }
+    quota
 }
 
 /// The cost of a command; 0 unless it puts keys or grants a lease.
@@ -104,6 +116,7 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     }
     let (quota, limit) = (&server.quota, server.config.quota_bytes.unwrap_or(u64::MAX));
     if !quota.allows(limit, cost) || quota.is_disk_full(server) {
+        let limit = current_limit(server);
         quota.measure(&server.state);
         if !quota.allows(limit, cost) || quota.is_disk_full(server) {
             raise(server).await;

@@ -48,6 +48,8 @@ enum CompactionPhase {
 /// `queue`.
 pub(super) struct CompactionWork {
     queue: VecDeque<PendingCompaction>,
+    /// Whether `round` works on a compaction. Its own lock is held during disk reads.
+    is_running: bool,
     pub(super) round: Arc<Mutex<CompactionRound>>,
 }
 
@@ -80,7 +82,7 @@ impl CompactionWork {
             live_segments: None,
             processed: 0,
         };
-        Self { queue: VecDeque::new(), round: Arc::new(Mutex::new(round)) }
+        Self { queue: VecDeque::new(), is_running: false, round: Arc::new(Mutex::new(round)) }
     }
 
     /// The oldest logical compaction that hasn't begun physically.
@@ -113,6 +115,12 @@ impl Store {
         if self.compacted.fetch_max(revision, Ordering::AcqRel) < revision {
             self.work.lock().queue.push_back(PendingCompaction { revision, before: None });
         }
+    }
+
+    /// Whether a compaction has yet to free its space.
+    pub fn is_compacting(&self) -> bool {
+        let work = self.work.lock();
+        work.is_running || !work.queue.is_empty()
     }
 
     /// Runs [`Self::compact_some`] with the default step size.
@@ -196,6 +204,7 @@ impl Store {
             pause.observe(step.millis());
         }
         if was_gc && matches!(round.phase, CompactionPhase::Idle) {
+            self.work.lock().is_running = false;
             let watch = round.watch.take();
             if round.target >= 0 {
                 let took = watch.map(|watch| tracing::field::debug(watch.elapsed()));
@@ -237,6 +246,7 @@ impl Store {
         let ready = work.queue.partition_point(|pending| pending.revision <= limit);
         let mut targets: VecDeque<PendingCompaction> = work.queue.drain(..ready).collect();
         targets.drain(..targets.len().saturating_sub(MAX_CACHED_HASHES));
+        work.is_running = !targets.is_empty();
         if let Some(last) = targets.back() {
             self.retained.erasing(last.revision);
         }

@@ -7,8 +7,9 @@
 //! same way.
 
 use super::{Pin, ReadError, Store};
-use crate::error::Rejection;
+use crate::error::{Rejection, StorageError};
 use crate::types::Record;
+use bytes::Bytes;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 /// The dispatcher's position, and how far compaction has removed changes.
@@ -110,6 +111,38 @@ impl Store {
         Ok(self.log.walk(from, to.min(pin.revision()), |_, record| {
             visit(record.revision.main, record.key, record.bytes())
         })?)
+    }
+
+    /// Passes the changes of `from..=to` to `visit`, hidden or not, without collecting
+    /// them: one revision may have millions. `visit` may block, and holds back neither writes nor
+    /// compaction. Returns false if compaction may have removed some before they were read.
+    pub fn stream_history<E: From<StorageError>>(
+        &self,
+        mut from: i64,
+        to: i64,
+        visit: &mut dyn FnMut(Record) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let mut visited = Ok(());
+        let mut unflushed = Vec::new();
+        // A compaction at `from` may remove a part of that revision.
+        let is_intact = |from: i64| from > to || self.oldest() < from;
+        self.log.walk(from, to, |body, record| {
+            if !is_intact(from) {
+                return false;
+            }
+            from = record.revision.main;
+            match body {
+                Some(body) => visited = visit(record.record(|part| body.slice_ref(part))),
+                // The open frame is small, comes last, and is locked.
+                None => unflushed.push(record.record(Bytes::copy_from_slice)),
+            }
+            visited.is_ok()
+        })?;
+        visited?;
+        if !is_intact(from) {
+            return Ok(false);
+        }
+        unflushed.into_iter().try_for_each(visit).map(|()| true)
     }
 
     /// Like [`Store::pin`], but also pins the hidden history that continuous backup holds.
