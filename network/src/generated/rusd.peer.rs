@@ -485,6 +485,21 @@ pub struct BackupReport {
     pub has_passed: bool,
     #[prost(uint64, tag = "4")]
     pub age_ms: u64,
+    /// attempts in a row that have not passed, for whatever reason
+    #[prost(uint32, tag = "5")]
+    pub failures: u32,
+    /// if it has passed only from a base on: the time in that base's name
+    #[prost(int64, tag = "6")]
+    pub intact_from_ms: i64,
+    /// whether the sender can upload all changes
+    #[prost(bool, tag = "7")]
+    pub can_supply: bool,
+    /// after this entry
+    #[prost(uint64, tag = "8")]
+    pub held_index: u64,
+    /// and this revision
+    #[prost(int64, tag = "9")]
+    pub held_revision: i64,
 }
 /// Times are Unix milliseconds, and 0 if there is none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -518,6 +533,44 @@ pub struct BackupProgress {
     /// the leader's
     #[prost(uint64, tag = "10")]
     pub applied_index: u64,
+    /// the time in the name of the last upload
+    #[prost(int64, tag = "11")]
+    pub cut_ms: i64,
+    /// the revision at `uploaded_ms`
+    #[prost(int64, tag = "12")]
+    pub newest_revision: i64,
+    /// the base from which everything up to there can be restored,
+    #[prost(uint64, tag = "13")]
+    pub oldest_index: u64,
+    /// its revision,
+    #[prost(int64, tag = "14")]
+    pub oldest_revision: i64,
+    /// and its time
+    #[prost(int64, tag = "15")]
+    pub oldest_ms: i64,
+    /// as last reported
+    #[prost(int64, tag = "16")]
+    pub intact_from_ms: i64,
+    /// the last `verify_failed_ms` after which a base was uploaded
+    #[prost(int64, tag = "17")]
+    pub repaired_ms: i64,
+    /// the size of the database at the newest base; 0 if unknown
+    #[prost(uint64, tag = "18")]
+    pub base_bytes: u64,
+    /// the size of the segments since, before compression
+    #[prost(uint64, tag = "19")]
+    pub segment_bytes: u64,
+    /// no base leads to the last upload
+    #[prost(bool, tag = "20")]
+    pub is_broken: bool,
+    #[prost(bool, tag = "21")]
+    pub is_retention_failing: bool,
+    /// every member has repeatedly failed to verify
+    #[prost(bool, tag = "22")]
+    pub is_verification_blocked: bool,
+    /// members that have the changes after `index` should upload them
+    #[prost(bool, tag = "23")]
+    pub needs_history: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

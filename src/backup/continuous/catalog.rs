@@ -71,18 +71,6 @@ impl Archive {
         Ok(Catalog::new(bases.timeline, objects))
     }
 
-    /// Whether a base exists.
-    ///
-    /// # Errors
-    /// The store can't be listed.
-    pub fn has(&self, base: &Object) -> Result<bool, ArchiveError> {
-        let after = Position::prefix(base.cut.position.index);
-        Ok(self
-            .list(&format!("{}/base", base.timeline), &after)?
-            .iter()
-            .any(|at| at.cut == base.cut))
-    }
-
     /// Lists objects. Beyond [`OBJECTS_MAX`] it keeps the newer half.
     fn list(&self, directory: &str, after: &str) -> Result<Vec<Object>, ArchiveError> {
         let (mut objects, mut floor) = (Vec::<Object>::new(), 0);
@@ -146,7 +134,7 @@ impl Catalog {
         self.bases.iter().chain(&self.segments)
     }
 
-    /// When a base last passed a verification, by the store's clock.
+    /// When a base first passed a verification, by the store's clock.
     pub fn verified_ms(&self, base: &Object) -> Option<i64> {
         self.verified.iter().find(|mark| mark.cut == base.cut).map(|mark| mark.modified_ms)
     }
@@ -224,6 +212,17 @@ impl Catalog {
         }
         missing
     }
+}
+
+/// The positions from which `segments`, which are in order, lead to `tip`, and `tip` itself.
+pub fn ancestors(segments: &[Object], tip: Position) -> HashSet<Position> {
+    let mut found = HashSet::from([tip]);
+    for segment in segments.iter().rev() {
+        if found.contains(&segment.cut.position) {
+            found.insert(segment.from());
+        }
+    }
+    found
 }
 
 /// Whether this is the empty first segment of a leader whose successor began another timeline. On

@@ -20,6 +20,7 @@ mod fork;
 mod http;
 mod keyring;
 pub mod names;
+pub mod outline;
 pub mod recover;
 pub mod retention;
 mod retry;

@@ -98,7 +98,7 @@ pub enum Kind {
     Base(u64),
     /// The changes since this position.
     Segment(Position),
-    /// Records that the base with this cut was verified. Each verification writes it again.
+    /// Records that the base with this cut was verified. It is written once.
     Verified,
 }
 

@@ -1,11 +1,13 @@
 //! Retention: deletes what is older than the retention period, within one timeline.
 //!
-//! The newest base that is older than the period and verified stays, with everything after it. Ages
-//! are measured by the store's clock, from the timeline's newest object, so that a member with a
-//! wrong clock deletes nothing early.
+//! The newest base that is older than the period and verified stays, with everything after it. No
+//! date is trusted. An age is the sum of the short steps between all later segments, by the
+//! uploader's clock or by the store's, whichever is less. So a clock that jumps ages nothing, even
+//! if both are the same one, as with `file://`. Nor does time in which nothing was uploaded.
 
 use super::catalog::Catalog;
 use super::names::{Cut, Object};
+use super::outline::Outline;
 use super::{Archive, ArchiveError};
 use std::time::Duration;
 
@@ -14,46 +16,49 @@ const SEGMENTS_MAX: usize = 100_000;
 
 /// What is expired.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Expiry {
+pub struct Expiry {
     /// The oldest base that stays.
-    kept: Cut,
-    /// The start of the retention period.
-    cutoff_ms: i64,
+    pub kept: Cut,
+    has_segments: bool,
 }
 
 impl Expiry {
-    /// `None` if no base from before the period is verified.
-    pub fn of(catalog: &Catalog, retention: Duration) -> Option<Self> {
-        let now = catalog.objects().map(|object| object.modified_ms).max()?;
-        let cutoff_ms = now.saturating_sub(i64::try_from(retention.as_millis()).ok()?);
-        let is_kept =
-            |base: &&Object| base.modified_ms <= cutoff_ms && catalog.verified_ms(base).is_some();
-        Some(Self { kept: catalog.bases.iter().rfind(is_kept)?.cut, cutoff_ms })
+    /// `None` if no base from before the period is verified. `tip` is on the current chain.
+    pub fn of(catalog: &Catalog, outline: &Outline, tip: u64, retention: Duration) -> Option<Self> {
+        let horizon = outline.horizon(retention)?;
+        let chain = outline.ancestors(tip);
+        let is_kept = |base: &&Object| {
+            let index = base.cut.position.index;
+            // No segment continues the late base of a deposed leader.
+            let is_dead_end = !chain.contains(&index) && chain.range(..index).any(|at| *at > 0);
+            (index, base.cut.time_ms) <= horizon
+                && !is_dead_end
+                && catalog.verified_ms(base).is_some()
+        };
+        let kept = catalog.bases.iter().rfind(is_kept)?.cut;
+        Some(Self { kept, has_segments: outline.begins_before(kept) })
     }
 
-    pub fn covers(&self, object: &Object) -> bool {
-        let is_older = object.cut.position.index < self.kept.position.index
-            || object.from() == self.kept.position && object.cut < self.kept;
-        is_older && object.modified_ms <= self.cutoff_ms
+    fn covers(&self, object: &Object) -> bool {
+        object.cut.position.index < self.kept.position.index
+            || object.from() == self.kept.position && object.cut < self.kept
     }
 }
 
 impl Archive {
-    /// Deletes the expired objects, and returns their number. `catalog` needs all bases, and the
-    /// newest segments. Bases go first: an interrupted deletion then leaves no broken window.
+    /// Deletes the expired objects, and returns their number. Marks go first, then bases, then
+    /// segments, so an interrupted deletion looks like neither a lost base nor a broken window.
     ///
     /// # Errors
     /// The store refuses. Nothing restorable within the period is lost.
-    pub fn expire(&self, catalog: &Catalog, retention: Duration) -> Result<usize, ArchiveError> {
-        let Some(expiry) = Expiry::of(catalog, retention) else { return Ok(0) };
-        let bases = catalog.bases.iter().filter(|base| expiry.covers(base));
-        let bases: Vec<String> = bases.map(Object::name).collect();
+    pub fn expire(&self, catalog: &Catalog, expiry: Expiry) -> Result<usize, ArchiveError> {
+        let names = |objects: &[Object]| -> Vec<String> {
+            objects.iter().filter(|object| expiry.covers(object)).map(Object::name).collect()
+        };
+        self.bucket.delete(&names(&catalog.verified))?;
+        let bases = names(&catalog.bases);
         self.bucket.delete(&bases)?;
-        // A mark is deleted last, so it shows that its base's segments may be left.
-        let is_left = |mark: &&Object| expiry.covers(&Object { modified_ms: i64::MIN, ..**mark });
-        let marks: Vec<String> =
-            catalog.verified.iter().filter(is_left).map(Object::name).collect();
-        if bases.is_empty() && marks.is_empty() {
+        if bases.is_empty() && !expiry.has_segments {
             return Ok(0);
         }
         let mut segments = Vec::new();
@@ -62,11 +67,92 @@ impl Archive {
             segments.extend(expired.filter(|_| segments.len() < SEGMENTS_MAX));
         })?;
         for batch in segments.chunks(1000) {
-            self.bucket.delete(&batch.iter().map(Object::name).collect::<Vec<_>>())?;
-        }
-        if segments.len() < SEGMENTS_MAX {
-            self.bucket.delete(&marks)?;
+            self.bucket.delete(&names(batch))?;
         }
         Ok(bases.len() + segments.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::names::{Kind, Position, Timeline};
+    use super::*;
+
+    const MINUTE_MS: i64 = 60_000;
+    const YEAR_MS: i64 = 365 * 24 * 60 * MINUTE_MS;
+    const BASES: [u64; 4] = [100, 200, 300, 400];
+    const TIP: u64 = 500;
+
+    /// A segment a minute, whose index is that minute. `errors` are those of both clocks then.
+    fn timeline(verified: &[u64], errors: impl Fn(u64) -> [i64; 2]) -> Catalog {
+        let position = |index| Position { index, fingerprint: 7 };
+        let object = |kind, index| {
+            let [time_ms, modified_ms] =
+                errors(index).map(|error| 50 * YEAR_MS + index as i64 * MINUTE_MS + error);
+            let cut = Cut { position: position(index), revision: 1, time_ms, term_start: 1 };
+            Object { modified_ms, ..Object::new(Timeline(1), kind, cut) }
+        };
+        let segments = (1..=TIP).map(|index| object(Kind::Segment(position(index - 1)), index));
+        let bases = BASES.map(|index| object(Kind::Base(0), index));
+        let marks = verified.iter().map(|index| object(Kind::Verified, *index));
+        Catalog::new(Timeline(1), segments.chain(bases).chain(marks).collect())
+    }
+
+    /// The oldest index that stays.
+    fn kept(catalog: &Catalog, minutes: u64) -> u64 {
+        let retention = Duration::from_secs(minutes.saturating_mul(60));
+        let expiry = Expiry::of(catalog, &Outline::of(catalog), TIP, retention);
+        let staying = catalog.objects().filter(|at| !expiry.is_some_and(|all| all.covers(at)));
+        staying.map(|object| object.cut.position.index).min().expect("something stays")
+    }
+
+    #[test]
+    fn a_verified_base_from_before_the_period_stays() {
+        let kept = |verified: &[u64], minutes| kept(&timeline(verified, |_| [0, 0]), minutes);
+        assert_eq!(kept(&[], 150), 1);
+        assert_eq!(kept(&[100, 400], 150), 100);
+        assert_eq!(kept(&[100, 200], 150), 200);
+        assert_eq!([200, 201, u64::MAX].map(|minutes| kept(&BASES, minutes)), [300, 200, 1]);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_neither_shortens_the_period_nor_stops_expiry() {
+        for error in [YEAR_MS, -YEAR_MS, 90 * MINUTE_MS, -90 * MINUTE_MS] {
+            for clocks in [[error, 0], [0, error], [error, error], [error, -error]] {
+                for wrong in [100..=100, 400..=400, 1..=420, 350..=420, 450..=TIP, TIP..=TIP] {
+                    let errors = |index| if wrong.contains(&index) { clocks } else { [0, 0] };
+                    let kept = kept(&timeline(&BASES, errors), 150);
+                    assert!((100..=300).contains(&kept), "{kept}: {clocks:?} in {wrong:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_slower_clock_counts() {
+        for rates in [[MINUTE_MS, 0], [0, MINUTE_MS]] {
+            let catalog = timeline(&BASES, |index| rates.map(|rate| rate * index as i64));
+            assert!(kept(&catalog, 150) <= 300, "{rates:?}");
+        }
+    }
+
+    #[test]
+    fn a_base_beside_the_chain_replaces_no_older_one() {
+        let mut catalog = timeline(&BASES, |_| [0, 0]);
+        catalog.segments[300].kind = catalog.segments[299].kind;
+        assert_eq!(kept(&catalog, 150), 200);
+    }
+
+    #[test]
+    fn a_listing_in_any_order_shows_the_same_ages_and_breaks() {
+        for stride in [1, 7, 499] {
+            let mut catalog = timeline(&BASES, |_| [0, 0]);
+            catalog.segments.sort_by_key(|segment| segment.cut.position.index * stride % TIP);
+            assert_eq!([200, 201].map(|minutes| kept(&catalog, minutes)), [300, 200]);
+            assert_eq!(Outline::of(&catalog).ancestors(TIP).first(), Some(&0));
+            catalog.segments.retain(|segment| segment.cut.position.index != 250);
+            let chain = Outline::of(&catalog).ancestors(TIP);
+            assert_eq!(BASES.map(|base| chain.contains(&base)), [false, false, true, true]);
+        }
     }
 }

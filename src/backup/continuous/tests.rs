@@ -5,11 +5,9 @@ use super::catalog::Catalog;
 use super::envelope::{ObjectSource, Opener, Sealer};
 use super::keyring::{Keyring, generate_key};
 use super::names::{Cut, Kind, Object, Position, Timeline};
-use super::retention::Expiry;
 use crate::config::{StoreAccess, StoreUrl};
 use bytes::Bytes;
 use std::io::Write;
-use std::time::Duration;
 
 struct Pieces(&'static str, std::vec::IntoIter<Bytes>);
 
@@ -166,26 +164,4 @@ fn a_gap_is_told_from_a_missing_object() {
     assert_eq!(broken.missing()[0].0, format!("{}/log/{}_*", Timeline(1), position(30)));
     let unfinished = catalog(&[10], &[(0, 10), (10, 20), (0, 30), (30, 40)], &[]);
     assert!(unfinished.missing()[0].0.contains("/base/"));
-}
-
-#[test]
-fn retention_keeps_a_verified_base_from_before_the_period() {
-    let segments = [(0, 10), (10, 20), (20, 30), (30, 40), (40, 50)];
-    let expired = |verified: &[u64], seconds| {
-        let catalog = catalog(&[10, 20, 30, 40], &segments, verified);
-        let expiry = Expiry::of(&catalog, Duration::from_secs(seconds));
-        let expired: Vec<Object> = catalog
-            .objects()
-            .filter(|at| expiry.is_some_and(|expiry| expiry.covers(at)))
-            .copied()
-            .collect();
-        let is_base = |object: &&Object| object.kind == Kind::Base(0);
-        assert!(expired.iter().all(|object| object.cut.revision < 30), "{expired:?}");
-        expired.iter().filter(is_base).map(|base| base.cut.revision).collect::<Vec<_>>()
-    };
-    assert_eq!(expired(&[], 15), [0; 0]);
-    assert_eq!(expired(&[10, 40], 15), [0; 0]);
-    assert_eq!(expired(&[10, 20], 15), [10]);
-    assert_eq!(expired(&[10, 20, 30, 40], 15), [10, 20]);
-    assert_eq!(expired(&[10, 20, 30, 40], u64::MAX), [0; 0]);
 }

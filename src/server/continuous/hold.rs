@@ -1,7 +1,8 @@
 //! Holds the changes that are not uploaded, on every member, so that a failover leaves no gap.
 //!
 //! Compaction still hides revisions at once, but does not remove them until the leader has uploaded
-//! them. Held history counts toward the quota, so the hold gives way at a cap, and near the quota.
+//! them. The quota allows for that delay (`requests/quota.rs`). The hold gives way before it would
+//! stop writes, and in an outage also at a cap and near the quota.
 //!
 //! The file `BACKUP_HOLD` has the revision after which nothing was removed. It is synced before the
 //! hold moves, so a restart loads the hidden history again. It also has the directory's inode, by
@@ -21,10 +22,14 @@ use std::time::{Duration, Instant};
 const FILE: &str = "BACKUP_HOLD";
 /// The hold moves this often, or at once if a compaction waits for it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-/// From this share of the quota on, compaction waits for an upload only for `QUOTA_GRACE`.
-const QUOTA_PERCENT: u64 = 85;
+/// From this share of the quota on, compaction waits for a failing store only for `GRACE`.
+const NEAR_QUOTA_PERCENT: u64 = 85;
+/// From this share on it does not wait at all. It must free the space before writes stop, at 200.
+const OVER_QUOTA_PERCENT: u64 = 150;
 /// Longer than a segment takes from a write to a follower's next poll.
-pub const QUOTA_GRACE: Duration = Duration::from_secs(6);
+pub const GRACE: Duration = Duration::from_secs(6);
+/// An upload that takes longer counts as an outage, although its retries go on.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads the saved hold of a member directory.
 pub fn saved_hold(member: &Path) -> Option<i64> {
@@ -70,10 +75,20 @@ fn save(member: &Path, revision: i64, has_timeline: bool) -> io::Result<()> {
     sync_directory(member)
 }
 
-/// Whether the store is so full that compaction should not wait.
-pub fn is_near_quota(server: &Server) -> bool {
-    let limit = server.config.quota_bytes.map(|quota| quota / 100 * QUOTA_PERCENT);
-    limit.is_some_and(|limit| server.state.held_bytes() > limit) || server.engine.is_low()
+fn exceeds_quota(server: &Server, percent: u64) -> bool {
+    let limit = server.config.quota_bytes.map(|quota| (quota / 100).saturating_mul(percent));
+    limit.is_some_and(|limit| server.state.held_bytes() > limit)
+}
+
+fn is_near_quota(server: &Server) -> bool {
+    exceeds_quota(server, NEAR_QUOTA_PERCENT) || server.engine.is_low()
+}
+
+/// Whether a compaction can't wait for an upload, which may be overdue, without stopping writes.
+pub fn is_out_of_room(server: &Server, is_overdue: bool) -> bool {
+    exceeds_quota(server, OVER_QUOTA_PERCENT)
+        || is_overdue && (blocks_writes(server) || server.continuous.is_disk_tight.load(Relaxed))
+        || is_overdue && server.engine.is_low()
 }
 
 /// Whether held history is about to be released, because it is uploaded or given up.
@@ -96,11 +111,19 @@ async fn track(server: &Server, config: &ContinuousConfig) {
     let status = &server.continuous;
     // The uploaded revision, and since when a compaction has been waiting beyond it.
     let mut waiting: Option<(i64, Instant)> = None;
+    // The uploaded index, and when uploads last worked.
+    let mut worked = (0, Instant::now());
     loop {
         tokio::time::sleep(TICK).await;
         let progress = status.progress();
+        if !progress.is_failing || progress.index != worked.0 {
+            worked = (progress.index, Instant::now());
+        }
         let head = server.state.with_feed(|feed| {
             feed.release(progress.index);
+            if worked.1.elapsed() > GRACE {
+                feed.trim();
+            }
             feed.head()
         });
         status.times.lock().sample(head);
@@ -112,17 +135,17 @@ async fn track(server: &Server, config: &ContinuousConfig) {
             unchanged.unwrap_or((progress.revision, Instant::now()))
         });
         let is_over_cap = waiting.is_some_and(|(_, since)| {
-            pending > config.hold_bytes
-                || progress.is_failing && blocks_writes(server)
-                || since.elapsed() > QUOTA_GRACE && is_near_quota(server)
-                || (since.elapsed() > QUOTA_GRACE || progress.is_failing)
-                    && status.is_over_cap.load(Relaxed)
+            let is_outage = progress.is_failing || since.elapsed() > STALL_TIMEOUT;
+            let is_late = since.elapsed() > GRACE;
+            is_out_of_room(server, is_outage || is_late)
+                || is_outage && (pending > config.hold_bytes || is_late && is_near_quota(server))
+                || (is_outage || is_late) && status.is_over_cap.load(Relaxed)
         });
         if !status.is_over_cap.swap(is_over_cap, Relaxed) && is_over_cap {
             tracing::error!(
                 pending_bytes = pending,
                 uploaded_revision = progress.revision,
-                "continuous backup is too far behind: compaction resumes, and will leave a gap"
+                "continuous backup is too far behind: compaction resumes, and may leave a gap"
             );
         }
     }
@@ -141,7 +164,9 @@ async fn advance(server: &Server) {
         let is_due = saved.is_none_or(|(revision, at)| {
             hold > revision && (store.compact_revision() > revision || at.elapsed() > SAVE_INTERVAL)
         });
+        let is_compacting = store.is_compacting();
         drop(store);
+        status.is_disk_tight.store(is_compacting && is_disk_tight(server).await, Relaxed);
         if is_due || has_timeline != had_timeline {
             let member = server.engine.directory();
             match tokio::task::spawn_blocking(move || save(&member, hold, has_timeline)).await {
@@ -156,6 +181,13 @@ async fn advance(server: &Server) {
         saved.into_iter().for_each(|(revision, _)| server.state.store().hold_after(revision));
         tokio::time::sleep(TICK).await;
     }
+}
+
+/// Whether the free space is below twice the threshold of NOSPACE.
+async fn is_disk_tight(server: &Server) -> bool {
+    let engine = server.engine.clone();
+    let space = tokio::task::spawn_blocking(move || engine.space()).await.ok().flatten();
+    space.is_some_and(|space| space.free < 2 * space.low())
 }
 
 #[cfg(test)]

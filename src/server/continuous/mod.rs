@@ -7,18 +7,24 @@
 //! | `times.rs` | all members | samples when entries are applied |
 //! | `takeover.rs` | a new leader | finds the timeline to continue, or starts one |
 //! | `uploader.rs` | the leader | uploads segments |
-//! | `bases.rs` | the leader | uploads bases, and applies retention |
+//! | `history.rs` | all members | cuts a segment from this member's history |
+//! | `supply.rs` | followers | uploads what the leader has given up |
+//! | `bases.rs` | the leader | checks the chain from the newest base on, and uploads bases |
+//! | `window.rs` | the leader | checks the older chain, and applies retention |
 //! | `verifier.rs` | all members | polls the leader's progress, and verifies when it asks |
 //!
 //! Nothing here is in the Raft log, and no write ever waits for it.
 
 mod bases;
+mod history;
 mod hold;
 mod status;
+mod supply;
 mod takeover;
 mod times;
 mod uploader;
 mod verifier;
+mod window;
 
 pub use hold::{is_copy, is_hold_ending, release_hold, saved_hold};
 pub use status::ContinuousBackup;
@@ -34,7 +40,13 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until cancelled.
 pub async fn run(server: &Arc<Server>) {
     let Some(config) = &server.config.backups.continuous else { return };
-    tokio::join!(hold::run(server, config), verifier::run(server, config), lead(server, config));
+    let (polled, polls) = tokio::sync::watch::channel(Default::default());
+    tokio::join!(
+        hold::run(server, config),
+        verifier::run(server, config, polled),
+        supply::run(server, config, polls),
+        lead(server, config)
+    );
 }
 
 /// Uploads whenever this member is the leader.

@@ -26,7 +26,9 @@ const SPARE_BYTES: u64 = 256 << 20;
 /// Fewer than in a restore: nothing waits for a verification, and it uses the member's memory.
 const READS_IN_FLIGHT: usize = 2;
 /// Delay after a failed verification, capped at the verification interval.
-const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+pub(super) const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// Verification is reported as blocked when every member has failed this often in a row.
+const BLOCKED_FAILURES: u32 = 4;
 
 /// The status of continuous backup.
 #[derive(Debug, Default)]
@@ -35,8 +37,10 @@ pub struct ContinuousBackup {
     pub(super) times: Mutex<Times>,
     /// On the leader: whether the newest base is verified; `None` until the tip has a base.
     pub(super) is_base_verified: Mutex<Option<bool>>,
-    /// On the leader: when each follower last reported.
-    reporters: Mutex<BTreeMap<u64, Instant>>,
+    /// On the leader: each member's latest report, and when it came.
+    reports: Mutex<BTreeMap<u64, (Instant, BackupReport)>>,
+    /// Whether a compaction waits, and the disk is close to the threshold of NOSPACE.
+    pub(super) is_disk_tight: AtomicBool,
     is_flushing: AtomicBool,
     /// Roughly the bytes of the writes that are not uploaded.
     pub pending_bytes: AtomicU64,
@@ -54,6 +58,37 @@ impl ContinuousBackup {
         *self.progress.lock()
     }
 
+    /// Whether the newest changes can't be restored until a new base is uploaded.
+    pub fn is_broken(&self) -> bool {
+        let progress = self.progress();
+        progress.is_broken || is_damaged(&progress)
+    }
+
+    /// Reports that the changes after a revision are lost to the backup.
+    pub(super) fn report_gap(&self, after_revision: i64) {
+        self.gaps.inc();
+        tracing::error!(
+            after_revision,
+            "continuous backup has a gap, and continues with a new base"
+        );
+    }
+
+    /// After a reported gap: the next base begins a window.
+    pub(super) fn end_window(&self) {
+        let mut progress = self.progress.lock();
+        *self.is_base_verified.lock() = None;
+        progress.is_broken = true;
+        progress.needs_history = false;
+        progress.oldest_index = 0;
+    }
+
+    /// On the leader `me`: the recent reports of the other members.
+    pub(super) fn follower_reports(&self, me: u64) -> Vec<BackupReport> {
+        let reports = self.reports.lock();
+        let recent = reports.values().filter(|(at, _)| at.elapsed() < REPORT_TIMEOUT);
+        recent.map(|(_, report)| *report).filter(|report| report.member_id != me).collect()
+    }
+
     pub(super) fn request_flush(&self) {
         self.is_flushing.store(true, Relaxed);
     }
@@ -63,17 +98,21 @@ impl ContinuousBackup {
     }
 
     /// On the leader `me`: takes a member's report, and returns the progress. `may_verify` says
-    /// whether followers have had the time to report, so that the leader has to verify without one.
+    /// whether followers have had the time to report. The member with the fewest failures verifies
+    /// after `interval`, and a follower rather than the leader.
     pub fn exchange(
         &self,
-        config: &ContinuousConfig,
+        interval: Duration,
         report: BackupReport,
         (me, may_verify): (u64, bool),
     ) -> BackupProgress {
-        let mut reporters = self.reporters.lock();
-        reporters.insert(report.member_id, Instant::now());
-        reporters.retain(|id, at| *id != me && at.elapsed() < REPORT_TIMEOUT);
+        let mut reports = self.reports.lock();
+        reports.insert(report.member_id, (Instant::now(), report));
+        reports.retain(|_, (at, _)| at.elapsed() < REPORT_TIMEOUT);
         let mut progress = self.progress.lock();
+        if report.timeline == progress.timeline {
+            progress.intact_from_ms = progress.intact_from_ms.max(report.intact_from_ms);
+        }
         let (now, mut is_base_verified) = (now_ms(), self.is_base_verified.lock());
         let latest = progress.verified_ms.max(progress.verify_failed_ms);
         let reported = now.saturating_sub_unsigned(report.age_ms);
@@ -95,16 +134,29 @@ impl ContinuousBackup {
         let is_older =
             |time_ms: i64, age: Duration| u128::from(now.abs_diff(time_ms)) >= age.as_millis();
         let is_due = is_base_verified.is_some_and(|is_verified| {
-            let interval = config.verify_interval;
             if progress.verify_failed_ms > progress.verified_ms {
-                is_older(progress.verify_failed_ms, interval.min(VERIFY_RETRY_DELAY))
+                !is_damaged(&progress)
+                    || is_older(progress.verify_failed_ms, interval.min(VERIFY_RETRY_DELAY))
             } else {
                 !is_verified || is_older(progress.verified_ms, interval)
             }
         });
-        let verifier = reporters.keys().next().copied().or(may_verify.then_some(me));
-        BackupProgress { verifier: verifier.filter(|_| is_due).unwrap_or(0), ..*progress }
+        let rank = |(_, report): &(Instant, BackupReport)| {
+            // An older release does not count its failures.
+            let has_failed = report.timeline != 0 && !report.has_passed;
+            (report.failures.max(has_failed.into()), report.member_id == me, report.member_id)
+        };
+        let best = reports.values().map(rank).filter(|(_, is_me, _)| may_verify || !is_me).min();
+        let (failures, _, verifier) = best.filter(|_| is_due).unwrap_or_default();
+        progress.is_verification_blocked = failures >= BLOCKED_FAILURES;
+        BackupProgress { verifier, ..*progress }
     }
+}
+
+/// Whether a verification has found damage, and no base has been uploaded since.
+pub(super) fn is_damaged(progress: &BackupProgress) -> bool {
+    progress.verify_failed_ms > progress.verified_ms
+        && progress.verify_failed_ms != progress.repaired_ms
 }
 
 /// Why a step of continuous backup failed.
@@ -116,7 +168,7 @@ pub(super) enum StepError {
     Server(#[from] Error),
     #[error("this member is corrupt, and uploads nothing")]
     Corrupt,
-    #[error("the store is nearly at its quota, and compaction can't wait for the base")]
+    #[error("this member is running out of space, and compaction can't wait for the base")]
     Quota,
     #[error("the backup has not reached the state to compare it with")]
     Behind,
@@ -140,6 +192,7 @@ impl Session {
         let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
         let mut archive = blocking(move || Archive::open(&access, traffic, token)).await?;
         (archive.spare_bytes, archive.reads_in_flight) = (SPARE_BYTES, READS_IN_FLIGHT);
+        archive.fail_fast();
         Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })
     }
 
@@ -157,4 +210,23 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, ArchiveError> {
     tokio::task::spawn_blocking(work).await.unwrap_or(Err(ArchiveError::Cancelled))
+}
+
+#[test]
+fn members_that_cannot_verify_take_turns_and_fail_no_backup() {
+    let status = ContinuousBackup::default();
+    *status.is_base_verified.lock() = Some(false);
+    let ask = |failures: [u32; 3]| {
+        let mut progress = BackupProgress::default();
+        for (member_id, failures) in (1..).zip(failures) {
+            let report = BackupReport { member_id, failures, ..BackupReport::default() };
+            progress = status.exchange(Duration::MAX, report, (1, true));
+        }
+        assert!(progress.verify_failed_ms == 0 && !status.is_broken());
+        (progress.verifier, progress.is_verification_blocked)
+    };
+    assert_eq!(ask([0, 0, 0]), (2, false));
+    assert_eq!(ask([0, 9, 0]), (3, false));
+    assert_eq!(ask([0, 9, 1]), (1, false));
+    assert_eq!(ask([4, 9, 4]), (3, true));
 }

@@ -4,8 +4,9 @@
 //! fingerprints prove. So a restored, copied or refounded cluster starts a timeline of its own,
 //! without any id in the replicated state.
 
+use super::history::judge;
 use super::status::{Session, StepError};
-use super::uploader::{Backoff, Chain, Uploader, judge, report_gap};
+use super::uploader::{Backoff, Chain, Uploader, confirm_leadership};
 use crate::backup::continuous::names::{Object, Timeline};
 use crate::backup::continuous::{Archive, ArchiveError};
 use crate::config::ContinuousConfig;
@@ -26,6 +27,7 @@ pub async fn run<'a>(
     term: u64,
 ) -> Uploader<'a> {
     *server.continuous.is_base_verified.lock() = None;
+    server.continuous.progress.lock().needs_history = false;
     let mut backoff = Backoff::default();
     loop {
         match find(server, config, term).await {
@@ -55,7 +57,7 @@ async fn find(
     let session = Session::open(config, &server.continuous).await?;
     let found = session.run(move |archive, _| candidates(archive, lineage, heard, applied)).await?;
     // Afterwards this member has applied whatever its own cluster may have uploaded.
-    server.read.linearizable().await?;
+    confirm_leadership(server, term).await?;
     let own = found.iter().filter_map(|segments| {
         let tip = segments.last()?;
         let verdicts: Vec<Option<bool>> = segments.iter().map(|at| judge(server, at)).collect();
@@ -68,7 +70,8 @@ async fn find(
     let Some((tip, is_own)) = own.max_by_key(|(tip, _)| tip.cut) else {
         let timeline = Timeline::random(lineage);
         if heard.timeline != 0 {
-            report_gap(server, heard.revision);
+            server.continuous.report_gap(heard.revision);
+            server.continuous.end_window();
         }
         if found.is_empty() {
             tracing::info!(%timeline, "continuous backup starts a timeline");
@@ -78,7 +81,8 @@ async fn find(
         return Ok(Chain::new(timeline, None, session));
     };
     if !is_own {
-        report_gap(server, tip.cut.revision);
+        server.continuous.report_gap(tip.cut.revision);
+        server.continuous.end_window();
     }
     Ok(Chain::new(tip.timeline, is_own.then_some(tip.cut), session))
 }

@@ -62,6 +62,12 @@ impl Times {
         head.bytes - self.released.1
     }
 
+    /// The time by which an entry was applied, if it is sampled.
+    pub fn applied_ms(&self, index: u64) -> Option<i64> {
+        let first = self.samples.partition_point(|(sample, _)| sample.index < index);
+        self.samples.get(first).map(|(sample, _)| sample.time_ms)
+    }
+
     /// The samples of the entries after `after`, up to and with `last`.
     pub fn between(&self, mut after: u64, last: TimeSample) -> Vec<TimeSample> {
         let first = after;

@@ -3,10 +3,13 @@
 //! A segment holds only applied entries, and its name both of its ends. So the late upload of a
 //! deposed leader, or one whose response was lost, overwrites nothing and contradicts nothing.
 
-use super::status::{Session, StepError, TICK};
+use super::history::{self, SEGMENT_BYTES, judge};
+use super::status::{Session, StepError, TICK, is_damaged};
+use super::supply::{Outcome, Wait};
 use crate::backup::continuous::ArchiveError;
-use crate::backup::continuous::names::{Cut, Kind, Object, Position, Timeline};
-use crate::backup::continuous::segment::{SegmentHead, TimeSample};
+use crate::backup::continuous::catalog::ancestors;
+use crate::backup::continuous::names::{Cut, Object, Position, Timeline};
+use crate::backup::continuous::segment::TimeSample;
 use crate::backup::continuous::time::now_ms;
 use crate::config::ContinuousConfig;
 use crate::server::{Error, Server};
@@ -19,17 +22,13 @@ use tokio::sync::{Mutex, Notify};
 
 /// Interval between segments. It leaves 2 s for the upload, so that at most 5 s of writes are lost.
 const SEGMENT_INTERVAL: Duration = Duration::from_secs(3);
-/// A segment is cut earlier after this many bytes of writes.
-const SEGMENT_BYTES: u64 = 8 << 20;
 /// Interval between the empty segments that show that an idle cluster's backup is current.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// A clock that is at most this far behind the previous segment's is skew, and times do not
-/// decrease. A larger step is kept, or one wrong clock would spoil all later times.
-const SKEW_MS_MAX: i64 = 60_000;
-/// The timeline is checked for other writers after 1, 4, 16, ... segments, with each base, and at
-/// least this often.
-const CHECK_FACTOR: u64 = 4;
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The newest segments are listed after the first and the fourth of a term, after every failure,
+/// and each time that this many were uploaded.
+const SEGMENTS_PER_CHECK: u64 = 8;
+/// Interval between listings while another member should upload.
+const SUPPLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// First and longest delay after a failure.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
@@ -60,12 +59,16 @@ pub struct Chain {
     tip: Option<Cut>,
     /// `None` after a failure.
     session: Option<Session>,
-    /// When the tip was cut in this term, and the feed's byte count then.
+    /// When the tip was cut, and the feed's byte count then; `None` if a segment is due at once.
     last_cut: Option<(Instant, u64)>,
     uploads: u64,
     /// Other writers' segments before this index would have been seen.
     checked_index: u64,
-    checked_at: Instant,
+    /// The tip at the last check.
+    checked_tip: Option<Position>,
+    needs_check: bool,
+    /// Set while this member lacks the changes after the tip.
+    wait: Option<Wait>,
 }
 
 impl Chain {
@@ -78,7 +81,9 @@ impl Chain {
             last_cut: None,
             uploads: 0,
             checked_index,
-            checked_at: Instant::now(),
+            checked_tip: tip.map(|tip| tip.position),
+            needs_check: false,
+            wait: None,
         }
     }
 }
@@ -89,26 +94,19 @@ pub struct Uploader<'a> {
     pub config: &'a ContinuousConfig,
     term: u64,
     chain: Mutex<Chain>,
-    /// Notified when the chain has no tip.
-    pub needs_base: Notify,
+    /// Notified when the chain has no tip, or may be broken.
+    pub needs_listing: Notify,
+    /// Set from a failure until the next check: the store may return without its newest objects.
+    is_in_doubt: AtomicBool,
     /// Whether the latest work on bases has failed.
     pub is_base_failing: AtomicBool,
 }
 
-/// Whether a segment is part of this member's history; `None` if that is not known. Valid only
-/// after a linearizable read that began after the segment was listed.
-pub fn judge(server: &Server, segment: &Object) -> Option<bool> {
-    let Position { index, fingerprint } = segment.cut.position;
-    server.state.with_feed(|feed| match index > feed.head().position.index {
-        true => Some(false),
-        false => feed.epoch(index).map(|own| own.nonce == fingerprint),
-    })
-}
-
-/// Reports that the changes after a revision are lost to the backup.
-pub fn report_gap(server: &Server, after_revision: i64) {
-    server.continuous.gaps.inc();
-    tracing::error!(after_revision, "continuous backup has a gap, and continues with a new base");
+/// Fails if a later leader has committed an entry, which it does before it lists the store.
+pub async fn confirm_leadership(server: &Server, term: u64) -> Result<(), Error> {
+    server.read.linearizable().await?;
+    let current = server.state.with_feed(|feed| feed.head().position.term);
+    if current == term { Ok(()) } else { Err(Error::NotLeader) }
 }
 
 impl<'a> Uploader<'a> {
@@ -118,8 +116,20 @@ impl<'a> Uploader<'a> {
         term: u64,
         chain: Chain,
     ) -> Self {
-        let (needs_base, is_base_failing) = (Notify::new(), AtomicBool::new(false));
-        Self { server, config, term, chain: Mutex::new(chain), needs_base, is_base_failing }
+        let found = chain.tip.map(|tip| (chain.timeline, tip));
+        let uploader = Self {
+            server,
+            config,
+            term,
+            chain: Mutex::new(chain),
+            needs_listing: Notify::new(),
+            is_in_doubt: AtomicBool::new(false),
+            is_base_failing: AtomicBool::new(false),
+        };
+        if let Some((timeline, tip)) = found {
+            uploader.publish(timeline, tip, 0);
+        }
+        uploader
     }
 
     /// The timeline, and the end of its newest segment.
@@ -133,21 +143,27 @@ impl<'a> Uploader<'a> {
         let mut backoff = Backoff::default();
         loop {
             let mut chain = self.chain.lock().await;
-            let result = if self.is_due(&chain) { self.step(&mut chain).await } else { Ok(()) };
+            let result = self.step(&mut chain).await;
+            let pause = if chain.wait.is_some() { SUPPLY_POLL_INTERVAL } else { TICK };
+            // The rest of a backlog follows at once.
+            let is_behind = chain.wait.is_none() && chain.tip.is_some() && chain.last_cut.is_none();
             drop(chain);
             match result {
                 Ok(()) => {
                     backoff = Backoff::default();
-                    tokio::time::sleep(TICK).await;
+                    tokio::time::sleep(if is_behind { Duration::ZERO } else { pause }).await;
                 }
-                Err(error) => backoff.after(&error).await,
+                Err(error) => {
+                    self.note_failure();
+                    backoff.after(&error).await;
+                }
             }
         }
     }
 
     fn is_due(&self, chain: &Chain) -> bool {
         let Some(tip) = chain.tip else { return false };
-        let Some((at, bytes)) = chain.last_cut.filter(|_| chain.session.is_some()) else {
+        let Some((at, bytes)) = chain.last_cut else {
             return true;
         };
         let head = self.server.state.with_feed(|feed| feed.head());
@@ -162,17 +178,23 @@ impl<'a> Uploader<'a> {
     }
 
     async fn step(&self, chain: &mut Chain) -> Result<(), StepError> {
-        let head = self.server.state.with_feed(|feed| feed.head());
-        match self.upload(chain, head.position.index, head.revision).await {
-            Err(StepError::Archive(ArchiveError::HistoryLost)) => return Ok(()),
-            uploaded => uploaded?,
-        };
-        chain.uploads += 1;
-        if CHECK_FACTOR.pow(chain.uploads.ilog(CHECK_FACTOR)) == chain.uploads
-            || chain.checked_at.elapsed() > CHECK_INTERVAL
-        {
-            chain.checked_at = Instant::now();
-            self.check_for_other_writers(chain).await?;
+        if chain.wait.is_some() {
+            return self.look_for_supply(chain).await;
+        }
+        if self.is_due(chain) {
+            let head = self.server.state.with_feed(|feed| feed.head());
+            match self.upload(chain, head.position.index, head.revision).await {
+                Err(StepError::Archive(ArchiveError::HistoryLost)) => {
+                    return self.look_for_supply(chain).await;
+                }
+                uploaded => uploaded?,
+            };
+            chain.uploads += 1;
+            chain.needs_check |=
+                matches!(chain.uploads, 1 | 4) || chain.uploads.is_multiple_of(SEGMENTS_PER_CHECK);
+        }
+        if chain.needs_check || self.is_in_doubt.load(Relaxed) {
+            self.check(chain).await?;
         }
         Ok(())
     }
@@ -180,75 +202,85 @@ impl<'a> Uploader<'a> {
     /// Pins the state for a base, and ends a segment there.
     pub async fn cut_for_base(&self) -> Result<(Timeline, Cut, PinnedState), StepError> {
         let mut chain = self.chain.lock().await;
+        if chain.wait.is_some() {
+            return Err(ArchiveError::HistoryLost.into());
+        }
         let state = self.server.consensus.pinned_state().await?;
         let index = state.applied.unwrap_or_default().index;
-        let cut = self.upload(&mut chain, index, state.revision()).await?;
-        Ok((chain.timeline, cut, state))
-    }
-
-    /// Uploads the segment from the tip to an applied entry.
-    async fn upload(&self, chain: &mut Chain, index: u64, revision: i64) -> Result<Cut, StepError> {
-        let result = self.try_upload(chain, index, revision).await;
-        match &result {
-            Ok(cut) => self.publish(chain.timeline, *cut),
-            Err(StepError::Archive(ArchiveError::HistoryLost)) => {
-                chain.tip.into_iter().for_each(|tip| report_gap(self.server, tip.revision));
-                self.restart(chain);
+        loop {
+            let uploaded = self.upload(&mut chain, index, state.revision()).await;
+            let cut = uploaded.inspect_err(|_| self.note_failure())?;
+            if cut.position.index == index {
+                return Ok((chain.timeline, cut, state));
             }
-            Err(_) => self.server.continuous.progress.lock().is_failing = true,
         }
-        result
     }
 
-    async fn try_upload(
-        &self,
-        chain: &mut Chain,
-        index: u64,
-        revision: i64,
-    ) -> Result<Cut, StepError> {
-        let (state, began) = (&self.server.state, Instant::now());
+    /// Uploads a segment from the tip to an applied entry, or a part of the way.
+    async fn upload(&self, chain: &mut Chain, index: u64, revision: i64) -> Result<Cut, StepError> {
+        let began = Instant::now();
+        chain.last_cut = None;
         if self.server.local_corruption.is_corrupt() {
             return Err(StepError::Corrupt);
         }
-        let (head, epoch) = state.with_feed(|feed| (feed.head(), feed.epoch(index)));
+        let head = self.server.state.with_feed(|feed| feed.head());
         // A deposed leader may already have applied its successor's entries.
-        let epoch = epoch.filter(|_| head.position.term == self.term).ok_or(Error::NotLeader)?;
-        let position = Position { index, fingerprint: epoch.nonce };
-        self.server.continuous.times.lock().polled(head.position.index, head.position.index);
+        if head.position.term != self.term {
+            return Err(Error::NotLeader.into());
+        }
+        let mut time_ms = now_ms();
+        {
+            let mut times = self.server.continuous.times.lock();
+            times.polled(head.position.index, head.position.index);
+            // A base's entry may have waited for the segments before it.
+            time_ms = time_ms.min(times.applied_ms(index + 1).map_or(time_ms, |next| next - 1));
+        }
         // A leader without a quorum can't know whether its state is still the current one.
-        if chain.tip.is_none_or(|tip| tip.position == position) {
+        if chain.tip.is_none_or(|tip| tip.position.index == index) {
             self.confirm_leadership().await?;
         }
-        let earliest = chain.tip.map(|tip| tip.time_ms + 1);
-        let earliest = earliest.filter(|time_ms| time_ms - now_ms() < SKEW_MS_MAX).unwrap_or(0);
-        let elapsed_ms = began.elapsed().as_millis() as i64;
-        let time_ms = (now_ms() - elapsed_ms).max(earliest);
-        let cut = Cut { position, revision, time_ms, term_start: epoch.first_index };
-        let head_of_segment = match chain.tip {
-            Some(tip) => self.head(tip, cut).ok_or(ArchiveError::HistoryLost)?,
-            None => SegmentHead { after_revision: revision, ..SegmentHead::default() },
-        };
-        let from = chain.tip.map_or(Position::START, |tip| tip.position);
-        let (object, store) =
-            (Object::new(chain.timeline, Kind::Segment(from), cut), state.store());
         let session = self.session(chain).await?;
-        session
-            .run(move |archive, _| archive.upload_segment(&object, &head_of_segment, &store))
-            .await?;
+        let end = TimeSample { time_ms, index, revision, is_late: false };
+        let (cut, bytes) =
+            history::upload(self.server, &session, chain.timeline, chain.tip, end).await?;
         if chain.tip.is_none() {
             // A successor may have listed the store before this upload, and begun another timeline.
             self.confirm_leadership().await?;
+            chain.checked_tip = Some(cut.position);
         }
-        (chain.tip, chain.session) = (Some(cut), Some(session));
-        chain.last_cut = Some((began, head.bytes));
+        chain.tip = Some(cut);
+        chain.session = Some(session);
+        chain.last_cut = (cut.position.index == index).then_some((began, head.bytes));
+        self.publish(chain.timeline, cut, bytes);
         Ok(cut)
     }
 
-    /// Fails if a later leader has committed an entry, which it does before it lists the store.
-    async fn confirm_leadership(&self) -> Result<(), Error> {
-        self.server.read.linearizable().await?;
-        let term = self.server.state.with_feed(|feed| feed.head().position.term);
-        if term == self.term { Ok(()) } else { Err(Error::NotLeader) }
+    /// Asks the followers for the changes after the tip, and looks whether they have arrived.
+    async fn look_for_supply(&self, chain: &mut Chain) -> Result<(), StepError> {
+        let Some(tip) = chain.tip else { return Ok(()) };
+        let status = &self.server.continuous;
+        let listed = self.list(chain, tip.position.index).await;
+        self.confirm_leadership().await?;
+        let wait = chain.wait.get_or_insert_with(Wait::new);
+        let outcome = wait.advance(self.server, tip, listed.as_deref().ok());
+        status.progress.lock().needs_history = matches!(outcome, Outcome::Wait);
+        listed?;
+        match outcome {
+            Outcome::Wait => status.progress.lock().is_failing = false,
+            Outcome::Continue(cut) => {
+                chain.wait = None;
+                chain.tip = Some(cut);
+                self.is_in_doubt.store(true, Relaxed);
+                self.publish(chain.timeline, cut, status.pending_bytes.load(Relaxed));
+            }
+            Outcome::GiveUp => self.restart(chain),
+        }
+        Ok(())
+    }
+
+    /// Fails if this member has been deposed.
+    pub async fn confirm_leadership(&self) -> Result<(), Error> {
+        confirm_leadership(self.server, self.term).await
     }
 
     /// Takes the chain's session, which is put back unless it fails.
@@ -259,56 +291,83 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    fn head(&self, from: Cut, to: Cut) -> Option<SegmentHead> {
-        let (after, last) = (from.position.index, to.position.index);
-        let changes = self.server.state.with_feed(|feed| feed.changes(after, last))?;
-        let end =
-            TimeSample { time_ms: to.time_ms, index: last, revision: to.revision, is_late: false };
-        let times = self.server.continuous.times.lock().between(after, end);
-        Some(SegmentHead { after_revision: from.revision, times, changes })
+    async fn list(&self, chain: &mut Chain, from: u64) -> Result<Vec<Object>, ArchiveError> {
+        let timeline = chain.timeline;
+        let session = self.session(chain).await?;
+        let segments = session.run(move |archive, _| archive.segments_from(timeline, from)).await?;
+        chain.session = Some(session);
+        Ok(segments)
     }
 
-    fn publish(&self, timeline: Timeline, cut: Cut) {
-        let has_base = self.server.continuous.is_base_verified.lock().is_some();
+    fn note_failure(&self) {
+        self.is_in_doubt.store(true, Relaxed);
+        self.server.continuous.progress.lock().is_failing = true;
+    }
+
+    /// Publishes a new tip, whose segment has `bytes` before compression.
+    fn publish(&self, timeline: Timeline, cut: Cut, bytes: u64) {
         let mut progress = self.server.continuous.progress.lock();
         if progress.timeline != timeline.0 {
             *progress = BackupProgress { timeline: timeline.0, ..BackupProgress::default() };
         }
-        (progress.index, progress.fingerprint) = (cut.position.index, cut.position.fingerprint);
-        (progress.revision, progress.is_failing) =
-            (cut.revision, self.is_base_failing.load(Relaxed));
-        if has_base {
-            progress.uploaded_ms = cut.time_ms;
+        progress.index = cut.position.index;
+        progress.fingerprint = cut.position.fingerprint;
+        progress.revision = cut.revision;
+        progress.cut_ms = cut.time_ms;
+        progress.segment_bytes = progress.segment_bytes.saturating_add(bytes);
+        progress.is_failing = self.is_base_failing.load(Relaxed) || self.is_in_doubt.load(Relaxed);
+        drop(progress);
+        self.publish_restorable();
+    }
+
+    /// Makes the tip the newest restorable point, unless there is a reason to doubt that.
+    pub fn publish_restorable(&self) {
+        let mut progress = self.server.continuous.progress.lock();
+        let has_base = self.server.continuous.is_base_verified.lock().is_some();
+        if has_base && !self.is_in_doubt.load(Relaxed) && !is_damaged(&progress) {
+            progress.uploaded_ms = progress.cut_ms;
+            progress.newest_revision = progress.revision;
         }
     }
 
     fn restart(&self, chain: &mut Chain) {
         chain.tip = None;
-        *self.server.continuous.is_base_verified.lock() = None;
-        self.needs_base.notify_one();
+        chain.wait = None;
+        self.server.continuous.end_window();
+        self.needs_listing.notify_one();
     }
 
-    /// Moves to a new timeline if a copy of this cluster writes to this one. Two copies that start
-    /// at the same time both find their own history there.
-    async fn check_for_other_writers(&self, chain: &mut Chain) -> Result<(), StepError> {
-        let (timeline, from) = (chain.timeline, chain.checked_index);
-        let session = self.session(chain).await?;
-        let segments = session.run(move |archive, _| archive.segments_from(timeline, from)).await?;
-        chain.session = Some(session);
+    /// Lists the newest segments, which must be this cluster's and lead to the tip. Two copies of a
+    /// cluster that start at the same time both find their own history in a timeline.
+    async fn check(&self, chain: &mut Chain) -> Result<(), StepError> {
+        let Some((tip, checked)) = chain.tip.zip(chain.checked_tip) else { return Ok(()) };
+        let segments = self.list(chain, chain.checked_index).await?;
         if self.leave_if_shared(chain, &segments).await? {
             return Ok(());
         }
+        let is_linked = ancestors(&segments, tip.position).contains(&checked)
+            && segments.iter().any(|at| at.cut.position == checked && at.from() != checked);
+        if !is_linked {
+            *self.server.continuous.is_base_verified.lock() = None;
+        }
+        if self.is_in_doubt.swap(false, Relaxed) || !is_linked {
+            self.needs_listing.notify_one();
+        }
+        self.publish(chain.timeline, tip, 0);
+        chain.needs_check = false;
+        chain.checked_tip = Some(tip.position);
         // A slow copy may still upload below the tip, so the first checks cover the whole term.
-        if chain.uploads > CHECK_FACTOR.pow(2) {
-            chain.checked_index = chain.tip.map_or(from, |tip| tip.position.index);
+        if chain.uploads >= SEGMENTS_PER_CHECK.pow(2) {
+            chain.checked_index = tip.position.index;
         }
         Ok(())
     }
 
-    /// Whether only this cluster has written these segments of the current timeline. If not, the
-    /// uploader moves to a new one.
-    pub async fn owns(&self, segments: &[Object]) -> Result<bool, StepError> {
-        Ok(!self.leave_if_shared(&mut *self.chain.lock().await, segments).await?)
+    /// Whether the chain goes on from these segments. If a copy of this cluster has written some,
+    /// the uploader moves to a new timeline.
+    pub async fn is_current(&self, segments: &[Object]) -> Result<bool, StepError> {
+        let mut chain = self.chain.lock().await;
+        Ok(!self.leave_if_shared(&mut chain, segments).await? && chain.tip.is_some())
     }
 
     async fn leave_if_shared(

@@ -2,10 +2,14 @@
 //!
 //! The leader asks a follower if it has one. A verification covers every base since the last
 //! verified one, with all segments, and ends with a comparison with this member's own state.
+//!
+//! Only damage fails a verification. If a member can't finish one, because of its credentials, its
+//! disk or a throttled store, the leader asks another.
 
-use super::status::{Session, StepError, TICK};
+use super::status::{Session, StepError, TICK, VERIFY_RETRY_DELAY};
 use crate::backup::continuous::TargetError;
-use crate::backup::continuous::names::Timeline;
+use crate::backup::continuous::catalog::Catalog;
+use crate::backup::continuous::names::{Cut, Timeline};
 use crate::backup::continuous::verify::{Depth, StateDigest, Verification};
 use crate::backup::continuous::{Archive, ArchiveError};
 use crate::config::ContinuousConfig;
@@ -15,6 +19,7 @@ use rusd_network::pb::{BackupProgress, BackupReport};
 use rusd_network::{Client, TrafficClass};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// Interval between polls of the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +31,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time between two verifications, in which the leader learns the result.
 const VERIFY_PAUSE: Duration = Duration::from_secs(3);
+/// A member that has not been asked for this long forgets its failures, and so gets its turn again.
+const FAILURE_MEMORY: Duration = Duration::from_secs(60 * 60);
+/// After damage, a verification starts again from at most this many of the newest bases.
+const RESTARTS_MAX: usize = 3;
 
 impl super::status::ContinuousBackup {
     /// Answers a member's poll; with nothing unless `server` is a leader that uploads.
@@ -38,52 +47,111 @@ impl super::status::ContinuousBackup {
         let may_verify = server.consensus.leader_since().elapsed() > FOLLOWER_WAIT
             || server.consensus.single_member_term().is_some();
         let applied_index = server.state.with_feed(|feed| feed.head().position.index);
-        BackupProgress { applied_index, ..self.exchange(config, report, (me, may_verify)) }
+        BackupProgress {
+            applied_index,
+            ..self.exchange(config.verify_interval, report, (me, may_verify))
+        }
     }
 }
 
-/// Runs until cancelled.
-pub async fn run(server: &Server, config: &ContinuousConfig) {
+/// Runs until cancelled, and sends each response of the leader to `polled`.
+pub async fn run(
+    server: &Server,
+    config: &ContinuousConfig,
+    polled: watch::Sender<BackupProgress>,
+) {
     let me = server.identity.member_id;
-    // The latest verification: its timeline, whether it passed, and when.
-    let latest = Mutex::new((0, false, Instant::now()));
-    let (ask, mut asked) = tokio::sync::watch::channel(BackupProgress::default());
+    // The latest result, and its time.
+    let latest = Mutex::new((BackupReport::default(), Instant::now()));
+    let mut polls = polled.subscribe();
     let verifying = async {
-        while let Ok(progress) = asked.wait_for(|at| at.verifier == me).await.map(|at| *at) {
-            match verify(server, config, progress).await {
-                Ok(()) => *latest.lock() = (progress.timeline, true, Instant::now()),
-                // That is the uploader's failure, which is reported as such.
-                Err(StepError::Behind | StepError::Server(_)) => {}
-                Err(error) => {
-                    tracing::error!(%error, "continuous backup has failed its verification");
-                    *latest.lock() = (progress.timeline, false, Instant::now());
-                }
-            }
-            tokio::time::sleep(VERIFY_PAUSE).await;
+        loop {
+            let turn = async { polls.wait_for(|at| at.verifier == me).await.map(|at| *at) };
+            let Ok(Ok(asked)) = tokio::time::timeout(FAILURE_MEMORY, turn).await else {
+                latest.lock().0 = BackupReport::default();
+                continue;
+            };
+            let result = verify(server, config, asked).await;
+            record(&mut latest.lock(), asked, result);
+            let factor = 2_u32.saturating_pow(latest.lock().0.failures.saturating_sub(1));
+            let longest = config.verify_interval.clamp(VERIFY_PAUSE, VERIFY_RETRY_DELAY);
+            tokio::time::sleep(longest.min(VERIFY_PAUSE * factor)).await;
         }
     };
     let polling = async {
         let mut heard = Instant::now();
+        let mut compare_at = Instant::now();
         loop {
-            let (timeline, has_passed, at) = *latest.lock();
-            let age_ms = at.elapsed().as_millis() as u64;
-            let progress =
-                poll(server, BackupReport { member_id: me, timeline, has_passed, age_ms }).await;
-            ask.send_replace(progress);
-            if progress != BackupProgress::default() {
+            let (result, at) = *latest.lock();
+            let report = BackupReport {
+                member_id: me,
+                age_ms: at.elapsed().as_millis() as u64,
+                can_supply: !server.local_corruption.is_corrupt(),
+                held_index: server.state.with_feed(|feed| feed.complete_after()),
+                held_revision: server.state.store().oldest(),
+                ..result
+            };
+            let progress = poll(server, report).await;
+            polled.send_replace(progress);
+            // A lag of less than the usual interval does not make entries late.
+            if progress != BackupProgress::default() && Instant::now() >= compare_at {
                 let own = server.state.with_feed(|feed| feed.head().position.index);
                 server.continuous.times.lock().polled(own, progress.applied_index);
                 heard = Instant::now();
+                compare_at = heard + POLL_INTERVAL;
             }
             if server.consensus.believed_leader() != me {
                 let mut known = server.continuous.progress.lock();
                 *known = if progress.timeline == 0 { *known } else { progress };
                 known.is_failing |= progress.is_failing || heard.elapsed() > SILENCE_TIMEOUT;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            // Held history fills the store until this member learns of its upload.
+            let is_uploading = progress.timeline != 0 && !progress.is_failing;
+            let due = Instant::now() + POLL_INTERVAL;
+            while Instant::now() < due {
+                tokio::time::sleep(2 * TICK).await;
+                if is_uploading && server.state.store().compact_revision() > progress.revision {
+                    break;
+                }
+            }
         }
     };
     tokio::join!(verifying, polling);
+}
+
+/// Records the result of [`verify`].
+fn record(
+    latest: &mut (BackupReport, Instant),
+    asked: BackupProgress,
+    result: Result<i64, StepError>,
+) {
+    let failures = latest.0.failures.saturating_add(1);
+    let report = BackupReport { timeline: asked.timeline, ..BackupReport::default() };
+    match result {
+        Ok(intact_from_ms) => {
+            *latest = (BackupReport { has_passed: true, intact_from_ms, ..report }, Instant::now());
+        }
+        Err(StepError::Archive(error)) if is_damage(&error, &asked) => {
+            tracing::error!(%error, "continuous backup has failed its verification");
+            *latest = (BackupReport { failures, ..report }, Instant::now());
+        }
+        // That is the uploader's failure, which is reported as such.
+        Err(StepError::Behind) => {}
+        Err(error) => {
+            tracing::warn!(%error, "this member could not verify the continuous backup");
+            latest.0.failures = failures;
+        }
+    }
+}
+
+/// Whether the stored objects are at fault. For a key that is so only if no member has it.
+fn is_damage(error: &ArchiveError, asked: &BackupProgress) -> bool {
+    match error {
+        ArchiveError::WrongKey { .. } | ArchiveError::Unencrypted(_) => {
+            asked.is_verification_blocked || asked.verify_failed_ms > asked.verified_ms
+        }
+        _ => error.is_permanent(),
+    }
 }
 
 /// Returns the default if there is no leader, or it does not respond.
@@ -98,11 +166,12 @@ async fn poll(server: &Server, report: BackupReport) -> BackupProgress {
     links.call(leader, TrafficClass::Read, timeout, report, send).await.unwrap_or_default()
 }
 
+/// Returns 0, or the time of the base that it had to start from because of damage before it.
 async fn verify(
     server: &Server,
     config: &ContinuousConfig,
     asked: BackupProgress,
-) -> Result<(), StepError> {
+) -> Result<i64, StepError> {
     let session = Session::open(config, &server.continuous).await?;
     // A follower that is catching up might be before the first base.
     server.read.linearizable().await?;
@@ -115,37 +184,43 @@ async fn verify(
         }
     };
     tokio::time::timeout(UPLOAD_TIMEOUT, uploaded).await.map_err(|_| StepError::Behind)?;
-    let is_retry = asked.verify_failed_ms > asked.verified_ms;
-    let timeline = Timeline(asked.timeline);
     let check = move |archive: &Archive, _: &dyn Fn() -> bool| {
-        let attempt =
-            |only_newest| verify_timeline(archive, timeline, &live, only_newest, &scratch);
-        match attempt(false) {
-            // Damage before the newest base would fail every later verification.
-            Err(damage) if is_retry && damage.is_permanent() => Ok((attempt(true)?, Some(damage))),
-            result => Ok((result?, None)),
+        let all = archive.bases(Timeline(asked.timeline))?;
+        let older = all.bases.iter().filter(|base| base.cut.position.index <= live.point.index);
+        let verified = older.clone().rfind(|base| all.verified_ms(base).is_some());
+        let first = verified.or(all.bases.first()).map(|base| base.cut).unwrap_or_default();
+        let later = older.map(|base| base.cut).filter(|base| *base > first);
+        let mut later: Vec<Cut> = later.rev().take(RESTARTS_MAX).collect();
+        let mut from = first;
+        loop {
+            match (verify_from(archive, &all, from, &live, &scratch), later.pop()) {
+                // Damage before the newest base would fail every later verification.
+                (Err(error), Some(next)) if is_damage(&error, &asked) => {
+                    tracing::error!(%error, "continuous backup is damaged; trying a newer base");
+                    from = next;
+                }
+                (result, _) => {
+                    return Ok(result?.then_some(if from == first { 0 } else { from.time_ms }));
+                }
+            }
         }
     };
-    let (true, skipped) = session.run(check).await? else { return Err(StepError::Behind) };
-    if let Some(error) = skipped {
-        server.continuous.gaps.inc();
-        tracing::error!(%error, "continuous backup has a gap before its newest base");
-    }
-    Ok(())
+    session.run(check).await?.ok_or(StepError::Behind)
 }
 
-/// Returns false if the live state is in a gap.
-fn verify_timeline(
+/// Verifies those of `all` bases that are not before `from`. Returns false if the live state is in
+/// a gap.
+fn verify_from(
     archive: &Archive,
-    timeline: Timeline,
+    all: &Catalog,
+    from: Cut,
     live: &StateDigest,
-    only_newest: bool,
     scratch: &Path,
 ) -> Result<bool, ArchiveError> {
-    let (all, index) = (archive.bases(timeline)?, live.point.index);
-    let older = &all.bases[..all.bases.partition_point(|base| base.cut.position.index <= index)];
-    let verified = older.iter().rfind(|base| only_newest || all.verified_ms(base).is_some());
-    let catalog = archive.catalog_from(&all, verified.map_or(0, |base| base.cut.position.index))?;
+    let timeline = all.timeline;
+    let index = live.point.index;
+    let mut catalog = archive.catalog_from(all, from.position.index)?;
+    catalog.bases.retain(|base| base.cut >= from);
     let windows = catalog.windows();
     let Some(window) = windows.iter().rfind(|window| {
         (window.start().position.index..=window.end().position.index).contains(&index)
@@ -157,9 +232,6 @@ fn verify_timeline(
         };
     };
     let bases = &window.bases[..window.bases.partition_point(|at| at.cut.position.index <= index)];
-    let verified =
-        bases.iter().rposition(|base| only_newest || catalog.verified_ms(base).is_some());
-    let bases = &bases[verified.unwrap_or(0)..];
     // A newer base must not hide a segment that is missing before it.
     if let Some((name, _)) =
         catalog.missing().into_iter().find(|(_, next)| next.position.index <= index)
@@ -168,7 +240,10 @@ fn verify_timeline(
     }
     let verification =
         Verification { window, bases, live: Some(live), depth: Depth::Records, scratch };
-    archive.verify(verification, &mut |passed| archive.mark_verified(passed.base))?;
+    archive.verify(verification, &mut |passed| match all.verified_ms(passed.base) {
+        Some(_) => Ok(()),
+        None => archive.mark_verified(passed.base),
+    })?;
     let (revision, bases) = (live.point.revision, bases.len());
     tracing::info!(%timeline, revision, bases, "verified the continuous backup");
     Ok(true)
