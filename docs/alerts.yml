@@ -227,6 +227,30 @@ groups:
         annotations:
           summary: etcd continuous backup has never been verified.
           description: 'The backup of {{ $labels.job }} has not passed a test restore, which is due right after the first base.'
+      - alert: rusdBackupBroken
+        expr: max without (instance) (rusd_backup_broken{job=~".*etcd.*"}) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd continuous backup cannot restore the newest changes.
+          description: 'The backup of {{ $labels.job }} needs a new base, which has not arrived. The log of the leader has the cause.'
+      - alert: rusdBackupVerificationBlocked
+        expr: max without (instance) (rusd_backup_verification_blocked{job=~".*etcd.*"}) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup cannot be verified.
+          description: 'No member of {{ $labels.job }} can finish a test restore. Their logs have the cause.'
+      - alert: rusdBackupRetentionFails
+        expr: max without (instance) (rusd_backup_retention_failing{job=~".*etcd.*"}) == 1
+        for: 90m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd continuous backup cannot delete expired objects.
+          description: 'The backup of {{ $labels.job }} keeps growing. The log of the leader has the cause.'
       - alert: rusdBackupHoldExceeded
         expr: max without (instance) (rusd_backup_hold_exceeded{job=~".*etcd.*"}) == 1
         for: 1m
@@ -269,3 +293,19 @@ groups:
         labels:
           severity: critical
         annotations: *old_certificate
+      - alert: rusdCaCertificateEnds
+        expr: rusd_ca_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd CA certificate expires soon.
+          description: 'A CA certificate of {{ $labels.instance }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}.'
+      - alert: rusdClientCertificateEnds
+        expr: rusd_client_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd client certificate expires soon.
+          description: 'The certificate of a client of {{ $labels.instance }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}.'

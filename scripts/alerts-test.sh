@@ -211,6 +211,10 @@ if [ "$server" = rusd ]; then
     check "a verification has failed" backup_fires "$current $verified verification_failing=1x120" rusdBackupVerificationFails
     check "it is overdue" backup_fires "$current verification_age_seconds=170000+60x120" rusdBackupVerificationTooOld
     check "there never was one" backup_fires "$current" rusdBackupNeverVerified
+    check "a break is not repaired" backup_fires "broken=1x120" rusdBackupBroken
+    check "a break is being repaired" backup_fires "broken=0x117,1x2"
+    check "no member can verify" backup_fires "verification_blocked=1x120" rusdBackupVerificationBlocked
+    check "deletes are refused" backup_fires "retention_failing=1x120" rusdBackupRetentionFails
     check "a gap" backup_fires "gaps_total=0x100,1x19" rusdBackupGap
     check "a gap before the first scrape" backup_fires "gaps_total=_x100,1x20" rusdBackupGap
     check "an old gap is no longer told" backup_fires "gaps_total=0x10,1x109"

@@ -7,13 +7,33 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Writes the metrics, if `--rusd-backup-to` is set.
 pub fn read(page: &mut Page, server: &Server) {
-    if server.config.backups.continuous.is_none() {
-        return;
-    }
+    let Some(config) = &server.config.backups.continuous else { return };
     let (status, progress) = (&server.continuous, server.continuous.progress());
     let age = |time_ms: i64| (time_ms > 0).then(|| (now_ms() - time_ms).max(0) as f64 / 1000.0);
     let flag = |is_set: bool| Some(f64::from(is_set));
+    // A leader of an older release reports no window.
+    let has_window = progress.uploaded_ms > 0 && progress.oldest_ms > 0;
     for (name, help, value) in [
+        (
+            "rusd_backup_oldest_restorable_age_seconds",
+            "Age of the oldest state from which all later ones can be restored; absent if unknown.",
+            age(progress.oldest_ms).filter(|_| has_window),
+        ),
+        (
+            "rusd_backup_oldest_restorable_revision",
+            "The oldest revision from which all later ones can be restored; absent if unknown.",
+            has_window.then_some(progress.oldest_revision as f64),
+        ),
+        (
+            "rusd_backup_newest_restorable_revision",
+            "The newest revision that the continuous backup can restore; absent if unknown.",
+            has_window.then_some(progress.newest_revision as f64),
+        ),
+        (
+            "rusd_backup_broken",
+            "1 while new changes can't be restored until a base is uploaded, otherwise 0.",
+            flag(status.is_broken()),
+        ),
         (
             "rusd_backup_upload_age_seconds",
             "Age of the newest state that the continuous backup can restore; absent if unknown.",
@@ -41,8 +61,23 @@ pub fn read(page: &mut Page, server: &Server) {
         ),
         (
             "rusd_backup_verification_failing",
-            "1 if the latest test restore has failed, otherwise 0.",
+            "1 if the latest test restore has found damage, otherwise 0.",
             flag(progress.verify_failed_ms > progress.verified_ms),
+        ),
+        (
+            "rusd_backup_verification_blocked",
+            "1 while no member is able to finish a test restore, otherwise 0.",
+            flag(progress.is_verification_blocked),
+        ),
+        (
+            "rusd_backup_verification_interval_seconds",
+            "This member's --rusd-backup-verify-interval.",
+            Some(config.verify_interval.as_secs_f64()),
+        ),
+        (
+            "rusd_backup_retention_failing",
+            "1 if the latest deletion of expired backups has failed, otherwise 0.",
+            flag(progress.is_retention_failing),
         ),
         (
             "rusd_backup_hold_exceeded",

@@ -23,7 +23,8 @@ test("it shows the progress of the backup, and its faults", async (t) => {
 	const fact = (/** @type {string} */ name, /** @type {RegExp} */ hasText) =>
 		page.locator(`dt:text-is("${name}") + dd`).filter({ hasText }).waitFor();
 	await fact("Uploaded revision", new RegExp(`^${header.revision}$`));
-	await fact("Last upload", /^\d+ s ago$/);
+	await fact("Restorable from", /^revision \d+, \d+ s ago$/);
+	await fact("Restorable to", new RegExp(`^revision ${header.revision}, \\d+ s ago$`));
 	await fact("Last verification", /^\d+ s ago$/);
 	await fact("Not uploaded yet", /^0 B$/);
 	await page.getByText("Scheduled backups are off.").waitFor();

@@ -21,9 +21,10 @@ pub fn findings(scene: &CheckContext<'_>) -> Vec<Finding> {
     let is_stale = backup.upload_age_secs > Some(UPLOAD_AGE_SECS_MAX);
     let faults = [
         (
-            backup.is_upload_failing || is_stale,
+            backup.is_upload_failing || is_stale && !backup.is_broken,
             "is not being uploaded. The leader's log has the cause",
         ),
+        (backup.is_broken, "can't restore the newest changes. A new base will repair that"),
         (backup.is_hold_exceeded, "is too far behind, and will have a gap"),
         (
             backup.is_verification_failing,
@@ -38,6 +39,22 @@ pub fn findings(scene: &CheckContext<'_>) -> Vec<Finding> {
     };
     let mut found: Vec<Finding> =
         faults.into_iter().filter(|(is_on, _)| *is_on).map(finding).collect();
+    let warnings = [
+        (
+            "continuous_backup_unverified",
+            (backup.is_verification_blocked || backup.is_verification_overdue)
+                && !backup.is_verification_failing,
+            "is overdue for its test restore. Each member that has tried logs why it could not",
+        ),
+        (
+            "continuous_backup_retention",
+            backup.is_retention_failing,
+            "can't delete expired objects. Allow deletes, or set --rusd-backup-retention beyond \
+             the bucket's lock period, or to 0",
+        ),
+    ];
+    let raised = warnings.into_iter().filter(|(_, is_on, _)| *is_on);
+    found.extend(raised.map(|(name, is_on, fault)| Finding { name, ..finding((is_on, fault)) }));
     let lacks_flag =
         |member: &&Member| member.revision.is_some() && member.continuous_backup.is_none();
     let without: Vec<&Member> = scene.reachable().filter(lacks_flag).collect();

@@ -271,8 +271,12 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     is_backup_failing null without scheduled backups
-    continuous_backup null without one; upload_age_secs, verification_age_secs,
-                      is_upload_failing, is_verification_failing, is_hold_exceeded
+    continuous_backup null without one; oldest_restorable_revision,
+                      oldest_restorable_age_secs, newest_restorable_revision,
+                      upload_age_secs (its age), verification_age_secs, is_broken,
+                      is_upload_failing, is_verification_failing, is_hold_exceeded,
+                      is_verification_blocked, is_verification_overdue,
+                      is_retention_failing
     complaints[]
   findings[]
     name, members[], text
@@ -285,5 +289,6 @@ revisions_differ, member_lags, quota, disk, certificate, ca_certificate,
 client_certificate, complaint,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
+continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset.
 ";

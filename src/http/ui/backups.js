@@ -35,9 +35,16 @@ function continuous(values) {
 		const seconds = value(name);
 		return seconds === undefined ? "none" : `${duration(seconds * 1000)} ago`;
 	};
+	const point = (/** @type {string} */ age, /** @type {string} */ end) => {
+		const restorable = value(`${end}_restorable_revision`);
+		return restorable === undefined ? ago(age) : `revision ${restorable}, ${ago(age)}`;
+	};
 	const gaps = value("gaps_total") ?? 0;
 	return [
 		value("upload_failing") === 1 && note("bad", "Uploads are failing. The leader's log has the cause."),
+		value("broken") === 1 && note("bad", "The newest changes can't be restored until a new base is uploaded."),
+		value("verification_blocked") === 1 && note("bad", "No member can finish a test restore. Their logs have the cause."),
+		value("retention_failing") === 1 && note("bad", "Expired backups can't be deleted. The leader's log has the cause."),
 		value("hold_exceeded") === 1 &&
 			note("bad", "Compaction no longer keeps the changes that are not uploaded, so the backup may get a gap."),
 		value("verification_failing") === 1 &&
@@ -50,7 +57,8 @@ function continuous(values) {
 				" shows what can be restored.",
 			),
 		facts([
-			["Last upload", ago("upload_age_seconds")],
+			["Restorable from", point("oldest_restorable_age_seconds", "oldest")],
+			["Restorable to", point("upload_age_seconds", "newest")],
 			["Last verification", ago("verification_age_seconds")],
 			["Uploaded revision", revision ? String(revision) : "none"],
 			["Not uploaded yet", size(value("pending_bytes") ?? 0)],
