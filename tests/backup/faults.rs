@@ -9,8 +9,10 @@ use crate::harness::cluster::Cluster;
 use crate::harness::{POLL_INTERVAL, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rusd::pb::authpb::Permission;
 use rusd::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MoveLeaderRequest, PutRequest,
+    AuthRoleGrantPermissionRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
+    MoveLeaderRequest, PutRequest,
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
@@ -124,7 +126,7 @@ async fn an_outage_leaves_a_gap_only_beyond_the_cap() {
 }
 
 /// Makes a local store fail, or work again.
-fn toggle(store: &Store) {
+pub fn toggle(store: &Store) {
     let (path, aside) = (store.path("store"), store.path("aside"));
     if !aside.exists() {
         std::fs::write(&aside, "").expect("written");
@@ -244,4 +246,74 @@ async fn a_member_that_caught_up_by_snapshot_uploads_the_held_history() {
     assert_eq!(windows(&store.wait_uploaded(1, revision).await), 1);
     assert_has(&store.output(&["history", "key", "--backup=URL"]), &["+ only during the outage"]);
     assert_eq!(cluster.client(late).get("key").await.expect("read"), None);
+}
+
+#[tokio::test]
+async fn a_follower_uploads_the_history_that_the_leader_has_given_up() {
+    let store = Store::local();
+    let mut cluster = store.prepare(2, &[]);
+    cluster.members[0].flags.push("--rusd-backup-hold-bytes=1".into());
+    cluster.start_all();
+    cluster.wait_all().await;
+    cluster.make_leader(0).await;
+    store.wait_uploaded(1, put(&cluster, "key", "before").await).await;
+    toggle(&store);
+    put(&cluster, "key", "only during the outage").await;
+    compact(&cluster, put(&cluster, "key", "newer").await).await;
+    cluster.members[0].process().wait_line("finished scheduled compaction").await;
+    cluster.make_leader(0).await;
+    toggle(&store);
+    for value in ["by the follower", "by the leader again"] {
+        assert_eq!(windows(&store.wait_uploaded(1, put(&cluster, "key", value).await).await), 1);
+    }
+    assert_has(&store.output(&["history", "key", "--backup=URL"]), &["+ only during the outage"]);
+    wait_metric(&cluster, 0, "rusd_backup_gaps_total", |gaps| gaps == 0.0).await;
+}
+
+/// Each grant changes the whole role, which makes 24 MB of changes.
+#[tokio::test]
+async fn every_version_of_a_large_role_outlasts_an_outage() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &[]).await;
+    toggle(&store);
+    etcdctl(&cluster, &["role", "add", "reader"]);
+    let mut client = Client::long_timeout(&cluster.endpoints()[0]);
+    let mut revisions = Vec::new();
+    for number in 1..=40 {
+        revisions.push(put(&cluster, "key", "").await);
+        let perm = Some(Permission { key: vec![number; 30_000].into(), ..Default::default() });
+        let grant = AuthRoleGrantPermissionRequest { name: "reader".into(), perm };
+        client.auth.role_grant_permission(grant).await.expect("granted");
+    }
+    toggle(&store);
+    assert_eq!(windows(&store.wait_uploaded(1, put(&cluster, "key", "").await).await), 1);
+    store.with_archive(|archive, scratch| {
+        for count in [1, 24, 40] {
+            let target = rusd::backup::continuous::target::Target::Revision(revisions[count - 1]);
+            let found = archive.resolve(None, target).expect("resolved");
+            let base = found.window.base_for(found.point);
+            let state = archive.recover(&found.window, base, found.point, scratch).expect("read");
+            assert_eq!(state.image.auth.expect("a role").roles[0].permissions.len(), count);
+        }
+    });
+}
+
+#[tokio::test]
+async fn history_that_waits_for_its_upload_stops_no_write() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &["--quota-backend-bytes=4000000"]).await;
+    toggle(&store);
+    let mut client = Client::long_timeout(&cluster.endpoints()[0]);
+    for number in 1..=32 {
+        let revision = client.put("key", vec![7; 200_000]).await.expect("it fits the quota");
+        if number % 16 == 0 {
+            let compaction = CompactionRequest { revision, physical: false };
+            client.kv.compact(compaction).await.expect("compacted");
+        }
+    }
+    eventually("the end of the hold", || async {
+        (client.status().await.ok()?.db_size < 4_000_000).then_some(())
+    })
+    .await;
+    assert_eq!(etcdctl(&cluster, &["alarm", "list"]), "");
 }

@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! faults     leader kills under load, restarts, and outages of the store
+//! health     what members report and repair
 //! restore    a cluster, a snapshot file or a prefix, from a time or a revision
 //! timelines  copied, forced and refounded clusters at one URL; retention
 //! integrity  damaged objects, keys, and refused settings
 //! ```
 
 mod faults;
+mod health;
 mod integrity;
 mod restore;
 mod store;

@@ -1,16 +1,18 @@
 //! Continuous backup in a simulated world: the members upload to a faulty store, and at the end
 //! random revisions are restored and compared with what the cluster had.
 
-use crate::cluster::{Cluster, client_url, request};
+use crate::cluster::{Cluster, Seats, client_url, names, request};
 use crate::membership::Change;
 use crate::object_store::ObjectStore;
 use crate::witness::Witness;
 use crate::world::World;
 use rusd::backup::continuous::catalog::Window;
+use rusd::backup::continuous::time::now_ms;
 use rusd::backup::continuous::verify::{Depth, Verification};
 use rusd::backup::continuous::{Archive, generate_key};
 use rusd::config::{StoreAccess, StoreUrl};
-use rusd_sim::protocol::address;
+use rusd_sim::protocol::{DiskFault, address};
+use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,12 +24,24 @@ const SEEDS_PER_BACKUP: u64 = 4;
 const RESTORES: usize = 100;
 /// The longest retry delay of a base, and of a request that hangs.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// A segment may reach the faulty store this long after its cut.
+const ARRIVAL_MS_MAX: i64 = 20_000;
+
+/// The members' condition at a time, by the store's clock.
+struct Sample {
+    time_ms: i64,
+    is_any_disk_full: bool,
+    /// Those that hold their history, and can be asked for it.
+    healthy: Seats,
+}
 
 pub struct Backup {
     access: StoreAccess,
     store: Arc<ObjectStore>,
     witness: Arc<Witness>,
     seed: u64,
+    samples: RefCell<Vec<Sample>>,
 }
 
 impl Backup {
@@ -57,7 +71,13 @@ impl Backup {
             credentials_file: Some(credentials.into()),
             instance_role: false,
         };
-        Some(Self { access, store: ObjectStore::new(seed), witness: Arc::default(), seed })
+        Some(Self {
+            access,
+            store: ObjectStore::new(seed),
+            witness: Arc::default(),
+            seed,
+            samples: RefCell::default(),
+        })
     }
 
     /// Runs the store. It never returns.
@@ -76,7 +96,30 @@ impl Backup {
                 cluster.pause(20).await;
             }
         };
-        tokio::join!(self.witness.run(&urls), faults);
+        let sampling = async {
+            loop {
+                self.sample(cluster);
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        tokio::join!(self.witness.run(&urls), faults, sampling);
+    }
+
+    fn sample(&self, cluster: &Cluster) {
+        let is_healthy = |at: &usize| {
+            let seat = &cluster.seats[*at];
+            seat.is_running.get()
+                && !seat.is_paused.get()
+                && !seat.is_in_transition.get()
+                && seat.disk.get() == cluster.healthy_disk(*at)
+                && !cluster.broken_links.borrow().iter().any(|(from, to)| from == at || to == at)
+        };
+        let mut faults = cluster.seats.iter().map(|seat| seat.disk.get().fault);
+        self.samples.borrow_mut().push(Sample {
+            time_ms: now_ms(),
+            is_any_disk_full: faults.any(|fault| fault == Some(DiskFault::Full)),
+            healthy: cluster.members().into_iter().filter(is_healthy).collect(),
+        });
     }
 
     /// Heals the store, and removes the witness's leases, which would count as abandoned.
@@ -92,10 +135,11 @@ impl Backup {
         let revision =
             status.await.ok().and_then(|status| status.header).map_or(0, |at| at.revision);
         let (access, witness, seed) = (self.access.clone(), self.witness.clone(), self.seed);
+        let samples = self.samples.take();
         let checking = tokio::task::spawn_blocking(move || {
             let archive = Archive::open(&access, Arc::default(), Default::default())?;
             let windows = wait_for(&archive, revision)?;
-            check_windows(&archive, &windows)?;
+            check_windows(&archive, &windows, &samples)?;
             let compared = witness.compare(&archive, &windows, (RESTORES, seed), Path::new("."))?;
             Ok::<_, Failure>((windows.len(), compared))
         });
@@ -130,18 +174,34 @@ fn wait_for(archive: &Archive, revision: i64) -> Result<Vec<Window>, Failure> {
     Err(format!("revision {revision} is not restorable after {UPLOAD_TIMEOUT:?}").into())
 }
 
-/// No run reaches the cap, so there must be one window, and it must pass its verification.
-fn check_windows(archive: &Archive, windows: &[Window]) -> Result<(), Failure> {
+/// Each window must pass its verification, and each gap needs a reason.
+fn check_windows(archive: &Archive, windows: &[Window], samples: &[Sample]) -> Result<(), Failure> {
     let scratch = Path::new(".");
     for (at, window) in windows.iter().enumerate() {
         let (bases, start) = (&window.bases[..], window.start());
         let verification =
             Verification { window, bases, live: None, depth: Depth::Records, scratch };
         archive.verify(verification, &mut |_| Ok(()))?;
-        let end = windows[..at].iter().map(|older| older.end().revision).max();
-        if end.is_some_and(|end| end < start.revision) {
-            return Err(format!("a gap before {window}").into());
+        let previous = windows[..at].iter().max_by_key(|older| older.end());
+        if let Some(previous) = previous.filter(|older| older.end().revision < start.revision) {
+            check_gap(previous, window, samples)?;
         }
     }
     Ok(())
+}
+
+/// No run reaches the cap or the quota, so only a full disk makes a member give up its history. Any
+/// member that has been healthy throughout must then supply it.
+fn check_gap(before: &Window, after: &Window, samples: &[Sample]) -> Result<(), Failure> {
+    let last = before.segments.last().unwrap_or(&before.bases[0]);
+    let period = last.modified_ms - ARRIVAL_MS_MAX..=after.bases[0].modified_ms;
+    let during = || samples.iter().filter(|sample| period.contains(&sample.time_ms));
+    if !during().any(|sample| sample.is_any_disk_full) {
+        return Err(format!("a gap before {after}, although no disk was full").into());
+    }
+    let healthy = during().map(|sample| sample.healthy.clone()).reduce(|all, next| &all & &next);
+    match healthy.filter(|seats| !seats.is_empty()) {
+        Some(seats) => Err(format!("a gap before {after}, held by {}", names(&seats)).into()),
+        None => Ok(()),
+    }
 }
