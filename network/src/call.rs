@@ -78,11 +78,11 @@ pub fn never_sent(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{channel, pb};
+    use crate::{pb, route};
 
     #[tokio::test]
     async fn a_refused_connection_has_sent_nothing() {
-        let mut client = channel::to_closed_port();
+        let mut client = route::to_closed_port();
         let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert!(never_sent(&status), "{status:?}");
         assert!(!never_sent(&Status::unavailable("the stream broke")));

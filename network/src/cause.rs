@@ -13,7 +13,7 @@ pub fn cause(error: &CallError) -> String {
     }
 }
 
-fn of_status(status: &Status) -> String {
+pub(crate) fn of_status(status: &Status) -> String {
     if peer_admission::parse_rejection(status).is_some() {
         return format!("it rejects this member: {}", status.message());
     }
@@ -37,12 +37,12 @@ pub fn innermost(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{channel, pb};
+    use crate::{pb, route};
     use std::time::Duration;
 
     #[tokio::test]
     async fn the_root_cause_is_reported() {
-        let mut client = channel::to_closed_port();
+        let mut client = route::to_closed_port();
         let status = client.ping(pb::PingRequest {}).await.expect_err("the port is closed");
         assert_eq!(cause(&CallError::Failed(Box::new(status))), "connection refused");
         assert_eq!(cause(&CallError::Timeout(Duration::from_secs(1))), "no response within 1s");

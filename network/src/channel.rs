@@ -4,51 +4,26 @@
 use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
 use crate::contact::ElectionContact;
-use crate::disconnect::Closable;
 use crate::membership::{Acknowledged, FencingReason, MemberBinding, Rejection, Rejections};
 use crate::peer_admission::{self, Fenced};
-use crate::timeouts::{BACKLOG_TIMEOUT, Timeouts};
-use crate::traffic::OutboundMeter;
+use crate::route::{self, Closer, Route};
+use crate::timeouts::Timeouts;
 use crate::transfer::InterruptedSends;
-use crate::{Caller, MembershipView, PeerMetrics, RECEIVE_LIMIT_BYTES, caller, pb};
-use hyper_util::rt::TokioIo;
+use crate::{Caller, MembershipView, PeerMetrics, caller};
 use parking_lot::{Mutex, RwLock};
-use pb::raft_internal_client::RaftInternalClient;
 use rusd_storage::measure::Counter;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
-use rusd_transport::limits::{
-    CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES, PEER_STREAM_WINDOW_BYTES,
-};
-use rusd_transport::{Cork, Dialer};
+use rusd_transport::Dialer;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Endpoint, Uri};
 
-/// A client of one peer.
-pub type Client = RaftInternalClient<OutboundMeter>;
-
-/// Each class of traffic has its own TCP connection, to avoid head-of-line blocking.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum TrafficClass {
-    /// Appends.
-    Append,
-    /// Heartbeats, pings and votes.
-    Heartbeat,
-    /// ReadIndex, leadership confirmations and lease keep-alives. Clients wait for these, so they
-    /// run on the client runtime.
-    Read,
-    /// Snapshots.
-    Snapshot,
-    /// Forwarded proposals.
-    Forward,
-}
+pub use crate::route::{Client, TrafficClass};
 
 #[derive(Clone, Debug, Default)]
 struct PeerUrls {
@@ -132,10 +107,6 @@ impl PeerTable {
     }
 }
 
-/// A client, and the URLs it was created for.
-type OpenClient = (Vec<String>, Client);
-/// Closes the connections to a member that were opened since the token was last replaced.
-pub(crate) type Closer = Arc<Mutex<CancellationToken>>;
 /// The encoded [`Caller`] and its cache key: the roster's generation and this member's identity.
 type CachedHeader = ((u64, Caller), MetadataValue<Ascii>);
 
@@ -172,18 +143,18 @@ pub struct PeerLinks {
     pub appends_ended: watch::Sender<u64>,
     /// The runtime that serves clients. Connections for reads run there.
     client_runtime: Handle,
-    open: Mutex<HashMap<(u64, TrafficClass), OpenClient>>,
+    open: Mutex<HashMap<(u64, TrafficClass), Arc<Route>>>,
     closers: Mutex<HashMap<u64, Closer>>,
     headers: Mutex<HashMap<u64, CachedHeader>>,
     metrics: RwLock<HashMap<u64, Arc<PeerMetrics>>>,
     acknowledged: Mutex<HashMap<u64, Arc<Mutex<Acknowledged>>>>,
     /// How much of this member's log each voter had when this member last campaigned.
     pub(crate) common_logs: Mutex<HashMap<u64, CommonLog>>,
-    log_limiter: peer_admission::LogRateLimiter,
+    pub(crate) log_limiter: peer_admission::LogRateLimiter,
 }
 
 impl PeerLinks {
-    /// Creates the pool. Connections are opened lazily.
+    /// Creates the pool. [`crate::routing::run`] opens its connections ahead of their use.
     pub fn new(
         table: Arc<PeerTable>,
         dialer: Dialer,
@@ -221,34 +192,46 @@ impl PeerLinks {
     /// Returns a client for the member and traffic class. Channels reconnect automatically; a
     /// channel to outdated URLs is replaced. Fails if no URL is known.
     pub fn client(&self, id: u64, purpose: TrafficClass) -> Result<Client, UnknownPeer> {
+        Ok(self.route(id, purpose)?.client())
+    }
+
+    pub(crate) fn route(&self, id: u64, purpose: TrafficClass) -> Result<Arc<Route>, UnknownPeer> {
         // Look up the URLs under this lock, so that `drop_outdated` also finds a channel that was
         // just created with the old ones.
         let mut open = self.open.lock();
         let urls = self.table.to_dial(id);
-        if urls.is_empty() {
-            open.remove(&(id, purpose));
-            return Err(UnknownPeer(id));
+        if let Some(route) = open.get(&(id, purpose)).filter(|route| route.urls == urls) {
+            return Ok(route.clone());
         }
-        if let Some((known, client)) = open.get(&(id, purpose))
-            && *known == urls
-        {
-            return Ok(client.clone());
+        if let Some(route) = open.remove(&(id, purpose)) {
+            route.outdated.cancel();
+        }
+        if urls.is_empty() {
+            return Err(UnknownPeer(id));
         }
         // A connection's tasks run on the runtime that created it.
         let _entered = (purpose == TrafficClass::Read).then(|| self.client_runtime.enter());
-        let closer = self.closers.lock().entry(id).or_default().clone();
-        let client = connect(
+        let dialed = route::connect(
             self.dialer.clone(),
             urls.clone(),
             purpose,
             self.timeouts,
-            closer,
+            self.closer(id),
             self.metrics(id),
-        )
-        .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
-        .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
-        open.insert((id, purpose), (urls, client.clone()));
-        Ok(client)
+        );
+        let route = Arc::new(Route::new(urls, dialed));
+        open.insert((id, purpose), route.clone());
+        Ok(route)
+    }
+
+    pub(crate) fn closer(&self, id: u64) -> Closer {
+        self.closers.lock().entry(id).or_default().clone()
+    }
+
+    /// Whether a member keeps a stream open to this one, as no process does that has exited.
+    pub fn has_stream_from(&self, id: u64) -> bool {
+        self.metrics(id).append_stream.lock().strong_count() > 0
+            || self.route(id, TrafficClass::Heartbeat).is_ok_and(|route| route.has_open_tunnel())
     }
 
     /// Closes all connections to a member. The next request reconnects.
@@ -261,7 +244,10 @@ impl PeerLinks {
     /// Drops the channels to outdated URLs. Otherwise an idle connection would stay at a member's
     /// old address.
     pub fn drop_outdated(&self) {
-        self.open.lock().retain(|(id, _), (urls, _)| *urls == self.table.to_dial(*id));
+        let mut open = self.open.lock();
+        for (_, route) in open.extract_if(|(id, _), route| route.urls != self.table.to_dial(*id)) {
+            route.outdated.cancel();
+        }
     }
 
     /// This member's identity, as sent to its peers.
@@ -386,61 +372,6 @@ fn tls_failure(status: &tonic::Status) -> Option<String> {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("no peer URL known for member {0:x}")]
 pub struct UnknownPeer(pub u64);
-
-/// Returns a client that connects lazily. At every (re)connect it tries the member's URLs in order.
-pub(crate) fn connect(
-    dialer: Dialer,
-    urls: Vec<String>,
-    purpose: TrafficClass,
-    timeouts: Timeouts,
-    closer: Closer,
-    metrics: Arc<PeerMetrics>,
-) -> Client {
-    let ping_timeout = match purpose {
-        TrafficClass::Heartbeat | TrafficClass::Read => timeouts.stall,
-        TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => {
-            timeouts.stall.max(BACKLOG_TIMEOUT)
-        }
-    };
-    let endpoint = Endpoint::from_static("http://peer")
-        .tcp_nodelay(true)
-        .initial_stream_window_size(PEER_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
-        .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
-        .http2_keep_alive_interval(timeouts.round_trip)
-        .keep_alive_timeout(ping_timeout)
-        .keep_alive_while_idle(true)
-        // This timeout covers all URLs together.
-        .connect_timeout(
-            timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX)),
-        );
-    let (dialer, urls): (_, Arc<[String]>) =
-        (dialer.with_connect_timeout(timeouts.round_trip), urls.into());
-    let connector = tower::service_fn(move |_: Uri| {
-        let (dialer, urls, closer) = (dialer.clone(), urls.clone(), closer.clone());
-        async move {
-            let stream = dialer.dial(&urls).await?;
-            stream.fail_when_stalled(timeouts.stall);
-            let close = closer.lock().clone();
-            Ok::<_, std::io::Error>(TokioIo::new(Cork::new(Closable::new(stream, close))))
-        }
-    });
-    Client::new(OutboundMeter::new(endpoint.connect_with_connector_lazy(connector), metrics))
-}
-
-/// A client of a closed port.
-#[cfg(test)]
-pub(crate) fn to_closed_port() -> Client {
-    connect(
-        Dialer::default(),
-        vec!["http://127.0.0.1:1".into()],
-        TrafficClass::Heartbeat,
-        Timeouts::default(),
-        Arc::default(),
-        Arc::default(),
-    )
-}
 
 #[cfg(test)]
 mod tests {

@@ -26,6 +26,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 /// A connection to one peer for one traffic class.
@@ -105,24 +106,9 @@ impl Connection {
         Ok(known)
     }
 
-    /// Resolves when the peer's URLs differ from `urls`.
-    fn urls_changed(&self, urls: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
-        let (table, target) = (self.links.table.clone(), self.target);
-        async move {
-            let mut changed = table.watch();
-            while table.urls(target) == urls {
-                if changed.changed().await.is_err() {
-                    return;
-                }
-            }
-        }
-    }
-
-    /// The outgoing half of the append stream. Encodes requests, and closes when the peer's URLs
-    /// differ from `urls`.
+    /// The outgoing half of the append stream. Encodes requests until the route is `replaced`.
     fn outgoing<S>(
-        &self,
-        urls: Vec<String>,
+        replaced: CancellationToken,
         mut acknowledged: Option<LogPosition>,
         sent: Arc<AtomicU64>,
         input: S,
@@ -131,7 +117,7 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // This closes the stream even while it is idle.
-        input.take_until(Box::pin(self.urls_changed(urls))).map(move |request| {
+        input.take_until(Box::pin(replaced.cancelled_owned())).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             sent.fetch_max(last.map_or(0, |last| last.index), Relaxed);
             // Only the first request carries the acknowledged position: the peer can lose that only
@@ -202,19 +188,20 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             }
             let term = first.vote.leader_id.term;
             let input = stream::once(future::ready(first)).chain(input);
-            // Read the URLs before creating the client. If they were newer than the client's, the
-            // stream would stay at the peer's old address.
-            let urls = self.links.table.urls(self.target);
+            // Get the token before the client. If it were newer, the stream would stay on an old
+            // route.
+            let (_, replaced) =
+                self.links.route(self.target, self.purpose).map_err(unreachable)?.current();
             let open =
                 |mut client: Client, request| async move { client.append_entries(request).await };
             // The stream has no timeout, since even its headers may queue behind entries of an
             // earlier stream. It closes with the connection.
             let sent = Arc::new(AtomicU64::new(0));
             let acknowledged = self.acknowledged.lock().in_term(term);
-            let outgoing = self.outgoing(urls.clone(), acknowledged, sent.clone(), input);
+            let outgoing = Self::outgoing(replaced.clone(), acknowledged, sent.clone(), input);
             let responses = tokio::select! {
                 responses = self.call(None, outgoing, open) => responses?,
-                () = self.urls_changed(urls) => return Err(unreachable("the member's peer URLs changed")),
+                () = replaced.cancelled() => return Err(unreachable("the route has changed")),
             };
             let (links, target, metrics, acknowledged) =
                 (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());

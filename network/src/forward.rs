@@ -167,10 +167,10 @@ impl ForwardTask {
     }
 
     /// Keeps a stream open to `leader`. Returns false when it breaks, and true when the leader or
-    /// its URLs change.
+    /// the route to it changes.
     async fn serve(&mut self, leader: u64) -> bool {
-        let (mut urls_changed, urls) = (self.links.table.watch(), self.links.table.urls(leader));
-        let Ok(mut client) = self.links.client(leader, TrafficClass::Forward) else { return false };
+        let route = self.links.route(leader, TrafficClass::Forward);
+        let Ok((mut client, replaced)) = route.map(|route| route.current()) else { return false };
         let end = CancellationToken::new();
         let close_guard = end.clone().drop_guard();
         let (open_gate, gate) = oneshot::channel();
@@ -180,7 +180,7 @@ impl ForwardTask {
         let mut responses = match tokio::select! {
             opened = opened => opened,
             () = leader_changed(&mut self.leader, leader) => return true,
-            _ = urls_changed.changed() => return true,
+            () = replaced.cancelled() => return true,
         } {
             Ok(response) => response.into_inner(),
             Err(status) => {
@@ -194,10 +194,10 @@ impl ForwardTask {
             let answer = tokio::select! {
                 answer = responses.next() => answer,
                 () = leader_changed(&mut self.leader, leader) => return true,
-                _ = urls_changed.changed() => {
-                    // At its old address the leader still handles all that was sent, and then
-                    // closes the stream.
-                    close_guard = close_guard.filter(|_| self.links.table.urls(leader) == urls);
+                () = replaced.cancelled(), if close_guard.is_some() => {
+                    // On the old route the leader still handles all that was sent, and then closes
+                    // the stream.
+                    close_guard = None;
                     continue;
                 }
             };

@@ -23,10 +23,13 @@ pub mod metrics;
 pub mod pb;
 pub mod peer_admission;
 pub mod prober;
+mod route;
+pub mod routing;
 pub mod service;
 pub mod timeouts;
 mod traffic;
 mod transfer;
+pub mod tunnel;
 mod voting;
 
 pub use call::{CallError, never_sent};

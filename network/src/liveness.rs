@@ -132,7 +132,10 @@ impl Liveness {
         let mut prober = Prober::default();
         loop {
             let (sent, begin) = (SystemTime::now(), Instant::now());
-            let answer = self.ping(id).await;
+            let route = self.links.route(id, TrafficClass::Heartbeat);
+            let replaced = route.map(|route| route.current().1).unwrap_or_default();
+            // A timeout on the old route must not close the new one.
+            let Some(answer) = replaced.run_until_cancelled(self.ping(id)).await else { continue };
             let probe = Probe { sent, rtt: begin.elapsed(), answer };
             if !self.record_ping(id, &ping_now, probe.answer.as_ref(), probe.rtt) {
                 return;

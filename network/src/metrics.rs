@@ -1,7 +1,9 @@
 //! Per-peer metrics, exported on `/metrics`.
 
 use crate::contact::LastSeen;
+use parking_lot::Mutex;
 use rusd_storage::measure::{Counter, Histogram, Inflight, Stopwatch};
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Traffic to and from one peer since startup.
@@ -31,10 +33,8 @@ pub struct PeerMetrics {
     pub followed: LastSeen,
     /// When the peer last granted this member a pre-vote.
     pub pre_voted: LastSeen,
-    /// When the peer last pinged this member, over a connection that it has dialed.
-    pub pinged: LastSeen,
-    /// The peer's open streams of forwarded proposals. A follower keeps one open to its leader.
-    pub forward_streams: AtomicU64,
+    /// Held by the peer's newest append stream. An older one may linger after a partition.
+    pub(crate) append_stream: Mutex<Weak<()>>,
     confirmations: AtomicU64,
 }
 

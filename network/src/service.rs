@@ -1,13 +1,14 @@
 //! The gRPC peer service. Each handler admits the caller, decodes the request, passes it to
 //! openraft or to the member, and encodes the response.
 
-use crate::channel::PeerLinks;
+use crate::channel::{PeerLinks, TrafficClass};
 use crate::inbound_traffic::InboundMeter;
 use crate::membership::{self, Acknowledged, FencingReason, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
 use crate::peer_admission::{self, LogRateLimiter};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::transfer::{self, PartialSnapshot, ReceiveContext};
+use crate::tunnel::{self, InboundConnection, SendHalf};
 use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
 use futures::{Stream, StreamExt, future};
 use openraft::async_runtime::WatchReceiver;
@@ -106,10 +107,14 @@ impl Service {
     /// Wraps the service for a tonic router.
     pub fn into_server(self) -> InboundMeter<RaftInternalServer<Self>> {
         let links = self.0.links.clone();
-        let server = RaftInternalServer::new(self)
+        InboundMeter::new(self.unmetered(), links)
+    }
+
+    /// The service for a tunnel, whose bytes are already counted.
+    pub(crate) fn unmetered(self) -> RaftInternalServer<Self> {
+        RaftInternalServer::new(self)
             .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
-            .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
-        InboundMeter::new(server, links)
+            .max_encoding_message_size(RECEIVE_LIMIT_BYTES)
     }
 }
 
@@ -325,27 +330,23 @@ fn busy() -> Status {
 }
 
 /// Owned by an append stream; signals on drop that the stream has closed.
-struct AppendStreamGuard(Arc<PeerLinks>);
+struct AppendStreamGuard {
+    links: Arc<PeerLinks>,
+    open: Option<Arc<()>>,
+}
+
+impl AppendStreamGuard {
+    fn new(links: Arc<PeerLinks>, leader: &PeerMetrics) -> Self {
+        let open = Arc::new(());
+        *leader.append_stream.lock() = Arc::downgrade(&open);
+        Self { links, open: Some(open) }
+    }
+}
 
 impl Drop for AppendStreamGuard {
     fn drop(&mut self) {
-        self.0.appends_ended.send_modify(|count| *count += 1);
-    }
-}
-
-/// Counts a forward stream while it is open.
-struct ForwardStreamGuard(Arc<PeerMetrics>);
-
-impl ForwardStreamGuard {
-    fn new(metrics: Arc<PeerMetrics>) -> Self {
-        metrics.forward_streams.fetch_add(1, Relaxed);
-        Self(metrics)
-    }
-}
-
-impl Drop for ForwardStreamGuard {
-    fn drop(&mut self) {
-        self.0.forward_streams.fetch_sub(1, Relaxed);
+        self.open.take();
+        self.links.appends_ended.send_modify(|count| *count += 1);
     }
 }
 
@@ -384,6 +385,7 @@ impl StreamAdmission {
 impl RaftInternal for Service {
     type AppendEntriesStream = ResponseStream<pb::AppendResponse>;
     type ForwardStream = ResponseStream<pb::ForwardResponse>;
+    type TunnelStream = ResponseStream<pb::TunnelData>;
 
     async fn append_entries(
         &self,
@@ -392,7 +394,7 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let (parts, metrics) = (self.0.clone(), self.0.links.metrics(caller.member_id));
         let mut admission = StreamAdmission::new(&self.0, caller);
-        let ends = AppendStreamGuard(self.0.links.clone());
+        let ends = AppendStreamGuard::new(self.0.links.clone(), &metrics);
         let input = request
             .into_inner()
             .scan((), |(), message| future::ready(message.ok()))
@@ -550,10 +552,9 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
-        let open = ForwardStreamGuard::new(self.0.links.metrics(caller.member_id));
         let responses = request
             .into_inner()
-            .scan(open, |_, message| future::ready(message.ok()))
+            .scan((), |(), message| future::ready(message.ok()))
             .take_while(move |_| future::ready(admission.is_admitted()))
             .map(move |batch| {
                 let local = local.clone();
@@ -568,12 +569,39 @@ impl RaftInternal for Service {
         Ok(Response::new(Box::pin(responses)))
     }
 
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<pb::TunnelData>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let caller = self.0.admit(&request)?;
+        let links = &self.0.links;
+        let number = request.metadata().get(tunnel::CLASS_KEY);
+        let number = number.and_then(|number| number.to_str().ok()?.parse().ok());
+        let class = TrafficClass::ALL.into_iter().find(|class| Some(*class as u32) == number);
+        let class = class.ok_or_else(|| Status::invalid_argument("unknown traffic class"))?;
+        let route = links.route(caller.member_id, class).map_err(fatal)?;
+        let is_trusted = request.extensions().get().is_some_and(|inbound: &InboundConnection| {
+            links.dialer.trusts_inbound(&route.urls, &inbound.remote, inbound.is_tls)
+        });
+        if !is_trusted {
+            return Err(Status::permission_denied(
+                "a tunnel needs a certificate for the member's peer URL",
+            ));
+        }
+        let while_admitted = || {
+            let mut admission = StreamAdmission::new(&self.0, caller);
+            move |_: &Result<pb::TunnelData, Status>| future::ready(admission.is_admitted())
+        };
+        let (half, outgoing) = SendHalf::new();
+        route.offer(half.join(request.into_inner().take_while(while_admitted())));
+        Ok(Response::new(Box::pin(outgoing.map(Ok).take_while(while_admitted()))))
+    }
+
     async fn ping(
         &self,
         request: Request<pb::PingRequest>,
     ) -> Result<Response<pb::PingResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        self.0.links.metrics(caller.member_id).pinged.touch();
         Ok(Response::new(self.0.local.ping(caller.member_id)))
     }
 

@@ -24,7 +24,8 @@
 //! | 2 E, 5 E | | how long a rejected member waits for a leader (`membership::Leaderless`) |
 //! | 5 E | | a sync, before the leader transfers leadership (`slow_disk.rs`) |
 //! | 5 E | | how long a new leader need not respond to pings (`election.rs`) |
-//! | `stall` + `round_trip` | | how long a quorum cannot dial a leader (`unreachable_leader.rs`) |
+//! | E | | a dial, before the peer's tunnel is used instead (`routing.rs`) |
+//! | `round_trip` | | the interval between further dials then |
 //! | 60 s, 600 s | | a member's hash of its history, at startup and later (`corruption.rs`) |
 //! | request timeout | 5 s + 2 E, as in etcd | a forwarded client request |
 //!

@@ -208,6 +208,7 @@ pub async fn assemble(
         }
     }
     // (3) Whatever needs a quorum waits for it in a task, or later in `super::serve_clients`.
+    tasks::for_peers(server, service.clone(), &peer);
     serve_peers(server, service, peer)?;
     tasks::for_clients(&api, client_runtime, end);
     let initial_members = if stored.joins { Vec::new() } else { stored.founders };

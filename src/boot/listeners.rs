@@ -133,7 +133,7 @@ pub fn serve_peers(
             keep_alive: KeepAlive::default(),
             pings: PingPolicy::Never,
         };
-        tokio::spawn(serve::serve_router(open(port)?, router.clone(), terms));
+        tokio::spawn(serve::serve_peers(open(port)?, router.clone(), terms));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! | group | runtime | starts | stops |
 //! |---|---|---|---|
 //! | [`for_consensus`] | consensus | with openraft | with openraft, after the last request |
+//! | [`for_peers`] | consensus | when peers are served | with openraft |
 //! | [`for_clients`], leases, backup | consensus | once peers are served | after the last request |
 //! | [`for_clients`], watches, metrics | front | once peers are served | after the last request |
 //! | [`for_background_work`] | consensus | once peers are served | at the first signal |
@@ -22,7 +23,6 @@ use crate::server::Server;
 use crate::server::background::compactor::{self, Compactor};
 use crate::server::background::{
     backups, cluster_version, corruption, publish, revision_times, self_check, slow_disk, space,
-    unreachable_leader,
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
@@ -32,6 +32,8 @@ use crate::server::members::fencing;
 use crate::watch::history::StateHistory;
 use futures::future::BoxFuture;
 use rusd_network::timeouts::SINGLE_MEMBER_DELAY;
+use rusd_network::{Service, routing};
+use rusd_transport::Port;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -110,6 +112,16 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start("log purging", |_| LogPurger::of(server).run());
 }
 
+/// Starts the task that keeps the peer connections open. It serves peers too, in tunnels, which
+/// must be as secure as the peer `ports`.
+pub fn for_peers(server: &Server, service: Service, ports: &[Port]) {
+    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
+    let links = server.consensus.links().clone();
+    let liveness = server.members.presence().clone();
+    let requires_tls = !ports.iter().all(Port::accepts_plaintext);
+    group.start_cancellable("peer routes", routing::run(links, liveness, service, requires_tls));
+}
+
 /// Starts the tasks that clients need until their last request has finished.
 pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) {
     let leases = TaskGroup { runtime: &Handle::current(), end };
@@ -169,9 +181,6 @@ pub fn for_background_work(
         Box::pin(cluster_version::log_changes(server))
     });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
-    group.start_background("unreachable leader", server, |server| {
-        Box::pin(unreachable_leader::watch(server))
-    });
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
     group.start_background("space reclamation", server, |server| Box::pin(space::reclaim(server)));

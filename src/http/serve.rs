@@ -18,6 +18,7 @@ use http::{Extensions, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use rusd_network::tunnel::{self, InboundConnection};
 use rusd_transport::limits::{
     CONNECTION_WINDOW_BYTES, MAX_CONCURRENT_STREAMS, MAX_ERROR_RESETS, MAX_HEADER_BYTES,
     MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES, MAX_PENDING_RESET_STREAMS, STREAM_WINDOW_BYTES,
@@ -100,6 +101,21 @@ pub async fn serve_http(port: Listener, router: Router, options: ServeOptions) {
             let mut request = request.map(Body::new);
             request.extensions_mut().extend(extensions.clone());
             router.clone().oneshot(request)
+        })
+    };
+    serve_with(port, service, builder(&options, MAX_CONCURRENT_STREAMS), options).await;
+}
+
+/// Serves the peer port.
+pub async fn serve_peers(port: Listener, router: Router, options: ServeOptions) {
+    let service = move |conn: &ConnInfo| {
+        let router = router.clone();
+        let inbound = InboundConnection { remote: conn.remote.clone(), is_tls: conn.is_tls };
+        hyper::service::service_fn(move |mut request: Request<Incoming>| {
+            if request.uri().path() == tunnel::PATH {
+                request.extensions_mut().insert(inbound.clone());
+            }
+            router.clone().oneshot(request.map(Body::new))
         })
     };
     serve_with(port, service, builder(&options, MAX_CONCURRENT_STREAMS), options).await;

@@ -3,7 +3,7 @@
 
 use crate::dns;
 use crate::proxy::ForwardProxy;
-use crate::stream::{Address, Socket, Stream, UNBUFFERED};
+use crate::stream::{Address, RemotePeer, Socket, Stream, UNBUFFERED};
 use crate::target::{Destination, Target, target};
 use crate::tls::{Connector, Settings};
 use std::io;
@@ -102,6 +102,24 @@ impl Dialer {
             }
         }
         Err(last)
+    }
+
+    /// Whether an accepted connection may replace one that is dialed to `urls`. If any of them has
+    /// TLS, it needs TLS too, and a verified certificate with the name that a dial would expect.
+    pub fn trusts_inbound(&self, urls: &[String], remote: &RemotePeer, is_tls: bool) -> bool {
+        let mut secure = urls.iter().filter_map(|url| target(url)).filter(|to| to.tls).peekable();
+        if secure.peek().is_none() {
+            return true;
+        }
+        if self.tls.as_ref().is_some_and(|tls| tls.skips_verification()) {
+            return is_tls;
+        }
+        secure.any(|to| match (to.destination, &remote.certificate) {
+            (Destination::Tcp(host, _), Some(certificate)) => {
+                certificate.matches_host(self.server_name.as_deref().unwrap_or(&host))
+            }
+            _ => false,
+        })
     }
 
     async fn connect(&self, Target { destination: place, tls }: Target) -> io::Result<Stream> {

@@ -131,6 +131,29 @@ async fn a_valid_certificate_is_accepted() {
 }
 
 #[tokio::test]
+async fn an_inbound_connection_replaces_a_dial_only_with_the_expected_name() {
+    let authority = Authority::new();
+    let settings = authority.settings(authority.sign("member", |_| {}));
+    let (server, address) = listen(&settings, false);
+    let stream = handshake(&server, &address, &settings).await.0.expect("it is accepted");
+    let anonymous = stream.remote().address.into();
+    // With a certificate, with TLS only, and in plaintext.
+    let trusts = |dialer: &Dialer, urls: &str| {
+        let urls: Vec<String> = urls.split(',').map(Into::into).collect();
+        [(stream.remote(), true), (&anonymous, true), (&anonymous, false)]
+            .map(|(remote, is_tls)| dialer.trusts_inbound(&urls, remote, is_tls))
+    };
+    let strict = dialer(&settings);
+    assert_eq!(trusts(&strict, "http://other:1"), [true; 3]);
+    assert_eq!(trusts(&strict, "https://other:1,https://127.0.0.1:1"), [true, false, false]);
+    assert_eq!(trusts(&strict, "https://other:1,http://localhost:1"), [false; 3]);
+    let discovered = strict.with_server_name(Some("localhost"));
+    assert_eq!(trusts(&discovered, "https://other:1"), [true, false, false]);
+    let auto_tls = dialer(&Settings { insecure_skip_verify: true, ..Settings::default() });
+    assert_eq!(trusts(&auto_tls, "https://other:1"), [true, true, false]);
+}
+
+#[tokio::test]
 async fn a_missing_or_invalid_certificate_is_rejected() {
     let authority = Authority::new();
     let settings = authority.settings(authority.sign("member", |_| {}));

@@ -398,6 +398,11 @@ pub struct ChangeMemberResponse {
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<::rusd_storage::command::MemberRecord>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TunnelData {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1080,6 +1085,33 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Ping"));
             self.inner.unary(req, path, codec).await
         }
+        /// Carries an HTTP/2 connection in the opposite direction, on which the caller serves this service
+        /// to a member that cannot dial it. The metadata key `rusd-traffic-class` says for which calls.
+        /// Older releases lack it.
+        pub async fn tunnel(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::TunnelData>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::TunnelData>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/Tunnel",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Tunnel"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Returns etcd's HashKV of a member's history, so that the leader can compare it.
         pub async fn hash(
             &mut self,
@@ -1261,6 +1293,19 @@ pub mod raft_internal_server {
             &self,
             request: tonic::Request<super::PingRequest>,
         ) -> std::result::Result<tonic::Response<super::PingResponse>, tonic::Status>;
+        /// Server streaming response type for the Tunnel method.
+        type TunnelStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::TunnelData, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Carries an HTTP/2 connection in the opposite direction, on which the caller serves this service
+        /// to a member that cannot dial it. The metadata key `rusd-traffic-class` says for which calls.
+        /// Older releases lack it.
+        async fn tunnel(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::TunnelData>>,
+        ) -> std::result::Result<tonic::Response<Self::TunnelStream>, tonic::Status>;
         /// Returns etcd's HashKV of a member's history, so that the leader can compare it.
         async fn hash(
             &self,
@@ -1941,6 +1986,52 @@ pub mod raft_internal_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/Tunnel" => {
+                    #[allow(non_camel_case_types)]
+                    struct TunnelSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::StreamingService<super::TunnelData>
+                    for TunnelSvc<T> {
+                        type Response = super::TunnelData;
+                        type ResponseStream = T::TunnelStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::TunnelData>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::tunnel(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TunnelSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -11,4 +11,3 @@ pub mod revision_times;
 pub mod self_check;
 pub mod slow_disk;
 pub mod space;
-pub mod unreachable_leader;

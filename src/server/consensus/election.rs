@@ -79,7 +79,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
                 !previous.is_some_and(|at| consensus.has_won_pre_vote(at))
             } else {
                 challenged = None;
-                consensus.pre_vote || consensus.has_one_way_peer()
+                consensus.pre_vote
             };
             consensus.campaign(pre_vote).await;
             (since, may_defer) = (Instant::now(), true);
@@ -131,15 +131,6 @@ impl Consensus {
                  quorum agrees. Check the network and the leader's peer URLs"
             );
         }
-    }
-
-    /// Whether a voter can dial this member, but not the reverse. Without pre-vote this member's
-    /// term would then rise unseen, and its responses would defeat every candidate and leader.
-    fn has_one_way_peer(&self) -> bool {
-        self.voters().into_iter().filter(|id| *id != self.member_id).any(|id| {
-            let peer = self.links.metrics(id);
-            peer.pinged.is_within(self.timeouts().stall) && !peer.active.load(Relaxed)
-        })
     }
 
     /// Elects this member if it is the only voter and is neither leader nor candidate. Returns

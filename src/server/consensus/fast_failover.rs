@@ -1,8 +1,8 @@
 //! Fast failover: a leader whose process has died is replaced without waiting for an election
 //! timeout.
 //!
-//! A dead process shows signs that a slow, paused or partitioned one does not: its append stream
-//! closes, its peer port refuses connections, and a ping on the existing connection fails
+//! A dead process shows signs that a slow, paused or partitioned one does not: all its streams
+//! close, its peer port refuses connections, and a ping on the existing connection fails
 //! immediately. A member that sees all three drops leader stickiness for the rest of the term and
 //! campaigns with pre-vote. This is as safe as any election: votes still require an up-to-date log,
 //! and members that still hear from the leader reject the pre-vote. Members campaign in turn to
@@ -149,12 +149,15 @@ enum ProbeResult {
 }
 
 /// Pings the member on the existing connection, which settles almost every case. A timeout is
-/// inconclusive: the kernel of a dead process refuses immediately.
+/// inconclusive: the kernel of a dead process refuses immediately. So does a firewall, but then the
+/// connections that the member has dialed stay open.
 async fn probe(consensus: &Consensus, presence: &Liveness, id: u64) -> ProbeResult {
     match tokio::time::timeout(CAMPAIGN_TURN / 2, presence.responds(id)).await {
         Ok(true) => ProbeResult::Alive,
         Ok(false)
-            if port_is_closed(&consensus.links().table.to_dial(id), CAMPAIGN_TURN / 2).await =>
+            if !consensus.links().has_stream_from(id)
+                && port_is_closed(&consensus.links().table.to_dial(id), CAMPAIGN_TURN / 2)
+                    .await =>
         {
             ProbeResult::Dead
         }

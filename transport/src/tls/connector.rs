@@ -67,6 +67,10 @@ impl Connector {
             .collect()
     }
 
+    pub(crate) fn skips_verification(&self) -> bool {
+        self.verifier.insecure_skip_verify
+    }
+
     /// Performs the handshake with a server whose certificate is for `host`. With `grpc` it offers
     /// `h2` by ALPN.
     pub(crate) async fn connect(

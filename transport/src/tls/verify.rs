@@ -31,7 +31,7 @@ pub(super) struct Verifier {
     /// closed).
     revoked: Option<Reloading<Option<HashSet<Vec<u8>>>>>,
     allowed: Allowed,
-    insecure_skip_verify: bool,
+    pub insecure_skip_verify: bool,
 }
 
 impl Verifier {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 impl Certificate {
     /// Whether it is valid for this host name or IP address. The common name is ignored.
-    pub(in crate::tls) fn matches_host(&self, host: &str) -> bool {
+    pub(crate) fn matches_host(&self, host: &str) -> bool {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(address) = bare.parse::<IpAddr>() {
             return self.addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
