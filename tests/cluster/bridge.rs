@@ -13,6 +13,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+const AUTO_TLS: &str = "--peer-auto-tls";
+
 #[derive(Default)]
 struct State {
     /// A connection is broken once this many bytes went to the member; 0 = never.
@@ -179,10 +181,26 @@ async fn relay(
 /// Puts a bridge in front of each member's peer port, before the members start.
 pub async fn before_all(cluster: &mut Cluster) -> Vec<Bridge> {
     let mut bridges = Vec::new();
-    for member in &mut cluster.members {
-        let listens = ports::free();
-        member.flags.push(format!("--listen-peer-urls=http://127.0.0.1:{listens}"));
-        bridges.push(Bridge::open(member.peer_port, listens).await);
+    for member in 0..cluster.len() {
+        bridges.push(before(cluster, member).await);
     }
     bridges
+}
+
+/// Puts a bridge in front of one member's peer port, before it starts.
+pub async fn before(cluster: &mut Cluster, member: usize) -> Bridge {
+    let member = &mut cluster.members[member];
+    let listens = ports::free();
+    let mut urls = vec![format!("http://127.0.0.1:{listens}")];
+    if member.flags.iter().any(|flag| flag == AUTO_TLS) {
+        urls.push(format!("https://127.0.0.1:{}", ports::free()));
+    }
+    member.flags.push(format!("--listen-peer-urls={}", urls.join(",")));
+    Bridge::open(member.peer_port, listens).await
+}
+
+/// Makes the bridge that a member gets next the only way to call it. It gets an unused TLS port,
+/// and so offers no tunnels over its plaintext connections.
+pub fn disable_tunnels(cluster: &mut Cluster, member: usize) {
+    cluster.members[member].flags.push(AUTO_TLS.into());
 }

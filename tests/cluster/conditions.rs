@@ -16,10 +16,6 @@ use rusd::pb::etcdserverpb as pb;
 use std::time::Duration;
 
 const FLAGS: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=3000"];
-/// Election timeouts with which only the leader, member 0, reacts to a fault; and what it logs.
-const LEADER_ACTS: ([u32; 3], &str) = ([1000, 50_000, 50_000], "a quorum cannot connect");
-/// The same for the followers.
-const FOLLOWERS_ACT: ([u32; 3], &str) = ([50_000, 2000, 2000], "does not respond to pings");
 
 fn client(cluster: &Cluster, member: usize) -> Client {
     Client::long_timeout(&cluster.members[member].client_url())
@@ -165,26 +161,21 @@ async fn large_entries_and_snapshots_cross_a_narrow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_cannot_be_dialed_is_replaced() {
-    leader_is_replaced_after(Bridge::shut, LEADER_ACTS).await;
+async fn followers_replace_a_leader_that_cannot_be_dialed_and_offers_no_tunnel() {
+    leader_is_replaced_after(Bridge::shut).await;
 }
 
-/// The followers' connections stay open at the leader.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_behind_a_firewall_that_drops_packets_is_replaced() {
-    leader_is_replaced_after(Bridge::silence, LEADER_ACTS).await;
-}
-
-/// A leader on lossy links cannot complete a transfer either.
+/// As on lossy links.
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_replace_a_leader_that_sends_heartbeats_but_fails_pings() {
-    leader_is_replaced_after(Bridge::silence, FOLLOWERS_ACT).await;
+    leader_is_replaced_after(Bridge::silence).await;
 }
 
 /// The leader can still dial its followers, so Raft sees no fault.
-async fn leader_is_replaced_after(block: fn(&Bridge), (timeouts, message): ([u32; 3], &str)) {
+async fn leader_is_replaced_after(block: fn(&Bridge)) {
     let mut cluster = Cluster::prepare(3, &[]);
-    for (member, millis) in cluster.members.iter_mut().zip(timeouts) {
+    bridge::disable_tunnels(&mut cluster, 0);
+    for (member, millis) in cluster.members.iter_mut().zip([50_000, 2000, 2000]) {
         member.flags.push(format!("--election-timeout={millis}"));
     }
     let bridges = bridge::before_all(&mut cluster).await;
@@ -201,6 +192,7 @@ async fn leader_is_replaced_after(block: fn(&Bridge), (timeouts, message): ([u32
     for follower in &followers {
         retry("a write", || follower.put("k", "v")).await;
     }
+    let message = "sends heartbeats but does not respond to pings";
     assert!((0..3).any(|member| cluster.log(member).contains(message)), "{}", cluster.log(0));
     bridges[0].heal();
     let former = client(&cluster, 0);
@@ -209,7 +201,7 @@ async fn leader_is_replaced_after(block: fn(&Bridge), (timeouts, message): ([u32
 
 /// Without pre-vote its first campaign would raise the term.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_cannot_dial_keeps_replicating_while_it_campaigns() {
+async fn a_member_that_cannot_dial_serves_without_an_election() {
     let mut cluster = Cluster::prepare(3, &["--pre-vote=false", "--election-timeout=2000"]);
     let Some(faults) = faulty(&mut cluster, 0) else { return };
     cluster.start_all();
@@ -221,12 +213,12 @@ async fn a_member_that_cannot_dial_keeps_replicating_while_it_campaigns() {
     faults.fail_dials(libc::EHOSTUNREACH);
     cluster.members[0].flags.push("--initial-election-tick-advance=false".into());
     cluster.start(0);
-    eventually("its campaign", || async { cluster.log(0).contains(FOLLOWERS_ACT.1).then_some(()) })
-        .await;
+    cluster.wait_ready(0).await;
     // The quorum now needs that member.
     cluster.kill(2);
     let leader = client(&cluster, 1);
-    retry("a write", || leader.put("k", "v")).await;
+    let follower = client(&cluster, 0);
+    retry("a write", || follower.put("k", "v")).await;
     assert_eq!(leader.status().await.expect("a status").raft_term, term);
 }
 

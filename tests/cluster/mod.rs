@@ -20,6 +20,7 @@ mod incarnations;
 mod large;
 mod learners;
 mod limits;
+mod links;
 mod logins;
 mod metrics;
 mod moving;

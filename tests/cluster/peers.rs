@@ -2,11 +2,12 @@
 //! and the member is unaffected.
 
 use crate::cluster::operator::{
-    QUICK, add_with_retry, id_of, leadership, newcomer, remove_with_retry, retry, wait_equal,
+    QUICK, add_url_with_retry, add_with_retry, id_of, leadership, newcomer, remove_with_retry,
+    retry, wait_equal,
 };
 use crate::harness::client::channel;
 use crate::harness::cluster::Cluster;
-use crate::harness::{TEST_TIMEOUT, eventually};
+use crate::harness::{TEST_TIMEOUT, eventually, ports};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use prost::Message as _;
@@ -15,10 +16,10 @@ use rusd_network::pb::raft_internal_client::RaftInternalClient;
 use rusd_network::pb::snapshot_part::Part;
 use rusd_network::pb::{
     AppendRequest, Entry, ForwardRequest, ForwardedProposal, PingRequest, Refusal, SnapshotChunk,
-    SnapshotEnd, SnapshotHead, SnapshotPart, SnapshotPosition, SnapshotProgressRequest, Vote,
-    VoteRequest,
+    SnapshotEnd, SnapshotHead, SnapshotPart, SnapshotPosition, SnapshotProgressRequest, TunnelData,
+    Vote, VoteRequest,
 };
-use rusd_network::{Caller, caller};
+use rusd_network::{Caller, caller, tunnel};
 use rusd_storage::command::state::{LogPosition, Membership, Node, StoredMembership, Voters};
 use rusd_storage::command::{ChangeMember, Operation, Proposal, Put, Txn, change_member, proposal};
 use tonic::transport::Channel;
@@ -46,6 +47,18 @@ impl FakePeer {
 
     async fn ping(&self) -> Result<(), Status> {
         self.client.clone().ping(self.request(PingRequest {})).await.map(drop)
+    }
+
+    /// Offers a tunnel that answers with garbage. Returns whether the member has called through it.
+    async fn tunnel(&self, class: u32) -> Result<bool, Status> {
+        let (answer, answers) = futures::channel::mpsc::unbounded();
+        let mut request = self.request(answers);
+        request.metadata_mut().insert(tunnel::CLASS_KEY, class.into());
+        let mut calls = self.client.clone().tunnel(request).await?.into_inner();
+        let first = calls.message().await?;
+        let _ = answer.unbounded_send(TunnelData { data: vec![0xff; 100].into() });
+        while let Ok(Some(_)) = calls.message().await {}
+        Ok(first.is_some())
     }
 
     async fn vote(&self, message: VoteRequest) -> Result<(), Status> {
@@ -268,6 +281,7 @@ async fn non_members_are_rejected() {
         let fake_peer = honest.as_if(caller);
         let answers = [
             fake_peer.ping().await,
+            fake_peer.tunnel(0).await.map(drop),
             fake_peer
                 .vote(VoteRequest {
                     vote: Some(false_vote(&me)),
@@ -304,6 +318,23 @@ async fn non_members_are_rejected() {
     })
     .await;
     unharmed(&mut cluster, revision, &before).await;
+}
+
+/// The caller has the id of a learner that has not started, and connects without TLS.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_must_be_as_secure_as_the_members_url() {
+    let cluster = Cluster::running(1, &["--max-learners=2"]).await;
+    let client = RaftInternalClient::new(channel(&cluster.members[0].peer_url(), TEST_TIMEOUT));
+    for (scheme, expected) in [("http", Ok(true)), ("https", Err(Code::PermissionDenied))] {
+        let url = format!("{scheme}://127.0.0.1:{}", ports::free());
+        let member_id = add_url_with_retry(&cluster, 0, &url, true).await;
+        let caller = Caller { member_id, data_dir_id: 7, ..identity(&cluster, 0) };
+        let learner = FakePeer { client: client.clone(), caller };
+        retry("its admission", || learner.ping()).await;
+        assert_eq!(learner.tunnel(5).await.expect_err("no class").code(), Code::InvalidArgument);
+        assert_eq!(learner.tunnel(0).await.map_err(|status| status.code()), expected, "{url}");
+    }
+    cluster.client(0).put("k", "v").await.expect("a write");
 }
 
 fn position(index: u64) -> LogPosition {

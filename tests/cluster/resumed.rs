@@ -1,7 +1,7 @@
 //! Resumable snapshot transfer: after each broken connection the transfer continues where it
 //! stopped, even from another sender.
 
-use crate::cluster::bridge::Bridge;
+use crate::cluster::bridge::{self, Bridge};
 use crate::cluster::metrics::value as value_of;
 use crate::cluster::operator::{
     QUICK, add, add_with_retry, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
@@ -9,8 +9,8 @@ use crate::cluster::operator::{
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::eventually;
 use crate::harness::values::incompressible;
-use crate::harness::{eventually, ports};
 use rusd::pb::etcdserverpb as pb;
 
 const FLAGS: [&str; 5] =
@@ -51,10 +51,9 @@ async fn fill(cluster: &Cluster) {
 
 /// Prepares one more member, behind a bridge.
 async fn bridged_newcomer(cluster: &mut Cluster) -> (usize, Bridge) {
-    let listens = ports::free();
-    let url = format!("--listen-peer-urls=http://127.0.0.1:{listens}");
-    let member = newcomer(cluster, &[&FLAGS[..], &[&url]].concat());
-    (member, Bridge::open(cluster.members[member].peer_port, listens).await)
+    let member = newcomer(cluster, &FLAGS);
+    bridge::disable_tunnels(cluster, member);
+    (member, bridge::before(cluster, member).await)
 }
 
 /// How often a member has continued a transfer, by its log since its last start.

@@ -1,12 +1,12 @@
 //! Pending voters: a majority of the listed voters is a quorum, even while one of them is new.
 
-use crate::cluster::bridge::Bridge;
+use crate::cluster::bridge;
 use crate::cluster::histories::{STEADY, must_have, put};
 use crate::cluster::operator::{
     QUICK, add_with_retry, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
 };
 use crate::harness::cluster::Cluster;
-use crate::harness::{eventually, ports};
+use crate::harness::eventually;
 use std::time::Duration;
 
 /// Removes the last of three members, and adds it again with an empty data dir, but doesn't start
@@ -62,9 +62,8 @@ async fn a_removal_leaves_no_voter_pending_that_a_majority_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_outlasts_the_crash_of_the_others_during_its_join() {
     let mut cluster = Cluster::prepare(3, &STEADY);
-    let listens = ports::free();
-    cluster.members[2].flags.push(format!("--listen-peer-urls=http://127.0.0.1:{listens}"));
-    let bridge = Bridge::open(cluster.members[2].peer_port, listens).await;
+    bridge::disable_tunnels(&mut cluster, 2);
+    let bridge = bridge::before(&mut cluster, 2).await;
     cluster.start_all();
     cluster.wait_all().await;
     for _ in 0..12 {

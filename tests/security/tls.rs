@@ -1,8 +1,9 @@
 //! Peer and client TLS, configured with etcd's flags.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
 use crate::harness::process::RunOutput;
+use crate::harness::values::incompressible;
+use crate::harness::{eventually, ports};
 use crate::security::certificates::Authority;
 
 /// Adds mTLS flags for both ports. The client port also accepts plaintext, which the harness uses.
@@ -98,6 +99,38 @@ async fn members_and_clients_connect_over_tls() {
     cluster.wait_ready(leader).await;
     let local = &["get", "a", "--consistency=s", "--print-value-only"];
     eventually("its log", || async { run(&cluster, local).1.starts_with('2').then_some(()) }).await;
+}
+
+/// Nothing listens at the peer URL of member 2.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_cannot_be_dialed_restarts_gets_a_snapshot_and_leads() {
+    let mut cluster = Cluster::prepare(3, &["--snapshot-count=10", "--snapshot-catchup-entries=1"]);
+    let authority = Authority::new(cluster.root());
+    authority.sign("member");
+    for member in 0..3 {
+        secure(&mut cluster, member, &authority, "member");
+    }
+    let elsewhere = format!("--listen-peer-urls=https://127.0.0.1:{}", ports::free());
+    cluster.members[2].flags.push(elsewhere);
+    cluster.initial_cluster = cluster.peers().replace("http:", "https:");
+    cluster.start_all();
+    cluster.wait_all().await;
+    cluster.kill(2);
+    // Larger than the flow control window of a stream.
+    let value = incompressible("large", 1_400_000);
+    let client = cluster.client(0);
+    eventually("a write", || async { client.put("large", value.clone()).await.ok() }).await;
+    for member in 0..2 {
+        cluster.wait_purged(member).await;
+    }
+    cluster.start(2);
+    cluster.wait_ready(2).await;
+    cluster.members[2].process().wait_line("snapshot installed").await;
+    let read = eventually("a read", || async { cluster.client(2).get("large").await.ok()? }).await;
+    assert!(read == value.as_bytes());
+    cluster.make_leader(2).await;
+    cluster.kill(1);
+    eventually("a forwarded write", || async { client.put("k", "v").await.ok() }).await;
 }
 
 /// Writes `NAME.crt` and `NAME.key` with a key of this kind from `tests/rules`. The certificate is

@@ -1,10 +1,12 @@
 //! Counts elections. An idle cluster has none. A leader transfer takes one, which its target wins,
 //! even if syncs take longer than the election timeout. Any other fault may rightly cause more
-//! elections, so these checks run before the first.
+//! elections, so these checks run before the first. So does the check of one-way links.
 
+use crate::checks;
 use crate::cluster::{Cluster, name, request};
+use crate::faults::{self, Fault};
 use rusd::pb::etcdserverpb::{MoveLeaderRequest, StatusResponse};
-use rusd_sim::protocol::{Disk, Nanos};
+use rusd_sim::protocol::{Disk, Link, Nanos};
 use std::time::Duration;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,7 +31,23 @@ pub async fn check(cluster: &Cluster) {
     }
     if let Some(slow) = world.slow_transfer.filter(|_| !cluster.has_violations()) {
         transfer(cluster, slow).await;
+    } else if world.faults.iter().any(|fault| matches!(fault, Fault::Firewall))
+        && !cluster.has_violations()
+    {
+        one_way_links(cluster).await;
     }
+}
+
+/// Of each pair of members only one can dial the other, which includes rings. All must serve.
+async fn one_way_links(cluster: &Cluster) {
+    println!("ONE-WAY LINKS");
+    let seats = cluster.seats.len();
+    let directions: Vec<bool> = (0..seats * seats).map(|_| cluster.chance(0.5)).collect();
+    let is_blocked =
+        |from: usize, to: usize| directions[from.min(to) * seats + from.max(to)] == (from < to);
+    faults::break_links(cluster, is_blocked, |link| Link { is_filtered: true, ..link });
+    checks::recovery(cluster).await;
+    faults::heal(cluster);
 }
 
 async fn idle(cluster: &Cluster) {

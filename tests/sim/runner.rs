@@ -37,7 +37,7 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("continuous backup restored", "backup restored"),
     ("upload retried", "continuous backup failed, and is retried"),
     ("proposal resubmitted", "resubmitting a proposal"),
-    ("leader cannot be dialed", "a quorum cannot connect to this leader"),
+    ("peer cannot be dialed", "using its open connections instead"),
     ("leader fails pings", "sends heartbeats but does not respond to pings"),
     ("snapshot installed", "snapshot installed"),
     ("leader without a quorum", "stepped down to follower since quorum is not active"),
