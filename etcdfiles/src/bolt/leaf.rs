@@ -147,6 +147,18 @@ impl Page {
     }
 }
 
+/// Returns the keys and values of a leaf that is in memory with its overflow pages.
+pub fn leaf_records(
+    header: &Header,
+    page: &Bytes,
+) -> Result<impl Iterator<Item = (Bytes, Bytes)>, ReadError> {
+    let (elements, _) = elements(header, page, page.len() as u64)?;
+    Ok(elements.into_iter().map(|Element { start, key, value, .. }| {
+        let middle = start as usize + key as usize;
+        (page.slice(start as usize..middle), page.slice(middle..middle + value as usize))
+    }))
+}
+
 /// Returns a page's elements and the end offset of the last. Elements must ascend without overlap,
 /// so no byte is read twice.
 fn elements(

@@ -15,9 +15,11 @@ mod error;
 mod leaf;
 mod page;
 pub mod read;
+mod scan;
 mod tree;
 mod walk;
 pub mod write;
 
 pub use digest::{DIGEST_BYTES, DigestWriter, check_digest};
+pub use scan::scan;
 pub use walk::Records;
