@@ -81,7 +81,7 @@ class Pod:
             os.makedirs(f"{self.root}/{name}", exist_ok=True)
             run("mount", "--rbind", f"/{name}", f"{self.root}/{name}")
         shutil.copy(f"{work}/hosts", f"{self.root}/etc/hosts")
-        secrets = {volume["name"]: volume["secret"] for volume in spec.get("volumes", [])}
+        secrets = {volume["name"]: volume["secret"] for volume in spec.get("volumes", []) if "secret" in volume}
         for mount in spec["containers"][0]["volumeMounts"]:
             inside = self.root + mount["mountPath"]
             os.makedirs(inside, exist_ok=True)
@@ -91,6 +91,8 @@ class Pod:
                         file.write(base64.b64decode(text))
                     os.chmod(f"{inside}/{name}", secrets[mount["name"]]["defaultMode"])
                     os.chown(f"{inside}/{name}", 0, group)
+            elif mount["name"] == "tmp":
+                run("mount", "-t", "tmpfs", "tmpfs", inside)
             else:
                 run("mount", "--bind", self.volume, inside)
         self.user = f"{user}:{group}"

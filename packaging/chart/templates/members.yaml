@@ -111,6 +111,8 @@ spec:
             - configMapRef:
                 name: {{ $name }}
           env:
+            - name: TMPDIR
+              value: /scratch
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -160,6 +162,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/etcd
+            # For `rusd backup verify` and `rusd undo`, which must not fill the data volume.
+            - name: tmp
+              mountPath: /scratch
             - name: tls
               mountPath: /etc/rusd/tls
               readOnly: true
@@ -181,6 +186,8 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: tls
           secret:
             secretName: {{ include "rusd.secret" . }}
