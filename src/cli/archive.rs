@@ -50,7 +50,7 @@ pub fn options(url: &str, matches: &ArgMatches) -> ArchiveOptions {
 
 /// Parses a time, with the flag's value in the error.
 pub fn time_target(text: &str) -> Result<Target, String> {
-    let time = parse_time(text, &chrono::Local::now());
+    let time = parse_time(text);
     time.map(Target::Time).map_err(|error| format!("invalid time {text:?}: {error}"))
 }
 

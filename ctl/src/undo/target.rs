@@ -7,6 +7,7 @@ use super::plan::Confirmation;
 use crate::args::Flags;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
+use chrono::{SecondsFormat, Utc};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rusd_gocompat::format_duration;
 use serde::Deserialize;
@@ -87,6 +88,9 @@ async fn at(
     keys: &KeyRange,
     confirmation: Confirmation,
 ) -> Outcome<i64> {
+    // A flag's duration is at most 292 years.
+    let time = (Utc::now() - ago).to_rfc3339_opts(SecondsFormat::Millis, true);
+    crate::print::stderr_line(format_args!("The requested time is {time}."));
     let times = times(cluster).await;
     let advice = format!(
         "Run `rusd undo` without --before and --to-revision to list recent deletions of {} \
