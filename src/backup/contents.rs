@@ -174,7 +174,8 @@ pub fn records_from(
     }))
 }
 
-fn decode(key: &[u8], value: Bytes) -> Result<Record, ContentsError> {
+/// Decodes an element of the bucket `key`.
+pub fn decode(key: &[u8], value: Bytes) -> Result<Record, ContentsError> {
     let revision =
         Revision::decode(key).ok_or(damaged(schema::KEY, "key is not a valid revision"))?;
     let kv = mvccpb::KeyValue::decode(value)

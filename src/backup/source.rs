@@ -93,7 +93,7 @@ fn file_bytes(record: &Record) -> u64 {
 
 /// Sends all records in batches, unless the import fails and stops receiving.
 fn read_ahead(state: &Recovered, batches: &SyncSender<Vec<Record>>) -> Result<(), ContentsError> {
-    let mut records = state.records_from(0)?.fuse();
+    let mut records = state.records().fuse();
     loop {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES

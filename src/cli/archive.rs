@@ -4,16 +4,18 @@
 use super::print_stderr;
 use super::snapshot::backup_key;
 use crate::backup::continuous::catalog::{Catalog, Window};
-use crate::backup::continuous::names::{Object, Timeline};
+use crate::backup::continuous::history::TimedRecord;
+use crate::backup::continuous::names::Timeline;
 use crate::backup::continuous::recover::{Point, Recovered};
 use crate::backup::continuous::target::{Resolved, Target};
-use crate::backup::continuous::time::{format_time, parse_time};
+use crate::backup::continuous::time::{describe_time, format_time, parse_time};
 use crate::backup::continuous::{Archive, ArchiveError, Traffic};
 use crate::config::{Flags, StoreAccess, StoreUrl};
 use clap::{Arg, ArgAction, ArgMatches};
 use rusd_ctl::undo::{self, ArchiveFailure, ArchiveOptions, ArchiveTarget, Backup, HistoryStep};
+use rusd_storage::engine::disk_space;
 use std::io::{IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel, sync_channel};
 use std::time::Duration;
@@ -87,9 +89,25 @@ impl Reader {
         Ok(Self { archive: archive.map_err(|error| error.to_string())?, timeline, traffic })
     }
 
-    /// Resolves a target, and warns if it is after the last upload.
+    /// Chooses the directory for temporary files. One that the operator has not chosen may be on a
+    /// member's disk, where they must not cause NOSPACE.
+    pub fn choose_scratch(&mut self) -> PathBuf {
+        let scratch = undo::scratch_directory();
+        if scratch != std::env::temp_dir() {
+            self.archive.spare_bytes = disk_space(&scratch).map_or(0, |space| 2 * space.low());
+        }
+        scratch
+    }
+
+    /// Resolves a target. It prints how a time was understood, and what is uncertain.
     pub fn resolve(&self, target: Target) -> Result<Resolved, ArchiveError> {
+        if let Target::Time(time_ms) = target {
+            print_stderr(&format!("The requested time is {}.\n", describe_time(time_ms)));
+        }
         let resolved = self.archive.resolve(self.timeline, target)?;
+        if let Some(name) = &resolved.lost_base {
+            print_stderr(&format!("Warning: object {name} is missing. Using an older base.\n"));
+        }
         if resolved.is_after_end {
             let end = format_time(resolved.window.end().time_ms);
             print_stderr(&format!(
@@ -108,28 +126,48 @@ impl Reader {
         Ok(resolved)
     }
 
-    /// Recovers a point, with a progress bar.
+    /// Recovers a point from the newest base that is intact, with a progress bar.
     pub fn recover(
         &self,
         window: &Window,
         point: Point,
         scratch: &Path,
     ) -> Result<Recovered, ArchiveError> {
-        let base = window.base_for(point);
-        let objects = [&[*base], &window.segments_for(base, point)[..]].concat();
-        self.downloading(&objects, || self.archive.recover(window, base, point, scratch))
+        let mut base = window.base_for(point);
+        loop {
+            let links = window.segments_for(base, point);
+            let bytes = base.bytes + links.iter().map(|link| link.segment.bytes).sum::<u64>();
+            // Each object is read up to twice.
+            match self.downloading(2 * bytes, || self.archive.recover(window, base, point, scratch))
+            {
+                Err(error) if let Some(older) = window.fallback(base, &error) => {
+                    // If the whole store is down, each base would use up its retries in vain.
+                    if !error.is_permanent() && self.archive.timelines().is_err() {
+                        return Err(error);
+                    }
+                    print_stderr(&format!(
+                        "Warning: {error}. Using the older base of {}, which gives the same \
+                         state.\n",
+                        format_time(older.cut.time_ms)
+                    ));
+                    base = older;
+                }
+                result => return result,
+            }
+        }
     }
 
-    /// Runs `work`, which downloads these objects, with a progress bar.
-    pub fn downloading<T>(&self, objects: &[Object], work: impl FnOnce() -> T) -> T {
-        let (counter, total) = (&self.traffic.downloaded_bytes, objects.iter().map(|at| at.bytes));
+    /// Runs `work`, which downloads up to about `bytes`, with a progress bar.
+    pub fn downloading<T>(&self, bytes: u64, work: impl FnOnce() -> T) -> T {
+        let counter = &self.traffic.downloaded_bytes;
         let before = counter.get();
-        with_progress("Downloading", total.sum(), &|| counter.get() - before, work)
+        with_progress("Downloading", bytes, &|| counter.get() - before, work)
     }
 
-    fn key_history(&self, key: &[u8], send: &dyn Fn(HistoryStep)) -> Result<i64, ArchiveFailure> {
-        let latest = self.resolve(Target::Latest)?;
+    /// The windows of the chosen or the latest timeline. There is at least one.
+    fn windows(&self) -> Result<Vec<Window>, ArchiveError> {
         let mut catalogs = self.archive.catalogs()?;
+        let latest = self.archive.resolve_in(&catalogs, self.timeline, Target::Latest)?;
         if self.timeline.is_none() && catalogs.len() > 1 {
             print_stderr(&format!(
                 "Note: this is only timeline {}. For the history before a restore, choose another \
@@ -138,45 +176,101 @@ impl Reader {
             ));
         }
         catalogs.retain(|catalog| catalog.timeline == latest.window.timeline);
-        let (scratch, mut newest) = (std::env::temp_dir(), 0);
-        for window in catalogs.iter().flat_map(Catalog::windows) {
-            let start = window.start();
-            let point = Point { revision: start.revision, index: start.position.index };
-            let first =
-                self.recover(&window, point, &scratch)?.keys(key, b"", &scratch)?.keys.next();
-            send(HistoryStep::Window(start.revision, first.transpose()?.map(backup_key)));
-            self.archive.changes_after(&window, start.revision, &mut |(record, time_ms)| {
-                if record.kv.key == key {
-                    send(HistoryStep::Change(backup_key(record.kv), time_ms));
-                }
-                true
-            })?;
-            newest = window.end().revision;
-        }
-        Ok(newest)
+        Ok(catalogs.iter().flat_map(Catalog::windows).collect())
     }
+
+    fn window_start(&self, window: &Window, key: &[u8]) -> Result<HistoryStep, ArchiveError> {
+        let revision = window.start().revision;
+        let first = self.archive.key_at_start(window, key, &|error| {
+            print_stderr(&format!(
+                "Warning: {error}. Using the next base; the key's value at revision {revision} \
+                 may be missing.\n"
+            ));
+        })?;
+        Ok(HistoryStep::Window(revision, first.map(backup_key)))
+    }
+
+    fn key_history(
+        &self,
+        key: &[u8],
+        limit: usize,
+        send: &dyn Fn(HistoryStep),
+    ) -> Result<i64, ArchiveFailure> {
+        let windows = self.windows()?;
+        if limit > 0 {
+            for step in self.last_steps(&windows, key, limit)?.into_iter().rev() {
+                send(step);
+            }
+        } else {
+            for window in &windows {
+                send(self.window_start(window, key)?);
+                self.archive.changes_after(window, window.start().revision, &mut |change| {
+                    if change.0.kv.key == key {
+                        send(change_step(change));
+                    }
+                    true
+                })?;
+            }
+        }
+        Ok(windows.last().map_or(0, |window| window.end().revision))
+    }
+
+    /// The steps with the last `count` changes of a key, newest first.
+    fn last_steps(
+        &self,
+        windows: &[Window],
+        key: &[u8],
+        mut count: usize,
+    ) -> Result<Vec<HistoryStep>, ArchiveError> {
+        let mut steps = Vec::new();
+        for window in windows.iter().rev() {
+            let mut changes = self.archive.last_changes(window, key, count)?;
+            let before = if changes.len() > count { changes.pop_front() } else { None };
+            let is_created = changes.front().is_some_and(|(first, _)| first.kv.version == 1);
+            count -= changes.len();
+            steps.extend(changes.into_iter().rev().map(change_step));
+            if count == 0 && (is_created || before.is_some()) {
+                let before = before.map(|(record, _)| backup_key(record.kv));
+                steps.push(HistoryStep::Skipped(windows[0].start().revision, before));
+                break;
+            }
+            steps.push(self.window_start(window, key)?);
+        }
+        Ok(steps)
+    }
+}
+
+fn change_step((record, time_ms): TimedRecord) -> HistoryStep {
+    HistoryStep::Change(backup_key(record.kv), time_ms)
 }
 
 /// Opens a backup for `rusd-ctl`.
 pub fn open(options: &ArchiveOptions) -> Result<Box<dyn undo::Archive>, ArchiveFailure> {
-    Ok(Box::new(Reader::open(options, None)?))
+    let mut reader = Reader::open(options, None)?;
+    let scratch = reader.choose_scratch();
+    Ok(Box::new(KeyReader { reader, scratch }))
 }
 
 /// The archive blocks, and `rusd-ctl` calls from a runtime, so each call takes a thread.
-impl undo::Archive for Reader {
+struct KeyReader {
+    reader: Reader,
+    scratch: PathBuf,
+}
+
+impl undo::Archive for KeyReader {
     fn keys(&self, at: &ArchiveTarget, key: &[u8], end: &[u8]) -> Result<Backup, ArchiveFailure> {
         let target = match at {
             ArchiveTarget::Latest => Target::Latest,
             ArchiveTarget::Revision(revision) => Target::Revision(*revision),
             ArchiveTarget::Time(text) => time_target(text)?,
         };
-        let scratch = std::env::temp_dir();
+        let Self { reader, scratch } = self;
         let recover = || {
-            let Resolved { window, point, .. } = self.resolve(target)?;
-            self.recover(&window, point, &scratch)
+            let Resolved { window, point, .. } = reader.resolve(target)?;
+            reader.recover(&window, point, scratch)
         };
         let found =
-            std::thread::scope(|scope| joined(scope.spawn(recover)))?.keys(key, end, &scratch)?;
+            std::thread::scope(|scope| joined(scope.spawn(recover)))?.keys(key, end, scratch)?;
         let keys = found.keys.map(|kv| Ok(backup_key(kv?)));
         Ok(Backup { revision: found.revision, keys: Box::new(keys) })
     }
@@ -184,12 +278,14 @@ impl undo::Archive for Reader {
     fn history(
         &self,
         key: &[u8],
+        limit: usize,
         visit: &mut dyn FnMut(HistoryStep),
     ) -> Result<i64, ArchiveFailure> {
         let (sender, steps) = sync_channel(1);
         std::thread::scope(|scope| {
-            let reading =
-                scope.spawn(move || self.key_history(key, &|step| drop(sender.send(step))));
+            let reading = scope.spawn(move || {
+                self.reader.key_history(key, limit, &|step| drop(sender.send(step)))
+            });
             steps.into_iter().for_each(visit);
             joined(reading)
         })

@@ -3,15 +3,19 @@
 use super::archive::{self, Reader};
 use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
 use crate::backup::continuous::TargetError;
+use crate::backup::continuous::audit::Finding;
 use crate::backup::continuous::catalog::{Catalog, Window};
 use crate::backup::continuous::names::{Cut, Kind};
 use crate::backup::continuous::time::format_time;
-use crate::backup::continuous::verify::{Depth, Passed, Verification};
+use crate::backup::continuous::verify::{Depth, Passed};
 use crate::backup::continuous::{ArchiveError, generate_key};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+
+/// A key that is missing fails every object that it has encrypted, so only this many are named.
+const MAX_NAMED_PER_KEY: usize = 10;
 
 pub fn command() -> Command {
     let with_url = |name: &'static str| {
@@ -52,7 +56,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         Err(error) => return fail(EXIT_FAILURE, &error.to_string()),
     };
     match name {
-        "verify" => verify(&reader, &catalogs),
+        "verify" => verify(reader, &catalogs),
         _ if matches.get_one::<String>("write-out").is_some_and(|format| format == "json") => {
             print(&format!("{}\n", json!({"timelines": Vec::from_iter(catalogs.iter().map(json))})))
         }
@@ -91,6 +95,10 @@ fn keys(catalog: &Catalog) -> BTreeSet<String> {
     catalog.bases.iter().map(|base| key(base.kind)).collect()
 }
 
+fn missing(catalog: &Catalog) -> impl Iterator<Item = String> {
+    catalog.lost_bases().into_iter().chain(catalog.missing()).map(|(name, _)| name)
+}
+
 fn describe(catalog: &Catalog) -> String {
     let mebibytes = catalog.objects().map(|object| object.bytes).sum::<u64>() as f64 / 1_048_576.0;
     let mut text = format!(
@@ -115,7 +123,7 @@ fn describe(catalog: &Catalog) -> String {
             end.revision
         );
     }
-    catalog.missing().iter().fold(text, |text, (name, _)| format!("{text}  missing: {name}\n"))
+    missing(catalog).fold(text, |text, name| format!("{text}  missing: {name}\n"))
 }
 
 fn json(catalog: &Catalog) -> Value {
@@ -137,37 +145,49 @@ fn json(catalog: &Catalog) -> Value {
         "segments": catalog.segments.len(),
         "keys": keys(catalog),
         "windows": Vec::from_iter(catalog.windows().iter().map(window)),
-        "missing": Vec::from_iter(catalog.missing().into_iter().map(|(name, _)| name)),
+        "missing": Vec::from_iter(missing(catalog)),
     })
 }
 
-/// Verifies every window, also after a fault in another.
-fn verify(reader: &Reader, catalogs: &[Catalog]) -> ExitCode {
-    let (scratch, mut code) = (std::env::temp_dir(), ExitCode::SUCCESS);
+/// Prints what can be restored, and then all faults.
+fn verify(mut reader: Reader, catalogs: &[Catalog]) -> ExitCode {
+    let scratch = reader.choose_scratch();
+    let mut code = ExitCode::SUCCESS;
+    let mut missing_keys = BTreeMap::<u64, usize>::new();
     for catalog in catalogs {
-        let missing = catalog.missing().into_iter().map(|(name, _)| ArchiveError::Missing(name));
-        let mut faults: Vec<ArchiveError> = missing.collect();
-        for window in &catalog.windows() {
-            let (bases, mut report) = (&window.bases[..], format!("{window}\n"));
-            let mut passed = |Passed { base, revision, keys, is_compared }: Passed<'_>| {
+        let mut text = String::new();
+        let mut faults = Vec::new();
+        let mut report = |finding: Finding<'_>| match finding {
+            Finding::Fault(fault @ ArchiveError::WrongKey { id, .. }) => {
+                let count = missing_keys.entry(id).or_default();
+                *count += 1;
+                faults.extend((*count <= MAX_NAMED_PER_KEY).then_some(fault));
+            }
+            Finding::Fault(fault) => faults.push(fault),
+            Finding::Window(window) => text += &format!("{window}\n"),
+            Finding::Passed(Passed { base, revision, keys, is_compared }) => {
                 let result =
                     if is_compared { "equal to the next base" } else { "the newest state" };
                 let from = base.cut.revision;
-                report +=
+                text +=
                     &format!("  restored revision {from} to {revision}: {keys} keys, {result}\n");
-                Ok(())
-            };
-            let verification =
-                Verification { window, bases, live: None, depth: Depth::Store, scratch: &scratch };
-            let objects = window.bases.iter().chain(window.changes_after(window.start().position));
-            let objects: Vec<_> = objects.copied().collect();
-            let verify = || reader.archive.verify(verification, &mut passed);
-            faults.extend(reader.downloading(&objects, verify).err());
-            print(&report);
-        }
+            }
+        };
+        // An object is read alone and up to twice for a restore, a base also for the comparison.
+        let bytes = 3 * catalog.objects().map(|object| object.bytes).sum::<u64>()
+            + catalog.bases.iter().skip(1).map(|base| base.bytes).sum::<u64>();
+        let audit = || reader.archive.audit(catalog, Depth::Store, &scratch, &mut report);
+        let result = reader.downloading(bytes, audit);
+        print(&text);
         for fault in faults {
             code = fail(EXIT_FAILURE, &fault.to_string());
         }
+        if let Err(error) = result {
+            code = fail(EXIT_FAILURE, &format!("{error}. The verification is incomplete"));
+        }
+    }
+    for (id, count) in missing_keys.into_iter().filter(|(_, count)| *count > MAX_NAMED_PER_KEY) {
+        code = fail(EXIT_FAILURE, &format!("{count} objects in all need key {id:016x}"));
     }
     code
 }

@@ -3,16 +3,19 @@
 
 use super::archive::{self, Reader};
 use super::{escape_lines, print, print_stderr};
+use crate::backup::continuous::ArchiveError;
 use crate::backup::continuous::names::Cut;
 use crate::backup::continuous::recover::Recovered;
 use crate::backup::continuous::target::{Resolved, RestorePoint, Target};
 use crate::backup::continuous::time::{format_time, now_ms};
 use crate::backup::restore::BUMP_STEP;
-use crate::config::Flags;
+use crate::config::{Config, Flags, urls};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use rusd_gocompat::quote;
 use std::error::Error;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// How many of the changes after the point are shown.
 const NEXT_CHANGES: usize = 5;
@@ -20,6 +23,8 @@ const NEXT_CHANGES: usize = 5;
 const RUNNING_MS: i64 = 90_000;
 /// A key is cut to this length there.
 const KEY_BYTES_MAX: usize = 200;
+/// How long another member may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The flags that only a URL can have.
 pub fn arguments() -> Vec<Arg> {
@@ -63,6 +68,22 @@ pub struct Chosen {
     resolved: Resolved,
     /// The point, with the revision that the cluster will start at.
     pub word: RestorePoint,
+    /// The settings of the member to restore.
+    member: Option<Config>,
+    has_other_members: bool,
+}
+
+/// A cluster has already started from a point.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this point starts at revision {start}, but a cluster had reached {} by {}. Unless this host \
+     is to join that cluster while it runs, choose the point again on one host, without \
+     --to-point, or revisions will repeat",
+    highest.revision, format_time(highest.time_ms)
+)]
+struct UsedPoint {
+    start: i64,
+    highest: Cut,
 }
 
 /// Whether the cluster that has uploaded this may still run.
@@ -70,24 +91,10 @@ fn is_running(newest: Cut) -> bool {
     newest.time_ms > now_ms() - RUNNING_MS
 }
 
-/// Returns the word's start revision. That may be in use only by the cluster that the other hosts
-/// have started from the same word.
-fn check_unused(word: RestorePoint, highest: Cut) -> Result<i64, String> {
-    if word.start == word.point.revision || highest.revision <= word.start {
-        return Ok(word.start);
-    }
-    let (start, seen, time) = (word.start, highest.revision, format_time(highest.time_ms));
-    let used = format!(
-        "this point starts at revision {start}, but a cluster had reached {seen} by {time}"
-    );
-    let advice = "choose the point again on one host, without --to-point, or revisions will repeat";
-    if !is_running(highest) {
-        return Err(format!("{used}. To restore all members, {advice}"));
-    }
-    print_stderr(&format!(
-        "Warning: {used}. Unless this host is to join that cluster, {advice}.\n"
-    ));
-    Ok(word.start)
+fn is_listening(peer_url: &str) -> bool {
+    let addresses = url::Url::parse(peer_url).ok().and_then(|url| url.socket_addrs(|| None).ok());
+    let accepts = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
+    addresses.iter().flatten().any(accepts)
 }
 
 impl Chosen {
@@ -106,14 +113,26 @@ impl Chosen {
         let resolved = reader.resolve(target.unwrap_or(Target::Latest))?;
         let bump = matches.get_one::<i64>("bump-revision").copied().unwrap_or(0);
         let start = match given {
-            Some(word) => check_unused(word, resolved.highest)?,
+            Some(word) => word.start,
             None if bump == 0 => resolved.point.revision,
             // Rounded, so that hosts agree even if the old cluster is still uploading.
             None => (resolved.highest.revision / bump).saturating_add(2).saturating_mul(bump),
         };
         let word =
             RestorePoint { timeline: resolved.window.timeline, point: resolved.point, start };
-        let chosen = Self { reader, resolved, word };
+        let mut member = member.and_then(|flags| Config::new(flags).ok());
+        let listed = matches.get_one::<urls::Cluster>("members");
+        if let (Some(config), Some(listed)) = (&mut member, listed) {
+            config.initial_cluster.clone_from(listed);
+        }
+        let has_other_members = listed.is_some() || matches.get_flag("other-members");
+        let chosen = Self { reader, resolved, word, member, has_other_members };
+        if let Some(used) = chosen.used() {
+            if used.highest.revision > start && !is_running(used.highest) {
+                return Err(used.into());
+            }
+            print_stderr(&format!("Warning: {used}.\n"));
+        }
         print(&escape_lines(&chosen.describe()));
         let end = chosen.resolved.window.end();
         if given.is_none() && is_running(end) {
@@ -153,9 +172,40 @@ impl Chosen {
         format!("Chose revision {} of timeline {}.\n{next}", point.revision, window.timeline)
     }
 
-    /// Downloads the point, with temporary files in `scratch`.
+    /// A cluster that has uploaded only the start revision may have acknowledged later ones.
+    fn used(&self) -> Option<UsedPoint> {
+        let RestorePoint { point, start, .. } = self.word;
+        let highest = self.resolved.highest;
+        (start > point.revision && highest.revision >= start)
+            .then_some(UsedPoint { start, highest })
+    }
+
+    /// Whether another member runs. A recent upload does not show that: all members may have been
+    /// stopped since, for another restore.
+    fn has_running_peer(&self, state: &Recovered) -> bool {
+        let Some(config) = &self.member else { return false };
+        let given = config.initial_cluster.iter().map(|(name, urls)| (name, urls));
+        let saved = state.image.members.iter().map(|member| (&member.name, &member.peer_urls));
+        given
+            .chain(saved.filter(|_| !self.has_other_members))
+            .any(|(name, urls)| *name != config.name && urls.iter().any(|url| is_listening(url)))
+    }
+
+    /// Downloads the point for a member, with temporary files in `scratch`.
     pub fn recover(&self, scratch: &Path) -> Result<Recovered, Box<dyn Error>> {
-        Ok(self.reader.recover(&self.resolved.window, self.resolved.point, scratch)?)
+        let mut state = self.download(scratch)?;
+        if self.used().is_some() && !self.has_running_peer(&state) {
+            return Err("this point has been used, and no other member is running".into());
+        }
+        // The bump compacts all history, which would count toward the quota until it is collected.
+        if self.word.start > self.word.point.revision {
+            state.compact(scratch)?;
+        }
+        Ok(state)
+    }
+
+    fn download(&self, scratch: &Path) -> Result<Recovered, ArchiveError> {
+        self.reader.recover(&self.resolved.window, self.resolved.point, scratch)
     }
 
     /// Writes the point as a snapshot file, which appears only if it is complete.
@@ -166,13 +216,15 @@ impl Chosen {
         }
         let absolute = std::path::absolute(path)?;
         let directory = absolute.parent().unwrap_or(&absolute);
-        let recovered = self.recover(directory)?;
+        let recovered = self.download(directory)?;
         let file = tempfile::NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
         recovered.write_snapshot(file.as_file()).map_err(|error| failed(&error))?;
         file.as_file().sync_all().map_err(|error| failed(&error))?;
         file.persist_noclobber(path).map_err(|error| failed(&error))?;
         rusd_storage::engine::sync_directory(directory).map_err(|error| failed(&error))?;
         let RestorePoint { point, start, .. } = self.word;
+        let start =
+            self.used().map_or(start, |used| used.highest.revision.saturating_add(BUMP_STEP));
         let advice = match start - point.revision {
             0 => String::new(),
             distance => {

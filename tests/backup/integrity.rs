@@ -69,6 +69,36 @@ async fn a_damaged_object_is_named_and_no_data_directory_changes() {
 }
 
 #[tokio::test]
+async fn commands_work_around_a_damaged_base_and_an_unwritable_temporary_directory() {
+    let store = Store::local();
+    let mut cluster = store.cluster(1, &["--rusd-backup-base-interval=1s"]).await;
+    store.wait_uploaded(1, put(&cluster, "key", "wanted").await).await;
+    eventually("three bases", || async { (store.files("base").len() >= 3).then_some(()) }).await;
+    cluster.kill(0);
+    let bases = store.files("base");
+    let [oldest, .., newest] = &bases[..] else { panic!("{bases:?}") };
+    for base in [oldest, newest] {
+        fs::write(base, "damaged").expect("written");
+    }
+    let restored = store.restore(&cluster, 0, &[]);
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    assert_has(&restored.stderr, &[name(newest), "Using the older base"]);
+    let data_dir = cluster.members[0].data_dir.to_str().expect("UTF-8");
+    assert_eq!(store.output(&["snapshot", "get", data_dir, "key"]), "key\nwanted\n");
+    let history = store.rusd(&["history", "key", "--backup=URL"]);
+    assert_has(&history.stdout, &["+ wanted"]);
+    assert_has(&history.stderr, &[name(oldest)]);
+
+    let mut verify = std::process::Command::new(crate::harness::rusd());
+    verify.args(["backup", "verify", &store.url, "--backup-key-file"]).arg(store.path("key"));
+    verify.env("TMPDIR", store.path("absent")).env("ETCD_DATA_DIR", data_dir);
+    let verified = run(verify, TEST_TIMEOUT);
+    assert_eq!(verified.code, Some(1), "{verified:?}");
+    assert_has(&verified.stderr, &[name(oldest), name(newest)]);
+    assert_has(&verified.stdout, &["1 keys, the newest state"]);
+}
+
+#[tokio::test]
 async fn a_scheduled_verification_reports_a_damaged_segment() {
     let store = Store::local();
     let cluster = store.cluster(1, &["--rusd-backup-verify-interval=1s"]).await;

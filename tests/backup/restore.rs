@@ -123,6 +123,8 @@ async fn one_prefix_is_brought_back_long_after_compaction() {
     assert_has(&store.rusd(&["undo", "--prefix=/app/", &to, &endpoints]).stderr, &["--backup=URL"]);
     let history = store.output(&["history", "/app/gone", "--backup=URL"]);
     assert_has(&history, &["revision 2, about ", "  + 1\n", ": deleted\n"]);
+    let last = store.output(&["history", "/app/limit", "--backup=URL", "--limit=1"]);
+    assert_has(&last, &["omitted.\nrevision 4, ", "  - 5\n  + 6\n"]);
     let diff = store.output(&["diff", "/app/", "--backup=URL", &format!("--from={revision}")]);
     assert_has(&diff, &["  - 5\n  + 6\n", "1 created, 1 changed, 1 deleted."]);
     store.output(&["undo", "--prefix=/app/", "--backup=URL", &to, "--yes", &endpoints]);
@@ -131,6 +133,12 @@ async fn one_prefix_is_brought_back_long_after_compaction() {
     for (arguments, message) in [
         (&["undo", "/a", "--to-time=10m ago"][..], "--to-time needs --backup=URL"),
         (&["undo", "/a", "--backup=URL", "--to-time=03/04/2026 10:00"], "order of day and month"),
+        (&["undo", "/a", "--backup=URL", "--before=-5m"], "must be a positive duration"),
+        (
+            &["diff", "/a", "--backup=URL", "--from-time=2025-07-01 14:05 UTC +02:00"],
+            "The requested time is 2025-07-01T12:05:00.000Z",
+        ),
+        (&["undo", "/a", "--before=9h", &endpoints], "The requested time is 2"),
         (&["restore", "backup.db", "--to-revision=3"], "needs the URL of a continuous backup"),
         (&["restore", "URL", "--to-time=2h ago", "--dry-run"], "is in no restorable window"),
     ] {
@@ -161,4 +169,43 @@ async fn hosts_that_restore_different_points_are_different_incarnations() {
             store.output(&["restore", "URL", &format!("--to-revision={revision}"), &file]);
         assert_has(&printed, &["--bump-revision=2000000000,"]);
     }
+}
+
+#[tokio::test]
+async fn a_restore_leaves_out_compacted_history_and_its_point_is_used_once() {
+    const VALUE_BYTES: usize = 200_000;
+    let store = Store::local();
+    let mut cluster = store.cluster(1, &[]).await;
+    let overwrite = async || {
+        let mut revision = 0;
+        for byte in 0..20 {
+            revision = put(&cluster, "key", vec![byte; VALUE_BYTES]).await;
+        }
+        revision
+    };
+    let compacted = overwrite().await;
+    compact(&cluster, compacted).await;
+    store.wait_uploaded(1, overwrite().await).await;
+    cluster.kill(0);
+    let file = store.path("snapshot.db").display().to_string();
+    store.output(&["restore", "URL", &format!("--to-revision={compacted}"), "--output", &file]);
+    let bytes = std::fs::metadata(file).expect("written").len();
+    assert!(bytes < 2 * VALUE_BYTES as u64, "{bytes}");
+
+    // The bump compacts the second half of the history, which alone would exceed this quota.
+    cluster.members[0].flags.push(format!("--quota-backend-bytes={}", 10 * VALUE_BYTES));
+    let printed = store.output(&["restore", "URL", "--dry-run"]);
+    let point = word(&printed, "--to-point=");
+    assert_eq!(store.restore(&cluster, 0, &[point]).code, Some(0));
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    store.wait_uploaded(2, put(&cluster, "new", "").await).await;
+    assert_eq!(etcdctl(&cluster, &["alarm", "list"]), "");
+    assert!(cluster.client(0).get("key").await.expect("read") == Some(vec![19; VALUE_BYTES]));
+
+    cluster.kill(0);
+    std::fs::remove_dir_all(&cluster.members[0].data_dir).expect("removed");
+    let again = store.restore(&cluster, 0, &[point]);
+    assert_eq!(again.code, Some(1), "{again:?}");
+    assert_has(&again.stderr, &["revisions will repeat"]);
 }

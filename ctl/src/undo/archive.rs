@@ -39,6 +39,9 @@ pub enum ArchiveTarget {
 pub enum HistoryStep {
     /// A restorable window begins at this revision, with this state of the key.
     Window(i64, Option<BackupKey>),
+    /// In place of the first `Window`: the backup begins at this revision, but its older changes
+    /// were not read. The last of them is given, unless the next change creates the key.
+    Skipped(i64, Option<BackupKey>),
     /// A put, or a deletion if the version is 0, and its time in Unix milliseconds.
     Change(BackupKey, Option<i64>),
 }
@@ -51,13 +54,15 @@ pub trait Archive {
     /// The target can't be restored.
     fn keys(&self, at: &ArchiveTarget, key: &[u8], end: &[u8]) -> Result<Backup, ArchiveFailure>;
 
-    /// Passes the history of a key to `visit`, and returns the newest revision.
+    /// Passes the history of a key to `visit`, and returns the newest revision. With a `limit`
+    /// other than 0, all but that many of the last changes may be skipped.
     ///
     /// # Errors
     /// The backup can't be read.
     fn history(
         &self,
         key: &[u8],
+        limit: usize,
         visit: &mut dyn FnMut(HistoryStep),
     ) -> Result<i64, ArchiveFailure>;
 }
@@ -93,6 +98,9 @@ pub fn target(flags: &Flags, names: &[&str]) -> Outcome<Option<ArchiveTarget>> {
     let set: Vec<&str> = names.iter().copied().filter(|name| flags.is_set(name)).collect();
     Ok(Some(match set[..] {
         [] => return Ok(None),
+        ["before"] if flags.duration("before").is_zero() => {
+            return fail(USAGE_ERROR, "--before must be a positive duration, such as 5m");
+        }
         ["before"] => {
             ArchiveTarget::Time(format!("{}ms ago", flags.duration("before").as_millis()))
         }

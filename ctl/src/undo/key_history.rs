@@ -95,6 +95,8 @@ struct PutJson<'a> {
 struct EndJson {
     #[serde(skip_serializing_if = "json::is_zero")]
     left_out: u64,
+    #[serde(skip_serializing_if = "json::is_zero")]
+    is_partial: bool,
     revision: i64,
     compacted_before: i64,
 }
@@ -150,7 +152,12 @@ pub fn show_archived(
     format: Format,
 ) -> Outcome {
     let (mut printer, mut oldest) = (HistoryPrinter::new(flags, format)?, None);
-    let newest = archive.history(&keys.key, &mut |step| match step {
+    let newest = archive.history(&keys.key, printer.out.limit, &mut |step| match step {
+        HistoryStep::Skipped(revision, last) => {
+            oldest = Some(revision);
+            printer.out.begin(keys);
+            printer.skip(revision, last.map(KeyValue::from));
+        }
         HistoryStep::Window(revision, then) => {
             let notice = match oldest {
                 None => format!("The backup begins at revision {revision}.\n"),
@@ -198,7 +205,14 @@ impl HistoryPrinter {
             was: None,
             last: 0,
             is_gap: false,
-            out: ChangeWriter { format, limit, tail: VecDeque::new(), count: 0, left_out: 0 },
+            out: ChangeWriter {
+                format,
+                limit,
+                tail: VecDeque::new(),
+                count: 0,
+                left_out: 0,
+                is_partial: false,
+            },
         })
     }
 
@@ -212,6 +226,15 @@ impl HistoryPrinter {
         let notice =
             format!("History before revision {oldest} is compacted; only backups have it.\n");
         self.resume(oldest, then, notice);
+    }
+
+    /// Begins after unread changes since the revision `oldest`, which ended with `last`.
+    fn skip(&mut self, oldest: i64, last: Option<KeyValue>) {
+        let known = |kv: &KeyValue| if kv.create_revision > oldest { kv.version } else { 1 };
+        self.out.left_out = last.as_ref().map_or(0, known).unsigned_abs();
+        self.out.is_partial = true;
+        self.last = last.as_ref().map_or(0, |kv| kv.mod_revision);
+        self.was = last.filter(|kv| kv.version > 0);
     }
 
     /// Resumes after changes that are not known.
@@ -280,6 +303,8 @@ struct ChangeWriter {
     tail: VecDeque<Vec<u8>>,
     count: u64,
     left_out: u64,
+    /// Whether older changes were not read, so that `left_out` is a lower bound.
+    is_partial: bool,
 }
 
 impl ChangeWriter {
@@ -317,7 +342,10 @@ impl ChangeWriter {
 
     fn end(mut self, newest: i64, oldest: i64, keys: &KeyRange) {
         let mut text = OutputBuffer::default();
-        if self.left_out > 0 && self.format != Format::Json {
+        if self.is_partial && self.format != Format::Json {
+            text.line("Any older changes are omitted.");
+            text.print();
+        } else if self.left_out > 0 && self.format != Format::Json {
             text.line(format!("{} older changes omitted.", self.left_out));
             text.print();
         }
@@ -328,6 +356,7 @@ impl ChangeWriter {
         if self.format == Format::Json {
             let end = json::text(&EndJson {
                 left_out: self.left_out,
+                is_partial: self.is_partial,
                 revision: newest,
                 compacted_before: oldest,
             });

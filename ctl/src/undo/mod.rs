@@ -48,6 +48,7 @@ pub use archive::{
 };
 pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
 pub use cli::{archive_flags, diff_flags, get_flags, history_flags, undo_flags};
+pub use spool::scratch_directory;
 
 use crate::Invocation;
 use crate::client::quiet_client;

@@ -6,7 +6,8 @@ use crate::exit::{FAILED, Outcome, fail};
 use crate::pb::Event;
 use prost::Message;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use tempfile::{SpooledTempFile, spooled_tempfile};
+use std::path::PathBuf;
+use tempfile::{SpooledTempFile, spooled_tempfile_in};
 
 /// Changes beyond this size spill to a file.
 const MAX_MEMORY_BYTES: usize = 16 << 20;
@@ -20,7 +21,10 @@ pub struct Spool {
 
 impl Spool {
     pub fn new() -> Self {
-        Self { file: BufWriter::new(spooled_tempfile(MAX_MEMORY_BYTES)), count: 0 }
+        Self {
+            file: BufWriter::new(spooled_tempfile_in(MAX_MEMORY_BYTES, scratch_directory())),
+            count: 0,
+        }
     }
 
     pub fn add(&mut self, change: &Event) -> Outcome {
@@ -43,8 +47,17 @@ impl Spool {
     }
 }
 
+/// The directory for temporary files: the first writable one of `TMPDIR`, `/var/tmp` and the data
+/// directory, which may be all that a container can write to.
+#[must_use]
+pub fn scratch_directory() -> PathBuf {
+    let data_dir = std::env::var_os("ETCD_DATA_DIR").map(PathBuf::from);
+    let mut candidates = [std::env::temp_dir(), "/var/tmp".into()].into_iter().chain(data_dir);
+    candidates.find(|path| tempfile::tempfile_in(path).is_ok()).unwrap_or_else(std::env::temp_dir)
+}
+
 fn failed<T>(error: io::Error) -> Outcome<T> {
-    let directory = std::env::temp_dir();
+    let directory = scratch_directory();
     fail(
         FAILED,
         format!(

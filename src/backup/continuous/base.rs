@@ -4,17 +4,14 @@
 use super::names::Object;
 use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
-use crate::backup::contents::ContentsError;
-use crate::backup::export::{Export, ExportError};
+use crate::backup::contents;
+use crate::backup::export::{Export, ExportError, Exportable};
 use prost::Message;
-use rusd_etcdfiles::bolt::DigestWriter;
-use rusd_etcdfiles::bolt::read::{Database, Lock};
 use rusd_etcdfiles::bolt::write::WriteError;
+use rusd_etcdfiles::bolt::{DigestWriter, scan};
+use rusd_etcdfiles::schema;
+use rusd_storage::Record;
 use rusd_storage::command::state::Image;
-use rusd_storage::transfer::PinnedState;
-use std::io::Write;
-use std::os::fd::AsRawFd;
-use std::path::Path;
 
 /// What a snapshot file lacks.
 #[derive(Clone, PartialEq, Message)]
@@ -38,11 +35,11 @@ impl Archive {
     pub fn upload_base(
         &self,
         object: &Object,
-        state: PinnedState,
+        state: impl Exportable,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<u64, ArchiveError> {
-        let image = Some(Image { feed: None, ..state.image.clone() });
-        let term = state.applied.unwrap_or_default().term;
+        let image = Some(Image { feed: None, ..state.summary().image.clone() });
+        let term = state.summary().applied.term;
         let export = Export::measure(state, is_wanted)?;
         let mut out = self.create(&object.name())?;
         out.message(&BaseHead { image, term, file_bytes: export.bytes() })
@@ -55,25 +52,37 @@ impl Archive {
         out.seal().and_then(|out| out.finish()).map_err(upload_failed)?.finish()
     }
 
-    /// Downloads a base into a file without a name in `scratch`.
-    pub(super) fn download_base(
+    pub(super) fn base_head(&self, base: &Object) -> Result<BaseHead, ArchiveError> {
+        self.read([*base])?.head()
+    }
+
+    /// Streams the records of a base, in revision order.
+    pub(super) fn read_base(
         &self,
         base: &Object,
-        scratch: &Path,
-    ) -> Result<(BaseHead, Database), ArchiveError> {
-        let mut opener = self.read(vec![base.listed()])?;
+        visit: &mut dyn FnMut(Record) -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
+        let mut opener = self.read([*base])?;
         let head: BaseHead = opener.head()?;
-        self.check_space(scratch, head.file_bytes)?;
-        let failed = ArchiveError::file("write a temporary file in", scratch);
-        let mut file = tempfile::tempfile_in(scratch).map_err(&failed)?;
-        while let Some(bytes) = opener.bytes()? {
-            file.write_all(&bytes).map_err(&failed)?;
-        }
-        Ok((head, open_unnamed(&file)?))
+        // A leaf does not name its bucket. Besides a record's key, only the name of a user or role
+        // can look like a revision. Those come early: after the alarms and two settings of auth.
+        let mut leading = head.image.map_or(0, |Image { alarms, auth, .. }| {
+            alarms.len() + auth.map_or(0, |auth| 2 + auth.roles.len() + auth.users.len())
+        });
+        let take = |bytes| opener.take_content(bytes);
+        let scanned = scan(head.file_bytes, take, |key, value| {
+            if leading > 0 {
+                leading -= 1;
+            } else if schema::Revision::decode(&key).is_some() {
+                visit(contents::decode(&key, value)?)?;
+            }
+            Ok(())
+        });
+        scanned.map_err(|error| match error {
+            ArchiveError::Contents(_) => opener.corrupt("its database is invalid"),
+            error => error,
+        })?;
+        while opener.bytes()?.is_some() {}
+        Ok(())
     }
-}
-
-/// Opens a database whose file has no name, and so is removed even if the process is killed.
-pub(super) fn open_unnamed(file: &std::fs::File) -> Result<Database, ContentsError> {
-    Ok(Database::open(Path::new(&format!("/dev/fd/{}", file.as_raw_fd())), Lock::Shared)?)
 }

@@ -198,7 +198,8 @@ impl<S: ObjectSource> Opener<S> {
         self.message()?.ok_or_else(|| self.corrupt("it is empty"))
     }
 
-    fn take_content(&mut self, length: usize) -> Result<Bytes, ArchiveError> {
+    /// Returns exactly `length` more bytes of content.
+    pub fn take_content(&mut self, length: usize) -> Result<Bytes, ArchiveError> {
         if self.content.len() >= length {
             return Ok(self.content.split_to(length));
         }

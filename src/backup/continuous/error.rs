@@ -44,7 +44,7 @@ pub enum ArchiveError {
     Target(#[from] TargetError),
     #[error("the state restored from {base} differs from {reference} in its {what}")]
     Mismatch { base: String, reference: String, what: &'static str },
-    #[error("{} has {free} MiB free, and the backup needs about {needed} MiB there", path.display())]
+    #[error("{} is too full for the database: {free} MiB are left, and {needed} MiB must stay free", path.display())]
     NoScratchSpace { path: PathBuf, free: u64, needed: u64 },
     #[error("this member no longer has the changes since the last upload")]
     HistoryLost,
@@ -81,7 +81,25 @@ pub enum TargetError {
     ClockSetBack { target: String, first: i64, second: i64 },
 }
 
+impl From<ReadError> for ArchiveError {
+    fn from(error: ReadError) -> Self {
+        Self::Contents(error.into())
+    }
+}
+
 impl ArchiveError {
+    /// The name of the object that could not be read.
+    pub(super) fn object(&self) -> Option<&str> {
+        match self {
+            Self::Request { name, .. }
+            | Self::WrongKey { name, .. }
+            | Self::Corrupt { name, .. }
+            | Self::Unencrypted(name)
+            | Self::Missing(name) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Whether the fault is in the stored objects, so that a retry fails again.
     pub fn is_permanent(&self) -> bool {
         if matches!(self, Self::Contents(ContentsError::Read(ReadError::Io(_)))) {

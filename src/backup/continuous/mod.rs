@@ -3,28 +3,37 @@
 //!
 //! ```text
 //! write:  base, segment -> envelope (compress, encrypt) -> bucket -> http
-//! read:   catalog (the names) -> target (a point) -> recover -> restore, a snapshot, or verify
+//! read:   catalog (the names) -> target (a point) -> replay -> recover, or verify
 //! ```
 //!
 //! Everything here blocks, so async callers use a blocking thread.
 
+pub mod audit;
 pub mod base;
 mod bucket;
 pub mod catalog;
+mod compaction;
 mod connect;
 mod digest;
 mod envelope;
 mod error;
 mod federation;
 mod fork;
+pub mod history;
 mod http;
+mod key_table;
 mod keyring;
 pub mod names;
 pub mod outline;
+mod readahead;
 pub mod recover;
+#[cfg(test)]
+mod recovery_tests;
+mod replay;
 pub mod retention;
 mod retry;
 pub mod segment;
+mod spool;
 #[cfg(test)]
 mod store_tests;
 pub mod target;
@@ -40,9 +49,11 @@ pub use keyring::generate_key;
 pub use traffic::Traffic;
 
 use crate::config::StoreAccess;
-use bucket::{Bucket, Download, Listed};
+use bucket::Bucket;
 use envelope::{Opener, Sealer};
 use keyring::Keyring;
+use names::Object;
+use readahead::Readahead;
 use rusd_storage::engine::free_bytes;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -117,11 +128,12 @@ impl Archive {
     }
 
     /// Reads these objects in order, with readahead.
-    fn read(&self, objects: Vec<Listed>) -> Result<Opener<Download<'_>>, ArchiveError> {
-        Ok(Opener::new(
-            Keyring::read(&self.access)?,
-            self.bucket.download(objects, self.reads_in_flight),
-        ))
+    fn read(
+        &self,
+        objects: impl IntoIterator<Item = Object>,
+    ) -> Result<Opener<Readahead<'_>>, ArchiveError> {
+        let source = Readahead::new(&self.bucket, Vec::from_iter(objects), self.reads_in_flight);
+        Ok(Opener::new(Keyring::read(&self.access)?, source))
     }
 }
 

@@ -42,6 +42,29 @@ pub struct SegmentHead {
     pub changes: Vec<Change>,
 }
 
+/// A segment in a window.
+#[derive(Clone, Copy, Debug)]
+pub struct Link {
+    /// The revision of the object before it.
+    pub after_revision: i64,
+    /// The segment.
+    pub segment: Object,
+}
+
+impl Link {
+    /// Reads the head of this segment, which is the opener's next object.
+    pub(super) fn read_head(
+        &self,
+        opener: &mut Opener<impl ObjectSource>,
+    ) -> Result<SegmentHead, ArchiveError> {
+        let head: SegmentHead = opener.head()?;
+        if head.after_revision != self.after_revision {
+            return Err(opener.corrupt("it does not continue the previous segment"));
+        }
+        Ok(head)
+    }
+}
+
 /// A [`Record`] in a segment. A tombstone has version 0.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StoredRecord {
@@ -137,45 +160,45 @@ impl Archive {
         Ok(bytes as u64)
     }
 
-    /// Reads consecutive segments that follow `revision`. `visit` gets each record with the head of
-    /// its segment, and `on_head` each head before that. Stops early if `visit` returns false.
+    /// Reads segments. `visit` gets each record with the head of its segment, and `on_head` each
+    /// head before that. Stops early if `visit` returns false.
     pub(super) fn read_segments(
         &self,
-        segments: &[Object],
-        mut revision: i64,
-        on_head: &mut dyn FnMut(&SegmentHead),
+        links: &[Link],
+        on_head: &mut dyn FnMut(&SegmentHead) -> Result<(), ArchiveError>,
         visit: &mut dyn FnMut(&SegmentHead, Record) -> Result<bool, ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        let mut opener = self.read(segments.iter().map(Object::listed).collect())?;
-        for segment in segments {
-            let head: SegmentHead = opener.head()?;
-            if head.after_revision != revision {
-                return Err(opener.corrupt("it does not continue the previous segment"));
-            }
-            on_head(&head);
-            let mut sequence = Sequence::after(revision);
-            while let Some(record) = next_record(&mut opener, &mut sequence)? {
-                if !visit(&head, record)? {
-                    return Ok(());
-                }
-            }
-            revision = segment.cut.revision;
-            if sequence.0.main != revision {
-                return Err(opener.corrupt("its revisions differ from its name"));
+        let mut opener = self.read(links.iter().map(|link| link.segment))?;
+        for link in links {
+            let head = link.read_head(&mut opener)?;
+            on_head(&head)?;
+            if !read_records(&mut opener, &link.segment, &head, &mut |record| visit(&head, record))?
+            {
+                break;
             }
         }
         Ok(())
     }
 }
 
-fn next_record(
+/// Reads what follows a segment's head. Returns false as soon as `visit` does.
+pub(super) fn read_records(
     opener: &mut Opener<impl ObjectSource>,
-    sequence: &mut Sequence,
-) -> Result<Option<Record>, ArchiveError> {
-    match opener.message::<StoredRecord>()?.map(Record::from) {
-        Some(record) if !sequence.accepts(record.revision) || record.kv.key.is_empty() => {
-            Err(opener.corrupt("a record is invalid or out of order"))
+    segment: &Object,
+    head: &SegmentHead,
+    visit: &mut dyn FnMut(Record) -> Result<bool, ArchiveError>,
+) -> Result<bool, ArchiveError> {
+    let mut sequence = Sequence::after(head.after_revision);
+    while let Some(record) = opener.message::<StoredRecord>()?.map(Record::from) {
+        if !sequence.accepts(record.revision) || record.kv.key.is_empty() {
+            return Err(opener.corrupt("a record is invalid or out of order"));
         }
-        record => Ok(record),
+        if !visit(record)? {
+            return Ok(false);
+        }
     }
+    if sequence.0.main != segment.cut.revision {
+        return Err(opener.corrupt("its revisions differ from its name"));
+    }
+    Ok(true)
 }

@@ -49,6 +49,8 @@ pub struct Resolved {
     pub is_after_end: bool,
     /// A later revision that may also be from before the target time, if times were lost.
     pub uncertain_until: Option<i64>,
+    /// A missing base that would have been nearer to the point than those of the window.
+    pub lost_base: Option<String>,
     /// The object with the highest revision of any timeline at the URL.
     pub highest: Cut,
 }
@@ -125,16 +127,29 @@ impl Archive {
         timeline: Option<Timeline>,
         target: Target,
     ) -> Result<Resolved, ArchiveError> {
-        let mut catalogs = self.catalogs()?;
+        self.resolve_in(&self.catalogs()?, timeline, target)
+    }
+
+    /// Like [`Self::resolve`], with the result of [`Self::catalogs`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn resolve_in(
+        &self,
+        mut catalogs: &[Catalog],
+        timeline: Option<Timeline>,
+        target: Target,
+    ) -> Result<Resolved, ArchiveError> {
         let cuts = catalogs.iter().flat_map(Catalog::objects).map(|object| object.cut);
         let highest =
             cuts.max_by_key(|cut| (cut.revision, cut.time_ms)).ok_or(TargetError::Empty)?;
         if let Some(timeline) = timeline {
-            catalogs.retain(|catalog| catalog.timeline == timeline);
-            catalogs.first().ok_or(TargetError::NoTimeline(timeline.to_string()))?;
+            let chosen = catalogs.iter().find(|catalog| catalog.timeline == timeline);
+            catalogs =
+                std::slice::from_ref(chosen.ok_or(TargetError::NoTimeline(timeline.to_string()))?);
         }
-        let window = choose(&catalogs, target)?;
-        let at = |cut: Cut| Point { revision: cut.revision, index: cut.position.index };
+        let window = choose(catalogs, target)?;
+        let at = Point::from;
         let mut uncertain_until = None;
         let point = match target {
             Target::Latest => at(window.end()),
@@ -143,7 +158,7 @@ impl Archive {
             Target::Time(time_ms) => match window.crossings(time_ms)[..] {
                 [] => at(window.end()),
                 [(before, segment)] => {
-                    let head: SegmentHead = self.read(vec![segment.listed()])?.head()?;
+                    let head: SegmentHead = self.read([*segment])?.head()?;
                     let known = head.times.iter().take_while(|at| at.time_ms <= time_ms).count();
                     let late = head.times[known..].iter().take_while(|at| at.is_late).last();
                     uncertain_until = late.map(|sample| sample.revision);
@@ -163,7 +178,14 @@ impl Archive {
         };
         let is_after_end = !window.contains(target);
         let uncertain_until = uncertain_until.filter(|revision| *revision > point.revision);
-        Ok(Resolved { window, point, is_after_end, uncertain_until, highest })
+        let used = window.base_for(point).cut;
+        let lost_base = catalogs
+            .iter()
+            .filter(|catalog| catalog.timeline == window.timeline)
+            .flat_map(Catalog::lost_bases)
+            .find(|(_, cut)| *cut > used && point.includes(cut.position.index, cut.revision))
+            .map(|(name, _)| name);
+        Ok(Resolved { window, point, is_after_end, uncertain_until, lost_base, highest })
     }
 }
 

@@ -4,8 +4,8 @@
 
 use super::catalog::Window;
 use super::digest::{Digester, KeysDigest};
-use super::names::{Cut, Kind, Object};
-use super::recover::{Point, Recovered, restorable};
+use super::names::{Kind, Object};
+use super::replay::{Point, Replay, Replayed, restorable};
 use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
 use crate::backup::import::{self, NullSink};
@@ -31,7 +31,7 @@ pub struct StateDigest {
 /// How a recovered state is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// Its records, in bounded memory.
+    /// Its records, as a stream. Only a hash for each key goes to disk.
     Records,
     /// A member's store, into which it is imported. That takes a member's memory.
     Store,
@@ -71,21 +71,19 @@ impl StateDigest {
         })
     }
 
-    fn of_records(state: &Recovered, scratch: &Path) -> Result<Self, ArchiveError> {
+    fn of_records(replay: Replay<'_>, scratch: &Path) -> Result<Self, ArchiveError> {
         let mut digester = Digester::new(scratch)?;
-        state.records_from(0)?.try_for_each(|record| digester.add(&record?))?;
-        Ok(Self { point: state.point, keys: digester.finish()?, image: state.image.clone() })
+        let Replayed { point, image, .. } = replay.run(&mut |record| digester.add(&record))?;
+        Ok(Self { point, keys: digester.finish()?, image })
     }
 
-    fn of_import(state: &Recovered, scratch: &Path) -> Result<Self, ArchiveError> {
+    fn of_import(replay: Replay<'_>, scratch: &Path) -> Result<Self, ArchiveError> {
         let directory = tempfile::Builder::new().prefix("rusd-verify-").tempdir_in(scratch);
         let directory = directory.map_err(ArchiveError::file("create a directory in", scratch))?;
         let mut store = Import::begin(&directory.path().join("member"), import::options())?;
-        for record in state.records_from(0)? {
-            store.record(&record?)?;
-        }
+        let state = replay.compacted(scratch, &mut |record| Ok(store.record(&record)?))?;
         let at = import::position(LogPosition { term: 1, index: 1 });
-        let image = import::with_membership(state.image.clone(), at);
+        let image = import::with_membership(state.image, at);
         let end = ImportEnd { image, applied: at, floor: at, vote: (1, 0), committed: at };
         let entries = std::iter::empty::<Result<_, StorageError>>();
         let opened = store.finish(end, entries, Arc::new(NullSink))?;
@@ -135,34 +133,36 @@ impl Archive {
         Verification { window, bases, live, depth, scratch }: Verification<'a>,
         passed: &mut dyn FnMut(Passed<'a>) -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        let point = |cut: Cut| Point { revision: cut.revision, index: cut.position.index };
-        let report = |base, digest: &StateDigest, is_compared| Passed {
-            base,
-            revision: digest.point.revision,
-            keys: digest.keys.count,
-            is_compared,
-        };
-        let mut previous: Option<(&Object, StateDigest)> = None;
         for (at, base) in bases.iter().enumerate() {
-            let mut state = self.recover(window, base, point(base.cut), scratch)?;
-            if let Some((older, digest)) = previous.take() {
-                digest.compare(&StateDigest::of_records(&state, scratch)?, older, &base.name())?;
-                passed(report(older, &digest, true))?;
-            }
-            let end = bases.get(at + 1).map(|next| point(next.cut));
-            let end = end.or(live.map(|live| live.point)).unwrap_or(point(window.end()));
-            self.advance(&mut state, &window.segments_for(base, end), end, scratch)?;
-            let digest = match depth {
-                Depth::Records => StateDigest::of_records(&state, scratch)?,
-                Depth::Store => StateDigest::of_import(&state, scratch)?,
-            };
-            previous = Some((base, digest));
+            passed(self.verify_base(window, base, bases.get(at + 1), live, depth, scratch)?)?;
         }
-        let Some((base, digest)) = previous else { return Ok(()) };
-        if let Some(live) = live {
+        Ok(())
+    }
+
+    /// Recovers a base up to the `next` one, or else to `live`, or else to the window's end.
+    pub(super) fn verify_base<'a>(
+        &self,
+        window: &Window,
+        base: &'a Object,
+        next: Option<&Object>,
+        live: Option<&StateDigest>,
+        depth: Depth,
+        scratch: &Path,
+    ) -> Result<Passed<'a>, ArchiveError> {
+        let end = next.map(|next| next.cut.into()).or(live.map(|live| live.point));
+        let replay = Replay::new(self, window, base, end.unwrap_or(window.end().into()))?;
+        let digest = match depth {
+            Depth::Records => StateDigest::of_records(replay, scratch)?,
+            Depth::Store => StateDigest::of_import(replay, scratch)?,
+        };
+        if let Some(next) = next {
+            let replay = Replay::new(self, window, next, next.cut.into())?;
+            digest.compare(&StateDigest::of_records(replay, scratch)?, base, &next.name())?;
+        } else if let Some(live) = live {
             digest.compare(live, base, "the live state")?;
         }
-        passed(report(base, &digest, live.is_some()))
+        let revision = digest.point.revision;
+        Ok(Passed { base, revision, keys: digest.keys.count, is_compared: end.is_some() })
     }
 
     /// Records that a base has passed, so that retention may delete older ones.
