@@ -196,6 +196,12 @@ impl Access {
         }
     }
 
+    /// Counts the snapshots that this process has installed. A snapshot carries no tokens, so after
+    /// one this member may lack some that the others accept.
+    pub fn snapshot_installs(&self) -> u64 {
+        self.waiters.epoch().installs
+    }
+
     /// This member's token provider.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens

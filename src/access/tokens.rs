@@ -146,13 +146,6 @@ impl Tokens {
             TokenChange::AllRevoked => simple.revoke(None),
         }
     }
-
-    /// Must be called after a snapshot install: entries in the snapshot may have revoked tokens.
-    pub fn revoke_all(&self) {
-        if let Self::Simple(simple) = self {
-            simple.revoke(None);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -56,7 +56,6 @@ impl ResultSink for ResultDispatcher {
         self.waiters.advanced(applied);
     }
     fn installed(&self, applied: LogPosition) {
-        self.tokens.revoke_all();
         self.waiters.installed(applied);
     }
 }

@@ -12,6 +12,7 @@ use crate::access::Credentials;
 use crate::client_stats::ClientConn;
 use crate::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use crate::pb::mvccpb;
+use crate::server::Error;
 use crate::spans::{ParentSpan, Span};
 use crate::watch::watcher::Filters;
 use crate::watch::{CreateRequest, Event, Response, WatchStream, stream};
@@ -48,6 +49,7 @@ impl pb::watch_server::Watch for Api {
         let session = WatchSession {
             api: self.clone(),
             credentials,
+            installs: self.access.snapshot_installs(),
             caller,
             stream,
             requests,
@@ -70,6 +72,8 @@ struct WatchSession {
     /// The stream's credentials. A token covers all watches created on the stream while it is
     /// valid.
     credentials: Credentials,
+    /// How many snapshots this member had installed when the stream was opened.
+    installs: u64,
     /// The client, for logs and metrics.
     caller: Option<Arc<ClientConn>>,
     stream: WatchStream,
@@ -89,7 +93,7 @@ impl WatchSession {
             }
             tokio::select! {
                 request = next_request(&mut self.requests) => match request {
-                    Ok(Some(request)) => self.handle_request(request).await,
+                    Ok(Some(request)) => self.handle_request(request).await?,
                     Ok(None) => self.requests = None,
                     // The request is malformed, or the client disconnected.
                     Err(status) => {
@@ -103,7 +107,7 @@ impl WatchSession {
         }
     }
 
-    async fn handle_request(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest) -> Result<(), Status> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 // etcd checks the key it will use and the range end as it came.
@@ -127,6 +131,15 @@ impl WatchSession {
                         let id = self.stream.create_on(decode(create), may_lag);
                         self.steps.extend(id.zip(span));
                     }
+                    // The snapshot may have cost this member a valid token, and a stream cannot
+                    // change its own. On this code clients log in again and resume their watches.
+                    Err(Error::InvalidToken)
+                        if self.api.access.snapshot_installs() != self.installs =>
+                    {
+                        return Err(Status::unavailable(
+                            Status::from(Error::InvalidToken).message(),
+                        ));
+                    }
                     Err(error) => self.stream.reject(reason(&error.into())),
                 }
             }
@@ -138,6 +151,7 @@ impl WatchSession {
             // etcd ignores unknown request types.
             None => {}
         }
+        Ok(())
     }
 
     /// Records the client's user. It may have authenticated on another connection, so this one may

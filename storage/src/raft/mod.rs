@@ -8,6 +8,7 @@ mod import;
 mod inspect;
 pub mod log_store;
 mod responder;
+mod revocations;
 mod single_member;
 mod state_machine;
 pub mod types;
@@ -40,8 +41,8 @@ pub trait ResultSink: Send + Sync + 'static {
     fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult);
     /// An accepted entry changed the set of valid tokens, identically on every member. Called right
     /// before `applied` for the same entry, so a member that has applied a token's entry knows the
-    /// token. Entries reapplied after a restart are reported again; those inside an installed
-    /// snapshot never are, so after `installed` all earlier reports may be stale.
+    /// token. Entries reapplied after a restart are reported again. Of those inside a snapshot,
+    /// only the possible revocations are reported, before its state becomes visible.
     fn token_changed(&self, _position: LogPosition, _change: TokenChange<'_>) {}
     /// Everything up to `applied` is published. Called once per batch, after the
     /// results of the batch.

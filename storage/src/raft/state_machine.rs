@@ -351,6 +351,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         run_blocking(|| old.log.retire());
         durable(|done| self.engine.switch(incoming, at, done)).await?;
         tracing::info!(term = at.term, index = at.index, "snapshot installed");
+        for change in super::revocations::between(&self.state.auth(), &parts.auth.view()) {
+            self.sink.token_changed(at, change);
+        }
         self.state.replace(parts);
         self.taken.lock().take();
         self.sole.changing(at.index);
