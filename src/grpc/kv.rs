@@ -18,7 +18,7 @@ use crate::server::requests::quota;
 use pb::kv_server::Kv;
 use rusd_storage::KeyValue;
 use rusd_storage::Rejection;
-use rusd_storage::apply::AuthPrecheck;
+use rusd_storage::apply::{AuthPrecheck, ranges};
 use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
 use rusd_storage::raft::run_blocking;
 use std::sync::{Arc, LazyLock};
@@ -68,7 +68,7 @@ impl Kv for Api {
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
         range_stream::check(&range)?;
-        self.read_barrier(serializable).await?;
+        self.read_barrier(serializable, range.revision).await?;
         let permit = self
             .access
             .read(&credentials, |may| may.may_read(&range.key, &range.range_end))
@@ -181,17 +181,12 @@ impl Api {
         credentials: &Credentials,
     ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
         let principal = self.access.principal(credentials).await?;
-        match self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command)
+        // A request that will be rejected must not cost an index scan, nor leak the size of data
+        // that its user cannot read.
+        if self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command)
+            != AuthPrecheck::Allowed
         {
-            AuthPrecheck::Allowed => {}
-            // A request that will be rejected must not cost an index scan, nor leak the size of
-            // data that its user cannot read.
-            AuthPrecheck::LikelyDenied => {
-                return Ok((self.server.propose.submit(command, &principal).await?, None));
-            }
-            AuthPrecheck::Forbidden(rejection) => {
-                return Err(Error::from(Rejection::from(rejection)).into());
-            }
+            return Ok((self.server.propose.submit(command, &principal).await?, None));
         }
         let deletes = crate::server::limits::admit(&self.server, &command)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
@@ -225,7 +220,10 @@ impl Api {
         let txn = crate::pb::txn(request, self.server.config.max_txn_ops)?;
         let (response, reserved) = match reads {
             Some(ReadOnlyTxn { serializable }) => {
-                self.read_barrier(serializable).await?;
+                let newest = ranges(&txn.success)
+                    .chain(ranges(&txn.failure))
+                    .fold(0, |newest, range| range.revision.max(newest));
+                self.read_barrier(serializable, newest).await?;
                 self.server
                     .requests
                     .read_only_txn()
@@ -259,7 +257,7 @@ impl Api {
         let range = Range::try_from(request)?;
         let requests = &self.server.requests;
         let whole = requests.range().of(&range.key, &range.range_end);
-        let caught_up = self.read_barrier(serializable).await;
+        let caught_up = self.read_barrier(serializable, range.revision).await;
         let outcome = match caught_up {
             Ok(()) => {
                 requests.reading().ended(self.read_range(range, &credentials, allow_chunked).await)
@@ -293,19 +291,40 @@ impl Api {
         )))
     }
 
-    /// Waits until the local state is fresh enough for a read. Fails if it is known to be corrupt,
-    /// or for a linearizable read on a learner.
-    pub(super) async fn read_barrier(&self, serializable: bool) -> Result<(), Status> {
+    /// Waits until the local state is fresh enough for a read at `revision`. Fails if it is known
+    /// to be corrupt, or for a linearizable read on a learner.
+    pub(super) async fn read_barrier(
+        &self,
+        serializable: bool,
+        revision: i64,
+    ) -> Result<(), Status> {
         if self.server.local_corruption.is_corrupt() {
             return Err(Error::from(Rejection::Corrupt).into());
         }
         if serializable {
-            return Ok(());
+            return Ok(self.catch_up_to(revision).await?);
         }
         if self.server.consensus.is_learner() {
             return Err(status::not_for_learner());
         }
         Ok(self.server.read.linearizable().await?)
+    }
+
+    /// Waits until this member has `revision`, or is sure that no member had it when the call was
+    /// made. Only then is it a future revision.
+    pub(super) async fn catch_up_to(&self, revision: i64) -> Result<(), Error> {
+        if revision <= 0 || revision <= self.server.state.store().revision() {
+            return Ok(());
+        }
+        // Boxed, because it is rare and would enlarge the future of every read.
+        Box::pin(async {
+            let mut published = self.server.state.revision();
+            tokio::select! {
+                _ = published.wait_for(|published| *published >= revision) => Ok(()),
+                confirmed = self.server.read.linearizable() => confirmed,
+            }
+        })
+        .await
     }
 
     /// Waits until the compacted revisions are physically removed from this member.

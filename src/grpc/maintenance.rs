@@ -125,6 +125,7 @@ impl Maintenance for Api {
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let (credentials, request) = unpack(request);
         self.access.require_root(&credentials).await?;
+        self.catch_up_to(request.revision).await?;
         let (hash, compact_revision, hash_revision) = self.hash_at(request.revision).await?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header(0),

@@ -81,7 +81,7 @@ pub async fn begin(
             )));
         }
     };
-    api.read_barrier(true).await?;
+    api.read_barrier(true, 0).await?;
     // Require read permission for the whole prefix.
     let (key, range_end) = prefix_range(&request.prefix);
     let permit =

@@ -132,13 +132,13 @@ pub async fn monitor(cluster: &Cluster) {
         let samples = cluster.members().into_iter().map(|seat| {
             let client = clients.remove(&seat).unwrap_or_else(|| connect(seat, MONITOR_INTERVAL));
             request_over(client, MONITOR_INTERVAL, async move |mut client| {
-                let hash = client.maintenance.hash_kv(HashKvRequest { revision }).await;
-                Ok((
-                    seat,
-                    client.status().await?,
-                    hash.ok().map(tonic::Response::into_inner),
-                    client,
-                ))
+                let status = client.status().await?;
+                // A member that lags would wait for the revision, and its status would be lost.
+                let mut hash = None;
+                if status.header.is_some_and(|header| header.revision >= revision) {
+                    hash = client.maintenance.hash_kv(HashKvRequest { revision }).await.ok();
+                }
+                Ok((seat, status, hash.map(tonic::Response::into_inner), client))
             })
         });
         let samples = futures::future::join_all(samples).await;
