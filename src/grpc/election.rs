@@ -1,15 +1,14 @@
 //! The Election service: leader election for clients. The oldest key under `name/` is the leader,
 //! and its value is the leader's proclamation.
 
-use super::Api;
-use super::recipe::{
-    self, CleanupGuard, Recipe, client_error, delete, first_created, get, member_key, prefix, put,
-};
+use super::recipe::{self, Recipe, client_error, created_at, first_created, prefix, put};
+use super::{Api, queue};
 use crate::pb::v3electionpb as pb;
 use crate::watch::WatchStream;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use rusd_storage::KeyValue;
+use rusd_storage::command::{Response as Applied, Txn, proposal::Command};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use tonic::{Request, Response, Status};
@@ -28,21 +27,6 @@ fn leader_required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Statu
     }
 }
 
-/// Sets the value of the leader's or a candidate's key.
-async fn set(
-    recipe: &Recipe,
-    key: &Bytes,
-    created: i64,
-    lease: i64,
-    value: Bytes,
-) -> Result<i64, Status> {
-    let done = recipe
-        .if_created(key, created, vec![put(key, value, lease)], Vec::new())
-        .await
-        .map_err(client_error)?;
-    if done.succeeded { Ok(done.revision) } else { Err(not_leader()) }
-}
-
 type LeaderStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -52,22 +36,11 @@ impl pb::election_server::Election for Api {
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let (recipe, pb::CampaignRequest { name, lease, value }) = Recipe::of(self, request);
-        let recipe = &recipe;
         let lease = recipe.session(lease).await.map_err(client_error)?;
-        let key = member_key(&name, lease);
-        let success = vec![put(&key, value.clone(), lease)];
-        let done =
-            recipe.if_created(&key, 0, success, vec![get(&key)]).await.map_err(client_error)?;
-        let own = done.found.first().and_then(Option::as_ref);
-        let created = own.map_or(done.revision, |kv| kv.create_revision);
-        let waiting = CleanupGuard::new(recipe, &key, created);
-        if own.is_some_and(|kv| kv.value != value) {
-            set(recipe, &key, created, lease, value).await?;
-        }
-        recipe.wait_deletes(&prefix(&name), created - 1).await?;
-        waiting.keep();
+        let queue::Acquired { key, created, joined, .. } =
+            queue::acquire(&recipe, &name, lease, Some(value)).await?.ok_or_else(not_leader)?;
         let leader = Some(pb::LeaderKey { name, key, rev: created, lease });
-        Ok(Response::new(pb::CampaignResponse { header: self.header(done.revision), leader }))
+        Ok(Response::new(pb::CampaignResponse { header: self.header(joined), leader }))
     }
 
     async fn proclaim(
@@ -76,7 +49,15 @@ impl pb::election_server::Election for Api {
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
         let (recipe, pb::ProclaimRequest { leader, value }) = Recipe::of(self, request);
         let leader = leader_required(leader)?;
-        let revision = set(&recipe, &leader.key, leader.rev, leader.lease, value).await?;
+        let txn = Txn {
+            compare: vec![created_at(&leader.key, leader.rev)],
+            success: vec![put(&leader.key, value, leader.lease)],
+            failure: Vec::new(),
+        };
+        let applied = recipe.propose(Command::Txn(txn)).await.map_err(client_error)?;
+        let Applied::Txn { revision, succeeded: true, .. } = applied else {
+            return Err(not_leader());
+        };
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 
@@ -86,14 +67,10 @@ impl pb::election_server::Election for Api {
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let prefix = prefix(&request.name);
-        let found = recipe.read(&first_created(&prefix)).await.map_err(client_error)?;
-        let Some(kv) = found.kvs.first() else {
-            return Err(Status::unknown("election: no leader"));
-        };
-        Ok(Response::new(pb::LeaderResponse {
-            header: self.header(found.revision),
-            kv: Some(kv.clone().into()),
-        }))
+        let (revision, [kv]) =
+            recipe.read([&first_created(&prefix)]).await.map_err(client_error)?;
+        let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(Response::new(pb::LeaderResponse { header: self.header(revision), kv: Some(kv.into()) }))
     }
 
     type ObserveStream = LeaderStream;
@@ -125,11 +102,9 @@ impl pb::election_server::Election for Api {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let leader = leader_required(request.leader)?;
-        let done = recipe
-            .if_created(&leader.key, leader.rev, vec![delete(&leader.key)], Vec::new())
-            .await
-            .map_err(client_error)?;
-        Ok(Response::new(pb::ResignResponse { header: self.header(done.revision) }))
+        let revision =
+            queue::release(&recipe, &leader.key, Some(leader.rev)).await.map_err(client_error)?;
+        Ok(Response::new(pb::ResignResponse { header: self.header(revision) }))
     }
 }
 
@@ -169,10 +144,11 @@ impl Observer {
 
     /// Finds the oldest key, waiting for one if there is none, and starts watching it.
     async fn find_leader(&mut self) -> Result<(), Status> {
-        let found = self.recipe.read(&first_created(&self.prefix)).await.map_err(client_error)?;
-        let (revision, kv) = match found.kvs.into_iter().next() {
-            Some(kv) => (found.revision, kv),
-            None => self.first_put(found.revision + 1).await?,
+        let (revision, [found]) =
+            self.recipe.read([&first_created(&self.prefix)]).await.map_err(client_error)?;
+        let (revision, kv) = match found {
+            Some(kv) => (revision, kv),
+            None => self.first_put(revision + 1).await?,
         };
         self.leader_watch = Some(self.recipe.watch(kv.key.clone(), Bytes::new(), revision + 1));
         self.ready.push_back((revision, kv));

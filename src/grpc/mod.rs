@@ -22,6 +22,7 @@ mod local_txn;
 mod lock;
 mod maintenance;
 pub mod middleware;
+mod queue;
 mod range;
 mod range_stream;
 mod read_ahead;
@@ -37,6 +38,7 @@ mod watch;
 use crate::access::{Access, Credentials};
 use crate::metrics::Metrics;
 use crate::server::leases::{LeaderLeases, Leases};
+use crate::server::requests::propose::PendingProposal;
 use crate::server::{Error, Server};
 use crate::spans::Spans;
 use crate::watch::Hub;
@@ -44,6 +46,7 @@ pub use recipe::prefix_end;
 use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::{Response, proposal};
+use std::borrow::BorrowMut;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Semaphore;
 
@@ -104,10 +107,20 @@ impl Api {
 
     /// Proposes a command as the user of these credentials, and waits until this member has applied
     /// it.
-    async fn propose(
+    fn propose(
         &self,
         command: proposal::Command,
         credentials: &Credentials,
+    ) -> impl Future<Output = Result<Response, Error>> {
+        self.propose_tracked(command, credentials, PendingProposal::default())
+    }
+
+    /// Like [`Self::propose`], and leaves a proposal of unknown outcome in `pending`.
+    async fn propose_tracked(
+        &self,
+        command: proposal::Command,
+        credentials: &Credentials,
+        pending: impl BorrowMut<PendingProposal>,
     ) -> Result<Response, Error> {
         let principal = self.access.principal(credentials).await?;
         let (state, limits) = (&self.server.state, &self.server.limits);
@@ -117,7 +130,7 @@ impl Api {
                 == AuthPrecheck::Allowed;
         let deletes =
             is_limited.then(|| crate::server::limits::admit(&self.server, &command)).transpose()?;
-        let response = self.server.propose.submit(command, &principal).await?;
+        let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
         deletes.unwrap_or_default().charge(&response);
         Ok(response)
     }

@@ -1,25 +1,26 @@
-//! The concurrency recipe shared by Lock and Election: a client-side algorithm that, as in etcd,
-//! runs on an in-process client. Each contender creates the key `name/<lease in hex>`. The oldest
-//! key holds the lock or is the leader, and the others wait until all older keys are deleted.
+//! The in-process client on which Lock and Election run, as in etcd, and the layout of their keys.
+//! The algorithm that they share is in `queue.rs`.
 
 use super::{Api, lease, status, unpack};
 use crate::access::Credentials;
 use crate::server::Error;
+use crate::server::requests::propose::PendingProposal;
 use crate::watch::{CreateRequest, Response, WatchStream, stream};
 use bytes::Bytes;
+use rusd_storage::KeyValue;
+use rusd_storage::apply::{may_read_txn, read_txn};
 use rusd_storage::command::{
     Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn,
     compare, operation, proposal,
 };
+use rusd_storage::measure::OperationCounts;
 use rusd_storage::raft::run_blocking;
-use rusd_storage::{KeyValue, RangeResult};
 use tonic::Status;
 
 /// TTL of the lease granted to a client that supplies none. It equals etcd's session TTL.
 const SESSION_TTL_SECS: i64 = 60;
 
 /// The in-process client that serves one RPC, with the caller's permissions.
-#[derive(Clone)]
 pub struct Recipe {
     pub api: Api,
     credentials: Credentials,
@@ -65,7 +66,10 @@ pub fn member_key(name: &[u8], lease: i64) -> Bytes {
 
 /// Makes an operation that reads a key.
 pub fn get(key: &Bytes) -> Operation {
-    let range = Range { key: key.clone(), ..Range::default() };
+    read(Range { key: key.clone(), ..Range::default() })
+}
+
+fn read(range: Range) -> Operation {
     Operation { operation: Some(operation::Operation::Range(range)) }
 }
 
@@ -93,14 +97,28 @@ pub fn first_created(prefix: &Bytes) -> Range {
     }
 }
 
-/// The result of a txn.
-pub struct TxnOutcome {
-    /// The revision for the header.
-    pub revision: i64,
-    /// Whether the key had the expected create revision.
-    pub succeeded: bool,
-    /// The first key that each range among the operations has found.
-    pub found: Vec<Option<KeyValue>>,
+/// Makes a compare of one key.
+pub fn compare(key: &Bytes, operator: compare::Result, target: compare::Target) -> Compare {
+    Compare {
+        result: operator as i32,
+        key: key.clone(),
+        target: Some(target),
+        ..Compare::default()
+    }
+}
+
+/// Makes a compare that holds if `key` was created at `revision`.
+pub fn created_at(key: &Bytes, revision: i64) -> Compare {
+    compare(key, compare::Result::Equal, compare::Target::CreateRevision(revision))
+}
+
+/// Returns the first key that each range of a txn has found.
+pub fn first_keys(txn: Applied) -> impl Iterator<Item = Option<KeyValue>> {
+    let responses = if let Applied::Txn { responses, .. } = txn { responses } else { Vec::new() };
+    responses.into_iter().filter_map(|response| match response {
+        Applied::Range(range) => Some(range.kvs.into_iter().next()),
+        _ => None,
+    })
 }
 
 impl Recipe {
@@ -110,38 +128,18 @@ impl Recipe {
         (Self { api: api.clone(), credentials }, request)
     }
 
-    async fn propose(&self, command: proposal::Command) -> Result<Applied, Error> {
+    /// Proposes a command as the caller.
+    pub async fn propose(&self, command: proposal::Command) -> Result<Applied, Error> {
         self.api.propose(command, &self.credentials).await
     }
 
-    /// Runs `success` if `key` was created at `revision`, and `failure` otherwise. Revision 0 means
-    /// that the key doesn't exist.
-    pub async fn if_created(
+    /// Like [`Self::propose`], and leaves a proposal of unknown outcome in `pending`.
+    pub async fn propose_tracked(
         &self,
-        key: &Bytes,
-        revision: i64,
-        success: Vec<Operation>,
-        failure: Vec<Operation>,
-    ) -> Result<TxnOutcome, Error> {
-        let test = Compare {
-            result: compare::Result::Equal as i32,
-            key: key.clone(),
-            target: Some(compare::Target::CreateRevision(revision)),
-            ..Compare::default()
-        };
-        let txn = Txn { compare: vec![test], success, failure };
-        match self.propose(proposal::Command::Txn(txn)).await? {
-            Applied::Txn { revision, succeeded, responses } => {
-                let found = responses.into_iter().filter_map(|response| match response {
-                    Applied::Range(range) => Some(range.kvs.into_iter().next()),
-                    _ => None,
-                });
-                Ok(TxnOutcome { revision, succeeded, found: found.collect() })
-            }
-            other => {
-                Ok(TxnOutcome { revision: other.revision(), succeeded: false, found: Vec::new() })
-            }
-        }
+        command: proposal::Command,
+        pending: &mut PendingProposal,
+    ) -> Result<Applied, Error> {
+        self.api.propose_tracked(command, &self.credentials, pending).await
     }
 
     /// Deletes a key, whether it is there or not, and returns the revision for the header.
@@ -153,18 +151,22 @@ impl Recipe {
         Ok(self.propose(command).await?.revision())
     }
 
-    /// Reads a range linearizably, if the caller may read it.
-    pub async fn read(&self, range: &Range) -> Result<RangeResult, Error> {
+    /// Reads ranges linearizably, if the caller may read them. Returns their common revision, and
+    /// the first key of each.
+    pub async fn read<const N: usize>(
+        &self,
+        ranges: [&Range; N],
+    ) -> Result<(i64, [Option<KeyValue>; N]), Error> {
+        let txn =
+            Txn { success: ranges.into_iter().cloned().map(read).collect(), ..Txn::default() };
         self.api.server.read.linearizable().await?;
-        let permit = self
-            .api
-            .access
-            .read(&self.credentials, |may| may.may_read(&range.key, &range.range_end))
-            .await?;
+        let permit = self.api.access.read(&self.credentials, |may| may_read_txn(&txn, may)).await?;
         let store = self.api.server.state.store();
-        let result = run_blocking(|| store.range(range))?;
+        let response = run_blocking(|| read_txn(&store, &txn, &mut OperationCounts::default()))?;
         self.api.access.confirm(permit)?;
-        Ok(result)
+        let revision = response.revision();
+        let mut keys = first_keys(response);
+        Ok((revision, std::array::from_fn(|_| keys.next().flatten())))
     }
 
     /// Returns the client's lease, or grants one of a minute if it has none.
@@ -174,25 +176,6 @@ impl Recipe {
         }
         let principal = self.api.access.require_authenticated(&self.credentials).await?;
         Ok(lease::grant(&self.api.server, 0, SESSION_TTL_SECS, &principal).await?.1)
-    }
-
-    /// Waits until all keys under the prefix created at or before `create_max` are deleted.
-    pub async fn wait_deletes(&self, prefix: &Bytes, create_max: i64) -> Result<(), Status> {
-        let last = Range {
-            max_create_revision: create_max,
-            sort_order: SortOrder::Descend as i32,
-            ..first_created(prefix)
-        };
-        loop {
-            // Below revision 1 nothing was created, and 0 would mean "no bound".
-            if create_max <= 0 {
-                return Ok(());
-            }
-            let found = self.read(&last).await.map_err(client_error)?;
-            let Some(kv) = found.kvs.first() else { return Ok(()) };
-            let mut watch = self.watch(kv.key.clone(), Bytes::new(), found.revision);
-            while !next(&mut watch).await?.events().iter().any(|event| event.record.tombstone) {}
-        }
     }
 
     /// Watches keys that the caller was allowed to read, from `revision` on; 0 means from now on.
@@ -229,38 +212,6 @@ pub async fn next(watch: &mut WatchStream) -> Result<Response, Status> {
             }
             Some(response) => return Ok(response),
             None => watch.wait().await,
-        }
-    }
-}
-
-/// Deletes a contender's key if its RPC is cancelled while it waits.
-pub struct CleanupGuard {
-    recipe: Recipe,
-    key: Option<Bytes>,
-    created: i64,
-}
-
-impl CleanupGuard {
-    /// Guards a key that this call has created at this revision.
-    pub fn new(recipe: &Recipe, key: &Bytes, created: i64) -> Self {
-        Self { recipe: recipe.clone(), key: Some(key.clone()), created }
-    }
-
-    /// Disarms the guard, so that the key stays.
-    pub fn keep(mut self) {
-        self.key = None;
-    }
-}
-
-impl Drop for CleanupGuard {
-    fn drop(&mut self) {
-        let Some(key) = self.key.take() else { return };
-        let (recipe, created) = (self.recipe.clone(), self.created);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            // The task exits after one proposal. If that fails, the key expires with its lease.
-            runtime.spawn(async move {
-                recipe.if_created(&key, created, vec![delete(&key)], Vec::new()).await.map(drop)
-            });
         }
     }
 }

@@ -9,6 +9,8 @@ use rusd::pb::etcdserverpb::lease_client::LeaseClient;
 use rusd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use rusd::pb::etcdserverpb::watch_client::WatchClient;
 use rusd::pb::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
+use rusd::pb::v3electionpb::election_client::ElectionClient;
+use rusd::pb::v3lockpb::lock_client::LockClient;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::Status;
@@ -27,6 +29,8 @@ pub struct Client {
     pub cluster: ClusterClient<Channel>,
     pub maintenance: MaintenanceClient<Channel>,
     pub auth: AuthClient<Channel>,
+    pub lock: LockClient<Channel>,
+    pub election: ElectionClient<Channel>,
 }
 
 impl Client {
@@ -51,6 +55,8 @@ impl Client {
             cluster: ClusterClient::new(channel.clone()),
             maintenance: MaintenanceClient::new(channel.clone())
                 .max_decoding_message_size(usize::MAX),
+            lock: LockClient::new(channel.clone()),
+            election: ElectionClient::new(channel.clone()),
             auth: AuthClient::new(channel),
         }
     }

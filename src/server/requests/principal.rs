@@ -26,6 +26,11 @@ impl Principal {
         Self::new(rusd_storage::auth::ROOT, 0)
     }
 
+    /// The member itself when it changes keys, which needs an auth revision that is never stale.
+    pub fn member_for_keys() -> Self {
+        Self::new(rusd_storage::auth::ROOT, u64::MAX)
+    }
+
     /// Whether the caller is anonymous. A certificate with an empty name is not: it is a principal
     /// without permissions.
     pub fn is_anonymous(&self) -> bool {

@@ -32,6 +32,7 @@ use rusd_storage::command::{
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::Responder;
 use rusd_storage::raft::types::{Command, CommittedLeaderId};
+use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -61,6 +62,27 @@ struct ProposerInner {
     request_bytes_max: usize,
     request_timeout: Duration,
     election_timeout: Duration,
+}
+
+/// A proposal that may still commit after its request has timed out or was cancelled.
+#[derive(Default)]
+pub struct PendingProposal {
+    waiter: Option<Waiter>,
+    maybe_appended: AtomicBool,
+}
+
+impl PendingProposal {
+    /// Whether it was sent to a leader, and has no outcome yet.
+    pub fn may_commit(&self) -> bool {
+        self.waiter.is_some() && self.maybe_appended.load(Ordering::Relaxed)
+    }
+
+    /// Waits for its response; `None` if it has no effect. It is not resubmitted, so this never
+    /// returns if it was lost.
+    pub async fn response(self) -> Option<Response> {
+        let may_commit = self.may_commit();
+        self.waiter.filter(|_| may_commit)?.outcome().await.ok()?.ok()
+    }
 }
 
 /// Passes the leader's rejections to the waiters, and records when the forwarding stream last
@@ -141,22 +163,35 @@ impl Proposer {
 
     /// Proposes locally or through the leader, and returns once the entry is applied locally. A
     /// proposal is retried only if it is proven lost.
-    pub async fn submit(
+    pub fn submit(
         &self,
         command: proposal::Command,
         principal: &Principal,
+    ) -> impl Future<Output = Result<Response, Error>> {
+        self.submit_tracked(command, principal, PendingProposal::default())
+    }
+
+    /// Like [`Self::submit`]. If it times out or is dropped, `pending` gets the outcome.
+    pub async fn submit_tracked(
+        &self,
+        command: proposal::Command,
+        principal: &Principal,
+        mut pending: impl BorrowMut<PendingProposal>,
     ) -> Result<Response, Error> {
         let inner = &*self.0;
-        let (mut waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
+        let (waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
         let _reserved = inner.budget.claim(bytes, inner.request_timeout).await?;
         let begin = Instant::now();
         let proposing = inner.requests.propose(proposal.command.as_ref());
-        let maybe_appended = AtomicBool::new(false);
+        let PendingProposal { waiter: tracked, maybe_appended } = pending.borrow_mut();
         let result = tokio::time::timeout(
             inner.request_timeout,
-            inner.drive(&mut waiter, &mut proposal, &maybe_appended),
+            inner.drive(tracked.insert(waiter), &mut proposal, maybe_appended),
         )
         .await;
+        if result.is_ok() {
+            *tracked = None;
+        }
         let response = proposing.ended(match result {
             Ok(Ok(result)) => result.map_err(Error::from),
             Ok(Err(error)) => Err(error),
