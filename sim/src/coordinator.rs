@@ -4,6 +4,7 @@ use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
 use crate::protocol::{SocketCall, SocketEvent};
+use crate::trace::Trace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -32,21 +33,6 @@ pub struct Setup<'a> {
     pub prints_timeline: bool,
 }
 
-/// The record of a run. Two runs with the same setup have equal traces.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Trace {
-    /// All lines that the processes have printed, each with its time and host.
-    pub timeline: String,
-    /// A checksum of the time of every turn and of every byte that was sent.
-    pub checksum: u32,
-    /// The number of turns.
-    pub turns: u64,
-    /// The simulated time that the run took.
-    pub duration: Nanos,
-    /// Whether the scenario has exited with code 0.
-    pub has_passed: bool,
-}
-
 /// Runs a scenario to its end. A failure of the simulator fails the run, and ends the timeline.
 pub fn run(setup: &Setup<'_>) -> Trace {
     let mut random = StdRng::seed_from_u64(setup.seed);
@@ -65,7 +51,8 @@ pub fn run(setup: &Setup<'_>) -> Trace {
     if let Err(error) = coordinator.run() {
         coordinator.log(SCENARIO, coordinator.now, &format!("SIMULATOR FAILURE {error}"));
     }
-    Trace { duration: coordinator.now, ..coordinator.trace }
+    coordinator.trace.duration = coordinator.now;
+    coordinator.trace
 }
 
 struct Coordinator<'a> {
@@ -154,7 +141,11 @@ impl Coordinator<'_> {
         while let Some(outputs) = self.process(host).receive()? {
             for (at, output) in outputs {
                 let at = at.max(self.now);
-                self.checksum(&(at ^ (u64::from(host) << 56)).to_le_bytes());
+                let sent = match &output {
+                    Output::Socket(_, SocketCall::Send(SocketEvent::Data(bytes))) => &bytes[..],
+                    _ => &[],
+                };
+                self.trace.record(at, host, sent);
                 match output {
                     Output::Started => {
                         self.boot(host);
@@ -167,12 +158,7 @@ impl Coordinator<'_> {
                     Output::Log(bytes) => self.append_log(host, at, &bytes),
                     Output::Listen(port) => self.network.set_listening(host, port, true),
                     Output::Unlisten(port) => self.network.set_listening(host, port, false),
-                    Output::Socket(id, call) => {
-                        if let SocketCall::Send(SocketEvent::Data(bytes)) = &call {
-                            self.checksum(bytes);
-                        }
-                        self.network.call(at, host, id, call);
-                    }
+                    Output::Socket(id, call) => self.network.call(at, host, id, call),
                     Output::Command(command) => {
                         self.execute(command)?;
                         let exits = std::mem::take(&mut self.exits);
@@ -238,10 +224,6 @@ impl Coordinator<'_> {
             Command::Poll => {}
         }
         Ok(())
-    }
-
-    fn checksum(&mut self, bytes: &[u8]) {
-        self.trace.checksum = crc32c::crc32c_append(self.trace.checksum, bytes);
     }
 
     fn append_log(&mut self, host: Host, at: Nanos, bytes: &[u8]) {

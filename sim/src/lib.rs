@@ -16,6 +16,8 @@ mod coordinator;
 mod network;
 mod process;
 pub mod protocol;
+mod trace;
 
-pub use coordinator::{Setup, Trace, run};
+pub use coordinator::{Setup, run};
 pub use process::is_repeatable;
+pub use trace::Trace;

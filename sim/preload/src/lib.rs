@@ -48,6 +48,7 @@ extern "C" fn start() {
     extern "C" fn flush() {
         kernel::try_with(kernel::Kernel::flush);
     }
+    exports::host::hide_hardware_entropy();
     threads::init();
     kernel::boot();
     // SAFETY: the handler is a plain function of a library that is never unloaded.

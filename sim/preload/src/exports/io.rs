@@ -1,5 +1,6 @@
 //! Reading, writing and syncing, on any kind of descriptor.
 
+use super::host::WORKING_DIRECTORY;
 use super::{to_c, to_int};
 use crate::disk::{BLOCK_BYTES, CAPACITY_BYTES};
 use crate::scheduler::Wait;
@@ -18,7 +19,9 @@ unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> 
     let name = unsafe { CStr::from_ptr(path) }.to_bytes();
     // These describe the real machine, which must not influence a run.
     let is_hidden = name.starts_with(b"/proc/") || name.starts_with(b"/sys/");
-    if is_hidden && kernel::try_with(|_| ()).is_some() {
+    let directory = WORKING_DIRECTORY.to_bytes();
+    let is_own = name.starts_with(directory) || directory.starts_with(name);
+    if is_hidden && !is_own && kernel::try_with(|_| ()).is_some() {
         return to_int(Err(libc::ENOENT));
     }
     // Not every real file system has direct I/O, and the sync of `O_DSYNC` is simulated.

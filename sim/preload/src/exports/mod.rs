@@ -1,6 +1,7 @@
 //! The functions that replace libc's. Variadic ones are defined with their most arguments, which
 //! Linux's calling conventions pass in the same registers.
 
+pub mod host;
 mod io;
 mod net;
 mod process;
