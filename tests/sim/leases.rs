@@ -142,7 +142,7 @@ impl ReusedLeases {
 }
 
 /// Also succeeds if there is no such lease.
-async fn revoke(cluster: &Cluster, id: i64, timeout: Duration) -> Result<(), String> {
+pub async fn revoke(cluster: &Cluster, id: i64, timeout: Duration) -> Result<(), String> {
     request(cluster.pick(&cluster.members()), timeout, async |mut client| {
         match client.lease.lease_revoke(LeaseRevokeRequest { id }).await {
             Err(status) if status.code() != tonic::Code::NotFound => Err(status),

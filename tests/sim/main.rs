@@ -9,6 +9,7 @@
 //! faults       injecting and healing
 //! membership   an operator who adds, removes and replaces members
 //! leases       long leases with reused ids, across faults and leader transfers
+//! locks        clients of Lock and Election that cancel and retry; mutual exclusion
 //! transfers    a snapshot transfer that is interrupted
 //! elections    before the first fault: no election without cause, and one for a transfer
 //! checks       progress, recovery, one leader in a term, equal hashes
@@ -39,6 +40,8 @@ mod linearizability {
     pub mod workload;
 }
 
+#[path = "../cluster/contender.rs"]
+mod contender;
 #[path = "../backup/witness.rs"]
 mod witness;
 
@@ -48,6 +51,7 @@ mod cluster;
 mod elections;
 mod faults;
 mod leases;
+mod locks;
 mod membership;
 mod object_store;
 mod runner;

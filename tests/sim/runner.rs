@@ -33,6 +33,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("new voter needed for the quorum", "fails before"),
     ("transfer on slow disks", "the target has won its election"),
     ("lease id reused", " reused leases"),
+    ("lock acquired by a retry", "acquired by a retry"),
+    ("waiter without a lease refused", "refused a waiter without a lease"),
     ("restore", "CHANGE Restore"),
     ("continuous backup restored", "backup restored"),
     ("upload retried", "continuous backup failed, and is retried"),
@@ -176,7 +178,7 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Option<S
     if let Some((replay, _)) =
         replays.then(|| simulate(seed, false)).filter(|(replay, _)| *replay != trace)
     {
-        failure = Some("the replay differs".into());
+        failure = Some(format!("the replay differs{}", trace.first_difference(&replay)));
         files.push(("replay.txt", replay.timeline));
     }
     let Some(failure) = failure else { return (trace, None) };

@@ -7,7 +7,7 @@ use crate::linearizability::clients::Shared;
 use crate::linearizability::history::render;
 use crate::linearizability::recording::{Recording, Verdict};
 use crate::world::World;
-use crate::{checks, elections, faults, membership, transfers};
+use crate::{checks, elections, faults, locks, membership, transfers};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -27,6 +27,7 @@ pub fn run(seed: u64, unknown_flags: &str) -> bool {
     let mut world = World::draw(&mut random);
     let backup = Backup::add_to(&mut world, seed, unknown_flags);
     world.describe();
+    describe_host();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let cluster = Cluster::start(world, random, unknown_flags);
     runtime.expect("a runtime").block_on(async {
@@ -40,6 +41,17 @@ pub fn run(seed: u64, unknown_flags: &str) -> bool {
     !cluster.has_violations()
 }
 
+/// Prints what members send only in rare runs, so that every replay checks it: the randomness of a
+/// TLS handshake, and the absolute paths in errors.
+fn describe_host() {
+    let mut entropy = [0; 8];
+    aws_lc_rs::rand::fill(&mut entropy).expect("there is entropy");
+    let paths = [std::env::current_dir(), std::fs::canonicalize(".")];
+    // As components, because the timeline omits the real directory.
+    let paths = paths.map(|path| format!("{:?}", path.expect("a directory").components()));
+    println!("entropy {:016x} in {}", u64::from_le_bytes(entropy), paths.join(" or "));
+}
+
 async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     let world = &cluster.world;
     if !world.has_early_faults {
@@ -49,13 +61,16 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     }
     let shared = Shared::new((0..cluster.seats.len()).map(client_url).collect(), Arc::default());
     let recording = Recording::begin(shared.clone(), world.load, seed);
-    tokio::select! {
-        () = episodes(cluster, &shared) => {}
-        Some(()) = OptionFuture::from(backup.map(|backup| backup.disturb(cluster))) => {}
-    }
-    if !cluster.has_violations() {
-        checks::recovery(cluster).await;
-    }
+    let faults = async {
+        tokio::select! {
+            () = episodes(cluster, &shared) => {}
+            Some(()) = OptionFuture::from(backup.map(|backup| backup.disturb(cluster))) => {}
+        }
+        if !cluster.has_violations() {
+            checks::recovery(cluster).await;
+        }
+    };
+    locks::contend_during(cluster, seed, faults).await;
     if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
         backup.heal(cluster).await;
     }

@@ -1,0 +1,184 @@
+//! Clients of the Lock and Election services. They give up calls at random moments, repeat them on
+//! any member with the same lease, and may cancel the old call only after that. Their leases
+//! outlast the run, so a client holds from its successful call until it first tries to release.
+
+use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::cluster::{Cluster, connect, name, request_over};
+use crate::contender::{Held, SERVICES, Service};
+use crate::harness::client::Client;
+use crate::leases;
+use futures::future::join_all;
+use rusd::pb::etcdserverpb::{LeaseGrantRequest, RangeRequest};
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::Request;
+
+/// One in this many seeds has these clients.
+const SEEDS_PER_CONTEST: u64 = 2;
+const CONTENDERS: usize = 3;
+/// Below the ids of `leases.rs`.
+const FIRST_LEASE: i64 = 1 << 29;
+const TTL_SECS: i64 = 100_000;
+
+/// Runs the clients during `faults`, after which the cluster must have recovered.
+pub async fn contend_during(cluster: &Cluster, seed: u64, faults: impl Future<Output = ()>) {
+    if !seed.is_multiple_of(SEEDS_PER_CONTEST) {
+        return faults.await;
+    }
+    let contest = Contest {
+        cluster,
+        clients: (0..cluster.seats.len()).map(|seat| connect(seat, REQUEST_TIMEOUT)).collect(),
+        holders: Default::default(),
+        next_lease: Cell::new(FIRST_LEASE),
+        is_over: Cell::new(false),
+    };
+    let clients = async {
+        let services = SERVICES.repeat(CONTENDERS).into_iter();
+        join_all(services.map(|service| contest.contend(service))).await;
+        // A grant of unknown outcome may have left a lease.
+        join_all((FIRST_LEASE..contest.next_lease.get()).map(|id| contest.revoke(id))).await;
+    };
+    let deadline = async {
+        faults.await;
+        contest.is_over.set(true);
+        if !cluster.has_violations() {
+            sleep(cluster.world.progress_timeout() * CONTENDERS as u32).await;
+            cluster.violation("a lock or an election is stuck after the faults");
+        }
+    };
+    tokio::select! {
+        () = clients => {}
+        () = deadline => {}
+    }
+}
+
+struct Contest<'a> {
+    cluster: &'a Cluster,
+    /// By seat. A connection costs more real time than a call.
+    clients: Vec<Client>,
+    /// The holder's lease, for each service.
+    holders: [Cell<Option<i64>>; SERVICES.len()],
+    next_lease: Cell<i64>,
+    is_over: Cell<bool>,
+}
+
+impl Contest<'_> {
+    async fn contend(&self, service: Service) {
+        let cluster = self.cluster;
+        let holder = &self.holders[service as usize];
+        let lease = loop {
+            match self.grant().await {
+                Some(lease) => break lease,
+                None => sleep(cluster.world.election_timeout).await,
+            }
+        };
+        while !self.is_over.get() {
+            let held = self.acquire(service, lease).await;
+            if let Some(other) = holder.replace(Some(lease)) {
+                cluster.violation(format!("{service:?}: {lease:x} and {other:x} both hold it"));
+            }
+            self.check_key(&held, held.revision).await;
+            let expired =
+                if cluster.chance(0.15) { self.expire_waiter(service).await } else { None };
+            cluster.pause(1).await;
+            self.check_key(&held, 0).await;
+            holder.set(None);
+            let release = |client| service.release(client, held.clone());
+            while request_over(self.client(), self.patience(), release).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+            if let Some(waiter) = expired {
+                match waiter.await.expect("no panic") {
+                    Ok(held) => cluster.violation(format!("{held:?} is acquired without a lease")),
+                    Err(status) => println!(
+                        "{service:?} refused a waiter without a lease: {}",
+                        status.message()
+                    ),
+                }
+            }
+            sleep(cluster.between(Duration::ZERO..Duration::from_secs(1))).await;
+        }
+        // A call that was cancelled late may have left a key.
+        self.revoke(lease).await;
+    }
+
+    async fn acquire(&self, service: Service, lease: i64) -> Held {
+        let mut is_retry = false;
+        loop {
+            let patience = self.patience();
+            let mut request = Request::new(lease);
+            if self.cluster.chance(0.3) {
+                request.set_timeout(patience);
+            }
+            let mut call = Box::pin(service.acquire(self.client(), request));
+            match timeout(patience, &mut call).await {
+                Ok(Ok(held)) => {
+                    let by = if is_retry { "a retry" } else { "the first call" };
+                    println!("{service:?} acquired by {by} of {lease:x} at {}", held.revision);
+                    return held;
+                }
+                Ok(Err(_)) => sleep(self.cluster.between(Duration::ZERO..RETRY_DELAY)).await,
+                // As on a broken connection, the member learns late that the client has given up.
+                Err(_) if self.cluster.chance(0.3) => {
+                    drop(tokio::spawn(timeout(self.patience(), call)))
+                }
+                Err(_) => {}
+            }
+            is_retry = true;
+        }
+    }
+
+    /// Queues a waiter behind the caller, who holds, and ends its lease. Returns its call.
+    async fn expire_waiter(
+        &self,
+        service: Service,
+    ) -> Option<tokio::task::JoinHandle<Result<Held, tonic::Status>>> {
+        let lease = self.grant().await?;
+        let call = tokio::spawn(service.acquire(self.client(), Request::new(lease)));
+        self.cluster.pause(1).await;
+        self.revoke(lease).await;
+        Some(call)
+    }
+
+    /// Demands the holder's key from any member: serializably at a revision, or linearizably at 0.
+    async fn check_key(&self, held: &Held, revision: i64) {
+        let seat = self.cluster.pick(&self.cluster.members());
+        let key = held.leader.key.clone();
+        let range =
+            RangeRequest { key, revision, serializable: revision > 0, ..Default::default() };
+        let read = async |mut client: Client| client.kv.range(range).await;
+        let fault = match request_over(self.clients[seat].clone(), self.patience(), read).await {
+            Ok(found) if found.get_ref().kvs.is_empty() => "the holder has lost its key".into(),
+            Err(error) if error.contains("future revision") => error,
+            _ => return,
+        };
+        self.cluster.violation(format!("{fault}, at {}: {held:?}", name(seat)));
+    }
+
+    /// No id is granted twice, so a delayed grant cannot revive a lease.
+    async fn grant(&self) -> Option<i64> {
+        let id = self.next_lease.replace(self.next_lease.get() + 1);
+        let mut client = self.client();
+        client.lease.lease_grant(LeaseGrantRequest { ttl: TTL_SECS, id }).await.ok().map(|_| id)
+    }
+
+    async fn revoke(&self, id: i64) {
+        while leases::revoke(self.cluster, id, REQUEST_TIMEOUT).await.is_err() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn client(&self) -> Client {
+        self.clients[self.cluster.pick(&self.cluster.members())].clone()
+    }
+
+    /// How long a client waits for a call: from a part of a commit to several elections.
+    fn patience(&self) -> Duration {
+        if self.is_over.get() {
+            return REQUEST_TIMEOUT;
+        }
+        let longest = self.cluster.pick(&[10, 300, 1000, 3000, 6000]);
+        Duration::from_millis(self.cluster.between(1..longest))
+    }
+}
