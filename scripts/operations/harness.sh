@@ -26,7 +26,7 @@ TIMEOUT_SECS=120
 declare -A number=([admin]=0 [a]=1 [b]=2 [c]=3 [d]=4)
 # The last byte of each host's current address.
 declare -A address=([a]=1 [b]=2 [c]=3 [d]=4)
-VOLUME_SIZE=320M QUOTA_BYTES=$((64 << 20))
+VOLUME_SIZE=200M QUOTA_BYTES=$((48 << 20))
 BACKUP_URL="s3://backups/rusd?endpoint=http://$net.200:19001&region=us-east-1"
 STORE_KEYS=(AWS_ACCESS_KEY_ID=testkey AWS_SECRET_ACCESS_KEY=testsecret123)
 volumes=()
@@ -115,7 +115,7 @@ translate() { # translate HOST: from stdin to stdout
         -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; ${addresses}s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
         -e "s#endpoint=https:#endpoint=http:#; s#^URL='?s3:.*#URL='${BACKUP_URL/&/\\\&}'#; s/^TIME=.*/TIME=@${moment:-}/; s/^POINT=.*/POINT=${point:-}/" \
-        -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
+        -e "s#^CLUSTER=.*#CLUSTER=${members:-}#" -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
 }
 
 # Starts the commands on stdin as a background job. They see the variables that earlier commands
@@ -189,6 +189,7 @@ try() { # try BLOCK [HOST...]
     for host in "${hosts[@]}"; do
         [ ! -e "$WORK/$host/output" ] || { cat "$WORK/$host/output" && rm "$WORK/$host/output"; }
     done | tee "$WORK/output"
+    members=$(sed -n 's/^ *ETCD_INITIAL_CLUSTER=//p' "$WORK/output")
     return "$code"
 }
 

@@ -3,8 +3,8 @@
 #
 # $WORK/expected has what /data/ must hold. It is computed here, and never read from the cluster.
 
-# 4 MiB of live data. Its history is several times the quota, and does not fit on a volume twice.
-TXNS=4 KEYS_PER_TXN=64 VALUE_BYTES=16384 REWRITES=50
+# 2 MiB of live data. Its history is twice the quota, and does not fit on a volume twice.
+TXNS=2 KEYS_PER_TXN=64 VALUE_BYTES=16384 REWRITES=50
 generation=0 checks=0
 
 # Writes a new value to every key of the live data.
@@ -33,7 +33,7 @@ write_history() {
     echo "=== rewriting the data $REWRITES times ($SECONDS s)"
     for ((round = 1; round <= REWRITES; round++)); do
         rewrite_data
-        [ $((round % 2)) = 1 ] || admin "etcdctl compact --physical now"
+        [ $((round % 5)) != 0 ] || admin "etcdctl compact --physical now"
     done
 }
 

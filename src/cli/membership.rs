@@ -29,8 +29,8 @@ pub fn replace_command() -> Command {
             "MEMBER is a name, an ID or a peer URL. The command changes nothing while that \
              member responds, the cluster has no\nquorum or other members are also down; it \
              prints what to do first.\n\nThen start the member with an empty data directory and \
-             its usual flags; it receives all data from its peers. The\ncommand waits for that \
-             and reports progress.\n\nrusd replace c --endpoints=http://10.0.0.1:2379",
+             the printed settings; it receives all data from its peers.\nThe command waits for \
+             that and reports progress.\n\nrusd replace c --endpoints=http://10.0.0.1:2379",
         )
         .args(arguments(replace_flags()))
         .arg(positionals())

@@ -292,11 +292,7 @@ impl ClusterAdmin {
         let shown = escape_unprintable(name);
         text.line(format!("{done} {shown} as member {:x}, {kind}.\n", added.id));
         text.line(format!("On the host of {shown}, move any old data dir aside and start it"));
-        if is_all_rusd {
-            text.line("with its usual flags. A new member needs these:\n");
-        } else {
-            text.line("with these settings:\n");
-        }
+        text.line("with these settings:\n");
         settings(name, &peer_urls.join(","), added.id, &added.members, quote_setting)
             .iter()
             .for_each(|line| text.line(format!("    {line}")));
