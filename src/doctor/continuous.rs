@@ -18,7 +18,9 @@ pub async fn check(target: &Target) -> Vec<Finding> {
     let _stop = cancel.clone().drop_guard();
     let list = move || -> Result<_, ArchiveError> {
         Archive::check_settings(&access)?;
-        Archive::open(&access, Arc::default(), cancel)?.timelines()
+        let mut archive = Archive::open(&access, Arc::default(), cancel)?;
+        archive.fail_fast();
+        archive.timelines()
     };
     let advice = "check the URL, the credentials and the key file of --rusd-backup-to";
     let store = match blocking(STORE_TIMEOUT, list).await {
