@@ -19,11 +19,17 @@ if [ ! -x "$kept/rusd" ]; then
     mkdir -p "$kept"
     source="$(mktemp -d)"
     trap 'rm -rf "$source"' EXIT
-    git archive "$commit" | tar -x -C "$source"
-    # In a shared build directory, cargo would mistake other checkouts' newer crates for these.
-    (cd "$source" && CARGO_BUILD_BUILD_DIR="$source/target" CARGO_TARGET_DIR="$source/target" "${CARGO:-cargo}" build --bin rusd >&2)
-    # A concurrent build may win the race.
-    cp "$source/target/debug/rusd" "$kept/rusd.$$"
-    mv "$kept/rusd.$$" "$kept/rusd"
+    # The releases share their compiled dependencies, so they take turns. Cargo tells their own
+    # crates apart only by modification time, which must be later than the previous build.
+    target="${kept%/*}/target"
+    exec 9>"$target.lock"
+    flock 9
+    git archive "$commit" | tar -x --touch -C "$source"
+    # Optimizing the dependencies would take longer than the tests that use this binary.
+    (cd "$source" && CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0 "${CARGO:-cargo}" build --bin rusd \
+        --config 'profile.dev.debug=false' --config 'profile.dev.package."*".opt-level=0' \
+        --config 'profile.dev.package.rusd-storage.opt-level=0' >&2)
+    cp "$target/debug/rusd" "$kept/rusd.new"
+    mv "$kept/rusd.new" "$kept/rusd"
 fi
 echo "$kept/rusd"
