@@ -1,10 +1,14 @@
 //! Members report what can be restored, repair what can't, and raise no false alarm.
 
+#[path = "../sim/object_store.rs"]
+#[allow(dead_code)] // Its random faults are only for the simulator.
+mod object_store;
+
 use super::faults::toggle;
 use super::store::{Store, wait_metric};
 use super::{assert_has, put};
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
+use crate::harness::{eventually, ports};
 use rusd::backup::continuous::generate_key;
 use std::fs;
 
@@ -125,4 +129,39 @@ async fn a_base_falls_due_however_well_the_changes_compress() {
         }
     }
     wait_files(&store, "base", 2).await;
+}
+
+/// The simulator's store refuses all deletes.
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_deletes_are_reported() {
+    let server = object_store::ObjectStore::new(1);
+    let address = format!("127.0.0.1:{}", ports::free());
+    let mut store = Store::local();
+    store.url = format!("s3://bucket/path?endpoint=http://{address}");
+    tokio::spawn(async move { server.serve(&address).await });
+    let flags = ["retention", "base-interval", "verify-interval"]
+        .map(|name| format!("--rusd-backup-{name}=1s"));
+    let cluster = store.cluster(1, &flags.each_ref().map(String::as_str)).await;
+    wait_value(&cluster, 0, "retention_failing", 1).await;
+    assert_has(&status(&store, &cluster), &["can't delete expired objects"]);
+}
+
+#[tokio::test]
+async fn a_verification_that_cannot_reach_the_store_finds_no_damage() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &["--rusd-backup-verify-interval=1s"]).await;
+    wait_files(&store, "verified", 1).await;
+    // Everything is uploaded, so the verification gets as far as the store.
+    wait_value(&cluster, 0, "uploaded_revision", put(&cluster, "key", "").await).await;
+    // Right after one has ended, because a read in progress would find its object missing.
+    let passes = || cluster.log(0).matches("verified the continuous backup").count();
+    let before = passes();
+    eventually("a verification", || async { (passes() > before).then_some(()) }).await;
+    toggle(&store);
+    eventually("an attempt", || async {
+        let log = cluster.log(0);
+        assert!(!log.contains("has failed its verification"), "{log}");
+        log.contains("could not verify").then_some(())
+    })
+    .await;
 }
