@@ -21,8 +21,6 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same report arrives every second, with a different delay.
 const REPORT_JITTER_MS: i64 = 2000;
-/// Verification leaves this much free on the member's disk: twice the threshold of NOSPACE.
-const SPARE_BYTES: u64 = 256 << 20;
 /// Fewer than in a restore: nothing waits for a verification, and it uses the member's memory.
 const READS_IN_FLIGHT: usize = 2;
 /// Delay after a failed verification, capped at the verification interval.
@@ -191,7 +189,7 @@ impl Session {
         let cancel = CancellationToken::new();
         let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
         let mut archive = blocking(move || Archive::open(&access, traffic, token)).await?;
-        (archive.spare_bytes, archive.reads_in_flight) = (SPARE_BYTES, READS_IN_FLIGHT);
+        archive.reads_in_flight = READS_IN_FLIGHT;
         archive.fail_fast();
         Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })
     }
