@@ -102,8 +102,10 @@ impl pb::election_server::Election for Api {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let (recipe, request) = Recipe::of(self, request);
         let leader = leader_required(request.leader)?;
-        let revision =
-            queue::release(&recipe, &leader.key, Some(leader.rev)).await.map_err(client_error)?;
+        let revision = queue::release(&recipe, &leader.key, Some(leader.rev))
+            .await
+            .map_err(client_error)?
+            .ok_or_else(queue::release_conflict)?;
         Ok(Response::new(pb::ResignResponse { header: self.header(revision) }))
     }
 }

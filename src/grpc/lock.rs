@@ -33,11 +33,11 @@ impl pb::lock_server::Lock for Api {
         let released = match queue::release(&recipe, &key, None).await {
             // A compare needs read permission, which etcd's Unlock does not.
             Err(Error::Rejected(Rejection::Auth(AuthRejection::PermissionDenied))) => {
-                recipe.delete(&key).await
+                recipe.delete(&key).await.map(Some)
             }
             released => released,
         };
-        let revision = released.map_err(client_error)?;
+        let revision = released.map_err(client_error)?.ok_or_else(queue::release_conflict)?;
         Ok(Response::new(pb::UnlockResponse { header: self.header(revision) }))
     }
 }

@@ -10,7 +10,7 @@
 //! | claim | the key is as this call last saw it |
 //! | succeed | the key is the oldest, and this call's claim is the latest |
 //! | withdraw, if the call fails | its claim is the latest, and no call can have succeeded |
-//! | release | the key has not been claimed since this call last saw it |
+//! | release | the key has not been written during this call |
 
 use super::Api;
 use super::recipe::{
@@ -29,7 +29,7 @@ use rusd_storage::command::{
 };
 use rusd_storage::raft::run_blocking;
 use rusd_storage::{KeyValue, Rejection};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// How long a claim may take to commit after its call has ended, and still be withdrawn.
@@ -84,28 +84,41 @@ pub async fn acquire(
 }
 
 /// Deletes a key, if given only the one that was `created` at that revision. Returns the revision
-/// for the header. A proposal that outlives this call leaves a later claim of the key alone.
-pub async fn release(recipe: &Recipe, key: &Bytes, created: Option<i64>) -> Result<i64, Error> {
+/// for the header, or `None` if the key was written during this call and stays. Only the client can
+/// try again then: it may have given up unnoticed, and acquired the key through another member.
+pub async fn release(
+    recipe: &Recipe,
+    key: &Bytes,
+    created: Option<i64>,
+) -> Result<Option<i64>, Error> {
     let server = &recipe.api.server;
+    let next_revision = || server.state.store().revision().saturating_add(1);
+    let arrived = Instant::now();
+    let next_at_arrival = next_revision();
+    server.read.linearizable().await?;
+    let next = next_revision();
+    // A member that was cut off cannot tell the writes before this call from those after it.
+    let was_cut_off = arrived.elapsed() > server.config.election_timeout;
+    let fence = if was_cut_off { next_at_arrival } else { next };
     let deletion = Txn {
-        compare: created.map(|created| created_at(key, created)).into_iter().collect(),
+        compare: vec![recipe::compare(key, Operator::Less, Target::ModRevision(fence))],
         success: vec![delete(key)],
         failure: Vec::new(),
     };
-    loop {
-        server.read.linearizable().await?;
-        let next = server.state.store().revision().saturating_add(1);
-        let txn = Txn {
-            compare: vec![recipe::compare(key, Operator::Less, Target::ModRevision(next))],
-            success: vec![nested(deletion.clone())],
-            failure: Vec::new(),
-        };
-        if let Response::Txn { revision, succeeded: true, .. } =
-            recipe.propose(Command::Txn(txn)).await?
-        {
-            return Ok(revision);
-        }
-    }
+    let is_same_key = match created {
+        Some(created) => created_at(key, created),
+        None => recipe::compare(key, Operator::Less, Target::CreateRevision(next)),
+    };
+    let txn =
+        Txn { compare: vec![is_same_key], success: vec![nested(deletion)], failure: Vec::new() };
+    let response = recipe.propose(Command::Txn(txn)).await?;
+    let is_fenced = matches!(nested_outcome(&response), Some((_, false)));
+    Ok((!is_fenced).then(|| response.revision()))
+}
+
+/// The error for a key that [`release`] has left.
+pub fn release_conflict() -> Status {
+    Status::unavailable("the key was written during its release; repeat the call")
 }
 
 /// One call's place in a queue. Dropping it withdraws the claim.
@@ -176,7 +189,7 @@ impl Contender<'_> {
         self.is_takeover = seen.is_some();
         let response = self.recipe.propose_tracked(Command::Txn(txn), &mut self.pending).await?;
         self.withdrawable = withdrawable(&response, self.is_takeover);
-        let Some((revision, is_first)) = claimed(&response) else {
+        let Some((revision, is_first)) = nested_outcome(&response) else {
             return Ok(Err(recipe::first_keys(response).next().flatten()));
         };
         let created = seen.map_or(revision, |kv| kv.create_revision);
@@ -285,15 +298,15 @@ async fn withdraw(api: &Api, key: &Bytes, revision: i64) {
     }
 }
 
-/// The revision of a successful claim, and whether its key was the oldest.
-fn claimed(response: &Response) -> Option<(i64, bool)> {
+/// The revision of a txn that has succeeded, and whether the txn nested in it has, too.
+fn nested_outcome(response: &Response) -> Option<(i64, bool)> {
     let Response::Txn { revision, succeeded: true, responses } = response else { return None };
     Some((*revision, matches!(responses.first(), Some(Response::Txn { succeeded: true, .. }))))
 }
 
 /// The revision of a successful claim, unless an earlier call may have acquired its key.
 fn withdrawable(response: &Response, is_takeover: bool) -> Option<i64> {
-    let (revision, is_first) = claimed(response)?;
+    let (revision, is_first) = nested_outcome(response)?;
     (!(is_takeover && is_first)).then_some(revision)
 }
 

@@ -134,9 +134,13 @@ async fn a_waiter_with_an_invalid_token_leaves_the_queue() {
     }
 }
 
-/// Three members behind bridges. The first one leads.
-async fn bridged() -> (Cluster, Vec<Bridge>) {
+/// Three members behind bridges. The first one leads, and the second one gets `flags`.
+async fn bridged(flags: &[&str]) -> (Cluster, Vec<Bridge>) {
     let mut cluster = Cluster::prepare(3, &CALM);
+    cluster.members[1].flags.extend(flags.iter().map(ToString::to_string));
+    for member in 0..cluster.len() {
+        bridge::disable_tunnels(&mut cluster, member);
+    }
     let bridges = bridge::before_all(&mut cluster).await;
     cluster.start_all();
     cluster.wait_all().await;
@@ -146,7 +150,7 @@ async fn bridged() -> (Cluster, Vec<Bridge>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_proposals_of_cancelled_calls_change_no_holder() {
-    let (cluster, bridges) = bridged().await;
+    let (cluster, bridges) = bridged(&[]).await;
     for service in SERVICES {
         let leader = Queue::on(&cluster, 0, service).await;
         let follower = Queue::on(&cluster, 1, service).await;
@@ -175,8 +179,32 @@ async fn delayed_proposals_of_cancelled_calls_change_no_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_on_a_member_that_is_cut_off_spares_a_later_holder() {
+    let (cluster, bridges) = bridged(&["--election-timeout=1000"]).await;
+    let mut calls = Vec::new();
+    for service in SERVICES {
+        let leader = Queue::on(&cluster, 0, service).await;
+        let follower = Queue::on(&cluster, 1, service).await;
+        let held = follower.hold(1).await;
+        calls.push((leader, Box::pin(service.release(follower.client, held))));
+    }
+    bridges[0].silence();
+    // The clients give up after more than an election timeout, but their calls stay open.
+    let releases = futures::future::join_all(calls.iter_mut().map(|(_, release)| release));
+    timeout(Duration::from_secs(3), releases).await.expect_err("the leader is out of reach");
+    for (leader, _) in &calls {
+        leader.hold(1).await;
+    }
+    bridges[0].heal();
+    for (leader, release) in calls {
+        release.await.expect_err("the key has been acquired again");
+        assert_eq!(leader.keys().await.len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_serves_a_revision_that_another_has_acknowledged() {
-    let (cluster, bridges) = bridged().await;
+    let (cluster, bridges) = bridged(&[]).await;
     let [leader, follower] = [0, 1].map(|at| Client::long_timeout(&cluster.endpoints()[at]));
     let read_all = async |revision| {
         let range = pb::RangeRequest {
