@@ -8,6 +8,7 @@
 //! | the backup lists this host's peer URLs | the backup's |
 //! | `--initial-cluster` has the backup's names, all at new URLs | `--initial-cluster` |
 //! | otherwise, or if this host's newer data lack one of them | refused, with the lists |
+//! | the members that they leave out could be a quorum | refused, with the lists |
 //!
 //! A host's own data only cause a refusal, because other hosts may have lost theirs.
 
@@ -127,11 +128,22 @@ impl MemberChoice {
                 |urls: &[String]| self.local.members.iter().any(|it| it.peer_urls == urls);
             return chosen
                 .filter(|chosen| chosen.iter().all(|(_, urls)| remains(urls)))
+                .filter(|chosen| !omits_quorum(chosen, &current))
                 .ok_or(MembersError::Changed { evidence: "this host's data", current, saved });
         }
         let evidence = "this host's --initial-cluster, which may be outdated";
-        chosen.ok_or(MembersError::Changed { evidence, current: flags.cluster.to_vec(), saved })
+        let is_confirmed = local_revision.is_eq() && cluster_text(&current) == cluster_text(&saved);
+        chosen
+            .filter(|chosen| is_confirmed || !omits_quorum(chosen, flags.cluster))
+            .ok_or(MembersError::Changed { evidence, current: flags.cluster.to_vec(), saved })
     }
+}
+
+/// Whether `chosen` is a minority of `all`. The others could serve beside it under another cluster
+/// id, and neither side would be fenced.
+fn omits_quorum(chosen: &Cluster, all: &[(String, Vec<String>)]) -> bool {
+    chosen.len() * 2 < all.len()
+        && chosen.iter().all(|(_, urls)| all.iter().any(|(_, listed)| listed == urls))
 }
 
 /// Omits members that were added but never started, and so have no name. They may not exist, and
@@ -215,7 +227,8 @@ mod tests {
         for (listed, saved, expected) in [
             ("a1", "a1 b2 c3", "a1 b2 c3"),
             ("a1 b2 c3", "a1 b2 c4", "a1 b2 c4"),
-            ("a1 b2 c3", "a1", "a1"),
+            ("a1 b2 c3", "a1 b2", "a1 b2"),
+            ("a1 b2 c3", "a1 b4 c5", "a1 b4 c5"),
             ("a1", "a1 2", "a1"),
             ("x1", "a1 b2", "x1 b2"),
             ("a1", "a1 a2", "a1 a2"),
@@ -224,6 +237,7 @@ mod tests {
         ] {
             assert_eq!(restore(listed, saved).expect(listed), text(expected));
         }
+        assert_eq!(advised(restore("a1 b2 c3", "a1")), text("a1 b2 c3"));
         for listed in ["c4 a1 b2", "d4 a1 b2 c3", "a4 b5", "x4 y5 z6"] {
             assert_eq!(advised(restore(listed, "a1 b2 c3")), text(listed));
         }
@@ -239,6 +253,8 @@ mod tests {
         };
         assert_eq!(advised(restore("a1 b2 c4", "", Ordering::Greater)), text("a1 b2 c4"));
         assert_eq!(advised(restore("a1 b2", "c3", Ordering::Equal)), text("a1 b2"));
+        let grown = "a1 b2 c3 d4 e5 f6 g7";
+        assert_eq!(advised(restore(grown, "", Ordering::Greater)), text(grown));
         for (local, removed, revision) in [
             ("a1 b2", "c3", Ordering::Less),
             ("a1 b2", "", Ordering::Equal),
