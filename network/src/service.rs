@@ -584,9 +584,14 @@ impl RaftInternal for Service {
             links.dialer.trusts_inbound(&route.urls, &inbound.remote, inbound.is_tls)
         });
         if !is_trusted {
-            return Err(Status::permission_denied(
-                "a tunnel needs a certificate for the member's peer URL",
-            ));
+            let status = Status::permission_denied(
+                "the connection has no verified client certificate for the member's peer URL",
+            );
+            // It matters only while that member cannot be dialed.
+            if !links.metrics(caller.member_id).active.load(Relaxed) {
+                self.0.log_rejected(&caller, "a reverse tunnel", &status);
+            }
+            return Err(status);
         }
         let while_admitted = || {
             let mut admission = StreamAdmission::new(&self.0, caller);

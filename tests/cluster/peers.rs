@@ -334,6 +334,8 @@ async fn a_tunnel_must_be_as_secure_as_the_members_url() {
         assert_eq!(learner.tunnel(5).await.expect_err("no class").code(), Code::InvalidArgument);
         assert_eq!(learner.tunnel(0).await.map_err(|status| status.code()), expected, "{url}");
     }
+    let is_logged = || cluster.log(0).contains("rejected a reverse tunnel").then_some(());
+    eventually("the warning", || async { is_logged() }).await;
     cluster.client(0).put("k", "v").await.expect("a write");
 }
 
