@@ -107,7 +107,8 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start_cancellable("pending voter promotion", server.members.clone().promote_pending());
     group.start_background("fencing", server, |server| {
         let read = move || server.read.linearizable();
-        Box::pin(fencing::watch(&server.consensus, &server.state, &server.engine, read))
+        let liveness = server.members.presence();
+        Box::pin(fencing::watch(&server.consensus, liveness, &server.state, &server.engine, read))
     });
     group.start("log purging", |_| LogPurger::of(server).run());
 }

@@ -92,7 +92,7 @@ pub enum FencingReason {
 /// How long a member has been rejected without having a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Leaderless {
-    /// It has a leader, or had one very recently.
+    /// It has a leader, had one very recently, or is electing the next with a connected quorum.
     No,
     /// Long enough for an election.
     Briefly,

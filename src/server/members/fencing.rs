@@ -5,6 +5,7 @@ use crate::identity::fenced;
 use crate::server::Error;
 use crate::server::consensus::Consensus;
 use parking_lot::Mutex;
+use rusd_network::liveness::Liveness;
 use rusd_network::membership::{Leaderless, LocalView, Verdict};
 use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
@@ -17,13 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// consensus stops.
 pub async fn watch<F: Future<Output = Result<(), Error>>>(
     consensus: &Consensus,
+    liveness: &Liveness,
     state: &State,
     engine: &Engine,
     read: impl Fn() -> F,
 ) {
     let forked = Mutex::new(fenced::load_forked(&engine.directory()));
     tokio::join!(
-        decide(consensus, state, &forked),
+        decide(consensus, liveness, state, &forked),
         refute_removals(consensus, state, engine, &forked, read)
     );
 }
@@ -71,7 +73,12 @@ async fn refute_removals<F: Future<Output = Result<(), Error>>>(
 }
 
 /// Runs until this member is fenced.
-async fn decide(consensus: &Consensus, state: &State, forked: &Mutex<Vec<u64>>) {
+async fn decide(
+    consensus: &Consensus,
+    liveness: &Liveness,
+    state: &State,
+    forked: &Mutex<Vec<u64>>,
+) {
     let (links, timeouts) = (consensus.links(), consensus.timeouts());
     let mut changed = links.rejections.subscribe();
     let mut leaderless_since: Option<Instant> = None;
@@ -83,16 +90,24 @@ async fn decide(consensus: &Consensus, state: &State, forked: &Mutex<Vec<u64>>) 
             let _ = changed.changed().await;
             continue;
         }
-        leaderless_since =
-            (consensus.status().leader == 0).then(|| leaderless_since.unwrap_or_else(Instant::now));
+        let voters = consensus.voters();
+        let me = links.me();
+        let accepting = voters
+            .iter()
+            .filter(|id| **id == me.member_id || liveness.seen(**id).is_some())
+            .count();
+        // A connected majority that has served may take any time to elect its next leader.
+        let is_electing = consensus.had_a_leader() && accepting > voters.len() / 2;
+        leaderless_since = (consensus.status().leader == 0 && !is_electing)
+            .then(|| leaderless_since.unwrap_or_else(Instant::now));
         let leaderless = match leaderless_since.map(|since| since.elapsed()) {
             Some(time) if time >= timeouts.election * 5 => Leaderless::Long,
             Some(time) if time >= timeouts.election * 2 => Leaderless::Briefly,
             _ => Leaderless::No,
         };
-        let (members, voters) = (state.members(), consensus.voters());
+        let members = state.members();
         let fenced = rejections.fence(&LocalView {
-            me: links.me(),
+            me,
             voters: &voters,
             is_member: &|id| !links.table.urls(id).is_empty(),
             forked: &forked.lock(),
