@@ -58,7 +58,7 @@ carry() { # carry FILE TEXT
 planned() {
     if grep -qs "^$begin" $defaults; then
         discarded='^$'
-        [ -n "$is_member" ] || discarded='^(ETCD_NAME|ETCD_INITIAL_[A-Z_]*|ETCD_[A-Z_]*_URLS|RUSD_BUNDLE_MEMBER_ID)='
+        [ -n "$is_member" ] || discarded='^(ETCD_NAME|ETCD_FORCE_NEW_CLUSTER|ETCD_INITIAL_[A-Z_]*|ETCD_[A-Z_]*_URLS|RUSD_BUNDLE_MEMBER_ID)='
         merged $defaults "$(content $installed/.settings)" "$settings" "$discarded" "$before"
     else
         # Later lines win: those of this member's operator, but not those of an earlier member.

@@ -63,6 +63,9 @@ impl RunningCluster<'_> {
         }
         settings.set("ETCD_INITIAL_CLUSTER", &entries.join(","));
         settings.set("ETCD_INITIAL_CLUSTER_STATE", "existing");
+        if settings.get("ETCD_FORCE_NEW_CLUSTER").is_some() {
+            settings.set("ETCD_FORCE_NEW_CLUSTER", "false");
+        }
         Ok(id)
     }
 

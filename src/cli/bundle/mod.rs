@@ -418,6 +418,11 @@ fn read_settings(path: &Path) -> Result<EnvFile, BundleError> {
     for (name, _) in file.variables().filter(|(_, value)| value.contains(" #")) {
         warn(format!("the text after # is part of {name}; a comment needs its own line"));
     }
+    for (name, value) in file.variables().filter(|(name, _)| name.ends_with("_FILE")) {
+        if !value.is_empty() && !value.strip_prefix("/etc/rusd/").is_some_and(is_plain_name) {
+            warn(format!("{name} is not /etc/rusd/FILE, so bundles do not install that file"));
+        }
+    }
     let variables = file.variables().filter(|(name, _)| *name != "ETCD_CONFIG_FILE");
     let variables: Vec<_> = variables.map(|(name, value)| (name.into(), value.into())).collect();
     match Flags::read(&[], &variables) {

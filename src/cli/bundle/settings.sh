@@ -41,7 +41,8 @@ assignments() {
 # These work on what `assignments` prints.
 lines() { printf '%s\n' "$@" | sed '/^$/d'; }
 value() { sed -n "s/^$1=//p" | sed 's/^"\(.*\)"$/\1/; s/\\\(.\)/\1/g' | tr '\001' '\n'; }
-without() { grep -vxF -e "$1" || true; }
+# Values may be secrets, so they stay off command lines.
+without() { UNWANTED=$1 awk '!index("\n" ENVIRON["UNWANTED"] "\n", "\n" $0 "\n")'; }
 nonempty() { sed '/^[^=]*=$/d'; }
 names() { sed 's/=.*//' | sort -u; }
 
