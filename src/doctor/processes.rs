@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -83,14 +83,36 @@ impl Process {
 
     /// Whether it belongs to this user or to a system account.
     pub fn is_trusted(&self) -> bool {
-        let owner = |process: &Self| {
-            let status = fs::read_to_string(process.file("status")).ok()?;
-            let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-            ids.split_whitespace().next()?.parse::<u32>().ok()
-        };
+        let owner = |process: &Self| process.ids("Uid:").first().copied();
         // The ranges that Debian and systemd reserve for services.
         matches!(owner(self), Some(0..1000 | 61184..65534))
             || owner(self) == owner(&Self::current())
+    }
+
+    /// If this process is root, makes it continue as the user and groups of that one.
+    pub fn become_owner(&self) -> io::Result<()> {
+        let effective = |process: &Self, field: &str| process.ids(field).get(1).copied();
+        let user = effective(self, "Uid:").ok_or(ErrorKind::NotFound)?;
+        let group = effective(self, "Gid:").ok_or(ErrorKind::NotFound)?;
+        if user == 0 || effective(&Self::current(), "Uid:") != Some(0) {
+            return Ok(());
+        }
+        let groups = self.ids("Groups:");
+        // SAFETY: the pointer and length are those of a live vector, which the call only reads.
+        #[allow(unsafe_code)]
+        let succeeded = unsafe {
+            libc::setgroups(groups.len(), groups.as_ptr()) == 0
+                && libc::setgid(group) == 0
+                && libc::setuid(user) == 0
+        };
+        if succeeded { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
+
+    /// The numbers in a line of its `status` file.
+    fn ids(&self, field: &str) -> Vec<u32> {
+        let status = fs::read_to_string(self.file("status")).unwrap_or_default();
+        let ids = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
+        ids.split_whitespace().filter_map(|id| id.parse().ok()).collect()
     }
 
     /// Its open file limit.

@@ -80,8 +80,8 @@ impl RunningMember {
         Ok(in_directory_of(&first.process, read))
     }
 
-    /// Continues in the member's working directory, and with its variables for object stores. If
-    /// those differ from this process's, the command starts again with them.
+    /// Continues as the member's user, in its working directory, and with its variables for object
+    /// stores. If those differ from this process's, the command starts again with them.
     ///
     /// # Errors
     /// The directory is not accessible, or this binary can't be executed.
@@ -91,7 +91,9 @@ impl RunningMember {
             (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
         }));
         if theirs == ours {
-            return env::set_current_dir(self.process.directory());
+            env::set_current_dir(self.process.directory())?;
+            // Its settings must not make root send files that the member itself cannot read.
+            return self.process.become_owner();
         }
         let mut command = std::process::Command::new(env::current_exe()?);
         for name in ours.keys() {
@@ -155,6 +157,7 @@ fn store_variables(all: impl Iterator<Item = (String, String)>) -> BTreeMap<Stri
     let is_used = |name: &str| {
         name.is_ascii()
             && (["AWS_", "AZURE_", "GOOGLE_", "SSL_CERT_"].iter().any(|it| name.starts_with(it))
+                || name == "HOME"
                 || name.to_uppercase().ends_with("_PROXY"))
     };
     all.filter(|(name, _)| is_used(name)).collect()

@@ -73,7 +73,7 @@ impl ClusterReport {
         };
         let Some(state) = &report.state else {
             let role = if report.name.is_empty() { Role::Unstarted } else { Role::Down };
-            return Member { role, error: Some("no response to its peer".into()), ..member };
+            return Member { role, error: Some("no response on its peer URL".into()), ..member };
         };
         member.read_metrics(&HttpResponse { text: state.metrics.clone(), date_secs: None });
         let alarm =
