@@ -53,7 +53,7 @@ async fn a_store_that_returns_without_its_newest_segment_gets_a_base() {
 #[tokio::test]
 async fn damage_that_a_verification_finds_is_repaired() {
     let store = Store::local();
-    let cluster = store.cluster(1, &["--rusd-backup-verify-interval=1s"]).await;
+    let mut cluster = store.cluster(1, &["--rusd-backup-verify-interval=1s"]).await;
     let revision = put(&cluster, "key", "").await;
     fs::write(&store.files("base")[0], "damaged").expect("written");
     wait_files(&store, "base", 2).await;
@@ -61,6 +61,13 @@ async fn damage_that_a_verification_finds_is_repaired() {
     for (name, value) in [("verification_failing", 0), ("broken", 0), ("gaps_total", 1)] {
         wait_value(&cluster, 0, name, value).await;
     }
+    // A verification shows that the new process has listed the whole timeline.
+    cluster.kill(0);
+    cluster.start(0);
+    let marks = store.files("verified").len();
+    rotate_key(&store);
+    wait_files(&store, "verified", marks + 1).await;
+    wait_value(&cluster, 0, "oldest_restorable_revision", revision).await;
 }
 
 #[tokio::test]

@@ -31,8 +31,10 @@ impl ContinuousBackup {
     pub fn read(page: &HttpResponse) -> Option<Self> {
         let number = |name: &str| page.metric(name).map(|value| value as u64);
         let verification_age_secs = number("rusd_backup_verification_age_seconds");
+        let unverified_secs =
+            verification_age_secs.or(number("rusd_backup_oldest_restorable_age_seconds"));
         let is_overdue = |interval: u64| {
-            verification_age_secs > Some(interval.saturating_mul(2).max(OVERDUE_SECS_MIN))
+            unverified_secs > Some(interval.saturating_mul(2).max(OVERDUE_SECS_MIN))
         };
         Some(Self {
             upload_age_secs: number("rusd_backup_upload_age_seconds"),

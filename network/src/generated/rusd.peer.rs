@@ -493,9 +493,9 @@ pub struct BackupReport {
     /// attempts in a row that have not passed, for whatever reason
     #[prost(uint32, tag = "5")]
     pub failures: u32,
-    /// if it has passed only from a base on: the time in that base's name
-    #[prost(int64, tag = "6")]
-    pub intact_from_ms: i64,
+    /// whether the latest attempt has met a key that the sender lacks
+    #[prost(bool, tag = "6")]
+    pub lacks_key: bool,
     /// whether the sender can upload all changes
     #[prost(bool, tag = "7")]
     pub can_supply: bool,
@@ -553,9 +553,9 @@ pub struct BackupProgress {
     /// and its time
     #[prost(int64, tag = "15")]
     pub oldest_ms: i64,
-    /// as last reported
-    #[prost(int64, tag = "16")]
-    pub intact_from_ms: i64,
+    /// members that have the changes after `index` should upload them
+    #[prost(bool, tag = "16")]
+    pub needs_history: bool,
     /// the last `verify_failed_ms` after which a base was uploaded
     #[prost(int64, tag = "17")]
     pub repaired_ms: i64,
@@ -573,9 +573,6 @@ pub struct BackupProgress {
     /// every member has repeatedly failed to verify
     #[prost(bool, tag = "22")]
     pub is_verification_blocked: bool,
-    /// members that have the changes after `index` should upload them
-    #[prost(bool, tag = "23")]
-    pub needs_history: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

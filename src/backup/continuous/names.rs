@@ -4,6 +4,7 @@
 //! TIMELINE/base/CUT_KEYID
 //! TIMELINE/log/CUT_PREVIOUSPOSITION
 //! TIMELINE/verified/CUT     the base with that cut has passed a verification
+//! TIMELINE/intact/CUT       and that verification has found damage before it
 //!
 //! CUT: POSITION_REVISION_TIME_TERMSTART     POSITION: INDEX-FINGERPRINT
 //! ```

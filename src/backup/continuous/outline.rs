@@ -4,6 +4,7 @@
 
 use super::catalog::Catalog;
 use super::names::{Cut, Object};
+use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub struct Outline {
     bases: BTreeSet<u64>,
     /// The number of segments.
     pub segments: usize,
+    /// The bases before which a verification has found damage.
+    pub intact_from: BTreeSet<Cut>,
 }
 
 impl Archive {
@@ -61,8 +64,25 @@ impl Archive {
             }
         })?;
         outline.runs.sort_unstable();
+        self.bucket.list(&format!("{}/intact", catalog.timeline), "", |listed| {
+            let base = catalog.bases.iter().find(|base| intact_name(base) == listed.name);
+            outline.intact_from.extend(base.map(|base| base.cut));
+        })?;
         Ok(outline)
     }
+
+    /// Records that a base has passed a verification that has found damage before it.
+    ///
+    /// # Errors
+    /// The upload failed.
+    pub fn mark_intact_from(&self, base: &Object) -> Result<(), ArchiveError> {
+        self.create(&intact_name(base))?.finish().map_err(upload_failed)?.finish().map(drop)
+    }
+}
+
+/// The name of that record, which is no part of a catalog.
+pub(super) fn intact_name(base: &Object) -> String {
+    format!("{}/intact/{}", base.timeline, base.cut)
 }
 
 impl Outline {
@@ -117,9 +137,9 @@ impl Outline {
         found
     }
 
-    /// Whether a segment ends before `cut`.
-    pub(super) fn begins_before(&self, cut: Cut) -> bool {
-        self.runs.first().is_some_and(|run| run.first < cut.position.index)
+    /// Where the oldest segment ends.
+    pub(super) fn oldest_index(&self) -> Option<u64> {
+        self.runs.first().map(|run| run.first)
     }
 
     /// The index and the uploader's time of the newest segment after which uploads have gone on for

@@ -6,8 +6,8 @@
 //! if both are the same one, as with `file://`. Nor does time in which nothing was uploaded.
 
 use super::catalog::Catalog;
-use super::names::{Cut, Object};
-use super::outline::Outline;
+use super::names::{Cut, Kind, Object};
+use super::outline::{Outline, intact_name};
 use super::{Archive, ArchiveError};
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ const SEGMENTS_MAX: usize = 100_000;
 pub struct Expiry {
     /// The oldest base that stays.
     pub kept: Cut,
-    has_segments: bool,
+    /// Where the oldest segment ends.
+    oldest_index: u64,
 }
 
 impl Expiry {
@@ -27,16 +28,22 @@ impl Expiry {
     pub fn of(catalog: &Catalog, outline: &Outline, tip: u64, retention: Duration) -> Option<Self> {
         let horizon = outline.horizon(retention)?;
         let chain = outline.ancestors(tip);
+        // Damage was found at or after each of these, so a restore may need the base before it.
+        let verified_before = |intact: &Cut| {
+            catalog.verified.iter().map(|mark| mark.cut).filter(|cut| cut < intact).max()
+        };
+        let suspects: Vec<Cut> = outline.intact_from.iter().filter_map(verified_before).collect();
         let is_kept = |base: &&Object| {
             let index = base.cut.position.index;
             // No segment continues the late base of a deposed leader.
             let is_dead_end = !chain.contains(&index) && chain.range(..index).any(|at| *at > 0);
             (index, base.cut.time_ms) <= horizon
                 && !is_dead_end
+                && !suspects.contains(&base.cut)
                 && catalog.verified_ms(base).is_some()
         };
         let kept = catalog.bases.iter().rfind(is_kept)?.cut;
-        Some(Self { kept, has_segments: outline.begins_before(kept) })
+        Some(Self { kept, oldest_index: outline.oldest_index()? })
     }
 
     fn covers(&self, object: &Object) -> bool {
@@ -46,36 +53,49 @@ impl Expiry {
 }
 
 impl Archive {
-    /// Deletes the expired objects, and returns their number. Marks go first, then bases, then
-    /// segments, so an interrupted deletion looks like neither a lost base nor a broken window.
+    /// Deletes the expired objects, and returns their number. A base goes after its marks, before
+    /// its segments, so an interruption looks like neither a lost base nor a broken window.
     ///
     /// # Errors
-    /// The store refuses. Nothing restorable within the period is lost.
+    /// The store refuses. What is older than a locked base is deleted even so.
     pub fn expire(&self, catalog: &Catalog, expiry: Expiry) -> Result<usize, ArchiveError> {
-        let names = |objects: &[Object]| -> Vec<String> {
-            objects.iter().filter(|object| expiry.covers(object)).map(Object::name).collect()
-        };
-        self.bucket.delete(&names(&catalog.verified))?;
-        let bases = names(&catalog.bases);
-        self.bucket.delete(&bases)?;
-        if bases.is_empty() && !expiry.has_segments {
-            return Ok(0);
+        let marks_and_bases = catalog.verified.iter().chain(&catalog.bases);
+        let mut expired: Vec<&Object> = marks_and_bases.filter(|at| expiry.covers(at)).collect();
+        expired.sort_by_key(|object| object.cut);
+        let mut deleted = 0;
+        let mut reached = expiry;
+        let mut result = Ok(());
+        for object in expired {
+            let intact = (object.kind == Kind::Verified).then(|| intact_name(object));
+            result = self.bucket.delete(&Vec::from_iter([object.name()].into_iter().chain(intact)));
+            if result.is_err() {
+                reached.kept = object.cut;
+                break;
+            }
+            deleted += 1;
         }
+        if deleted > 0 || reached.oldest_index < reached.kept.position.index {
+            deleted += self.expire_segments(catalog, reached)?;
+        }
+        result.map(|()| deleted)
+    }
+
+    fn expire_segments(&self, catalog: &Catalog, expiry: Expiry) -> Result<usize, ArchiveError> {
         let mut segments = Vec::new();
         self.bucket.list(&format!("{}/log", catalog.timeline), "", |listed| {
             let expired = Object::parse(&listed).filter(|segment| expiry.covers(segment));
             segments.extend(expired.filter(|_| segments.len() < SEGMENTS_MAX));
         })?;
         for batch in segments.chunks(1000) {
-            self.bucket.delete(&names(batch))?;
+            self.bucket.delete(&batch.iter().map(Object::name).collect::<Vec<_>>())?;
         }
-        Ok(bases.len() + segments.len())
+        Ok(segments.len())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::names::{Kind, Position, Timeline};
+    use super::super::names::{Position, Timeline};
     use super::*;
 
     const MINUTE_MS: i64 = 60_000;
@@ -141,6 +161,41 @@ mod tests {
         let mut catalog = timeline(&BASES, |_| [0, 0]);
         catalog.segments[300].kind = catalog.segments[299].kind;
         assert_eq!(kept(&catalog, 150), 200);
+    }
+
+    #[test]
+    fn a_base_that_may_be_damaged_replaces_no_older_one() {
+        let catalog = timeline(&BASES, |_| [0, 0]);
+        let mut outline = Outline::of(&catalog);
+        outline.intact_from.insert(catalog.bases[3].cut);
+        let expiry = Expiry::of(&catalog, &outline, TIP, Duration::from_secs(150 * 60));
+        assert_eq!(expiry.map(|expiry| expiry.kept.position.index), Some(200));
+    }
+
+    #[test]
+    fn a_locked_base_keeps_nothing_that_is_older() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let url = format!("file://{}", directory.path().display());
+        let access = crate::config::StoreAccess {
+            url: crate::config::StoreUrl::parse(&url).expect("a URL"),
+            key_file: None,
+            plaintext: true,
+            credentials_file: None,
+            instance_role: false,
+        };
+        let catalog = timeline(&BASES, |_| [0, 0]);
+        let path = |object: &Object| directory.path().join(object.name());
+        // A directory in an object's place can't be deleted.
+        std::fs::create_dir_all(path(&catalog.verified[1])).expect("created");
+        for file in catalog.objects().map(path) {
+            std::fs::create_dir_all(file.parent().expect("a directory")).expect("created");
+            std::fs::write(file, "").expect("written");
+        }
+        let archive =
+            Archive::open(&access, Default::default(), Default::default()).expect("valid");
+        let expiry = Expiry { kept: catalog.bases[3].cut, oldest_index: 1 };
+        assert!(archive.expire(&catalog, expiry).is_err());
+        assert!(catalog.objects().all(|at| path(at).exists() == (at.cut.position.index >= 200)));
     }
 
     #[test]

@@ -100,7 +100,11 @@ impl Bases<'_> {
                 Some(base) if is_current && !self.is_repair_due() => {
                     publish(uploader, &catalog, &base);
                     let catalog = Catalog { segments: Vec::new(), ..catalog };
-                    let checked = self.window.run(uploader, &session, catalog, base.cut).await;
+                    let checked = tokio::select! {
+                        checked = self.window.run(uploader, catalog, base.cut) => checked,
+                        // Its requests are retried for minutes, which a repair must not wait for.
+                        () = wait_for_fault(uploader) => return Ok(None),
+                    };
                     if let Err(error) = &checked {
                         tracing::warn!(%error, "failed to check the older backups");
                     }
@@ -126,8 +130,7 @@ impl Bases<'_> {
     /// Returns when a base or a listing is due, or a verification has passed since `before`.
     async fn wait_for_change(&self, base: &Object, before: BackupProgress) {
         let began = Instant::now();
-        let result = |progress: BackupProgress| (progress.verified_ms, progress.intact_from_ms);
-        while result(self.uploader.server.continuous.progress()) == result(before)
+        while self.uploader.server.continuous.progress().verified_ms == before.verified_ms
             && began.elapsed() < LIST_INTERVAL.min(self.uploader.config.verify_interval)
             && !self.is_due(base).await
         {
@@ -152,6 +155,16 @@ impl Bases<'_> {
             || progress.segment_bytes > progress.base_bytes.max(MIN_SEGMENTS_BYTES)
             || self.is_repair_due()
             || key.await.ok().flatten().is_some_and(|key| base.kind != Kind::Base(key))
+    }
+}
+
+/// Returns when the chain may be broken, or a verification fails.
+async fn wait_for_fault(uploader: &Uploader<'_>) {
+    let status = &uploader.server.continuous;
+    let failed_ms = status.progress().verify_failed_ms;
+    let has_base = || status.is_base_verified.lock().is_some();
+    while has_base() && status.progress().verify_failed_ms == failed_ms {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -108,9 +108,6 @@ impl ContinuousBackup {
         reports.insert(report.member_id, (Instant::now(), report));
         reports.retain(|_, (at, _)| at.elapsed() < REPORT_TIMEOUT);
         let mut progress = self.progress.lock();
-        if report.timeline == progress.timeline {
-            progress.intact_from_ms = progress.intact_from_ms.max(report.intact_from_ms);
-        }
         let (now, mut is_base_verified) = (now_ms(), self.is_base_verified.lock());
         let latest = progress.verified_ms.max(progress.verify_failed_ms);
         let reported = now.saturating_sub_unsigned(report.age_ms);
@@ -144,6 +141,9 @@ impl ContinuousBackup {
             let has_failed = report.timeline != 0 && !report.has_passed;
             (report.failures.max(has_failed.into()), report.member_id == me, report.member_id)
         };
+        // The leader must not vouch for a backup whose key would be lost with it.
+        let may_verify =
+            may_verify && !reports.values().any(|(_, at)| at.lacks_key && at.member_id != me);
         let best = reports.values().map(rank).filter(|(_, is_me, _)| may_verify || !is_me).min();
         let (failures, _, verifier) = best.filter(|_| is_due).unwrap_or_default();
         progress.is_verification_blocked = failures >= BLOCKED_FAILURES;
@@ -180,17 +180,34 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Reads the credentials again, so a new session picks up rotated ones.
+    /// Reads the credentials again, so a new session picks up rotated ones. Listings and small
+    /// uploads fail within a second.
     pub async fn open(
         config: &ContinuousConfig,
         status: &ContinuousBackup,
+    ) -> Result<Self, ArchiveError> {
+        Self::open_with(config, status, Archive::fail_fast).await
+    }
+
+    /// Like [`Self::open`], for work that is costly to repeat: each request is retried for minutes.
+    pub async fn open_retrying(
+        config: &ContinuousConfig,
+        status: &ContinuousBackup,
+    ) -> Result<Self, ArchiveError> {
+        Self::open_with(config, status, |_| {}).await
+    }
+
+    async fn open_with(
+        config: &ContinuousConfig,
+        status: &ContinuousBackup,
+        configure: fn(&mut Archive),
     ) -> Result<Self, ArchiveError> {
         let (access, traffic) = (config.access.clone(), status.traffic.clone());
         let cancel = CancellationToken::new();
         let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
         let mut archive = blocking(move || Archive::open(&access, traffic, token)).await?;
         archive.reads_in_flight = READS_IN_FLIGHT;
-        archive.fail_fast();
+        configure(&mut archive);
         Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })
     }
 
@@ -227,4 +244,8 @@ fn members_that_cannot_verify_take_turns_and_fail_no_backup() {
     assert_eq!(ask([0, 9, 0]), (3, false));
     assert_eq!(ask([0, 9, 1]), (1, false));
     assert_eq!(ask([4, 9, 4]), (3, true));
+    assert_eq!(ask([0, 9, 4]), (1, false));
+    let report = BackupReport { member_id: 3, failures: 4, lacks_key: true, ..Default::default() };
+    let progress = status.exchange(Duration::MAX, report, (1, true));
+    assert_eq!((progress.verifier, progress.is_verification_blocked), (3, true));
 }

@@ -123,13 +123,14 @@ pub async fn run(
 fn record(
     latest: &mut (BackupReport, Instant),
     asked: BackupProgress,
-    result: Result<i64, StepError>,
+    result: Result<(), StepError>,
 ) {
     let failures = latest.0.failures.saturating_add(1);
-    let report = BackupReport { timeline: asked.timeline, ..BackupReport::default() };
+    let lacks_key = matches!(result, Err(StepError::Archive(ArchiveError::WrongKey { .. })));
+    let report = BackupReport { timeline: asked.timeline, lacks_key, ..BackupReport::default() };
     match result {
-        Ok(intact_from_ms) => {
-            *latest = (BackupReport { has_passed: true, intact_from_ms, ..report }, Instant::now());
+        Ok(()) => {
+            *latest = (BackupReport { has_passed: true, ..report }, Instant::now());
         }
         Err(StepError::Archive(error)) if is_damage(&error, &asked) => {
             tracing::error!(%error, "continuous backup has failed its verification");
@@ -139,12 +140,12 @@ fn record(
         Err(StepError::Behind) => {}
         Err(error) => {
             tracing::warn!(%error, "this member could not verify the continuous backup");
-            latest.0.failures = failures;
+            latest.0 = BackupReport { failures, lacks_key, ..latest.0 };
         }
     }
 }
 
-/// Whether the stored objects are at fault. For a key that is so only if no member has it.
+/// Whether the stored objects are at fault. For a key that is so only if no follower has it.
 fn is_damage(error: &ArchiveError, asked: &BackupProgress) -> bool {
     match error {
         ArchiveError::WrongKey { .. } | ArchiveError::Unencrypted(_) => {
@@ -166,12 +167,11 @@ async fn poll(server: &Server, report: BackupReport) -> BackupProgress {
     links.call(leader, TrafficClass::Read, timeout, report, send).await.unwrap_or_default()
 }
 
-/// Returns 0, or the time of the base that it had to start from because of damage before it.
 async fn verify(
     server: &Server,
     config: &ContinuousConfig,
     asked: BackupProgress,
-) -> Result<i64, StepError> {
+) -> Result<(), StepError> {
     let session = Session::open(config, &server.continuous).await?;
     // A follower that is catching up might be before the first base.
     server.read.linearizable().await?;
@@ -184,8 +184,10 @@ async fn verify(
         }
     };
     tokio::time::timeout(UPLOAD_TIMEOUT, uploaded).await.map_err(|_| StepError::Behind)?;
+    // A member that can't reach the store fails here at once, and another is asked.
+    let all = session.run(move |archive, _| archive.bases(Timeline(asked.timeline))).await?;
+    let session = Session::open_retrying(config, &server.continuous).await?;
     let check = move |archive: &Archive, _: &dyn Fn() -> bool| {
-        let all = archive.bases(Timeline(asked.timeline))?;
         let older = all.bases.iter().filter(|base| base.cut.position.index <= live.point.index);
         let verified = older.clone().rfind(|base| all.verified_ms(base).is_some());
         let first = verified.or(all.bases.first()).map(|base| base.cut).unwrap_or_default();
@@ -193,19 +195,17 @@ async fn verify(
         let mut later: Vec<Cut> = later.rev().take(RESTARTS_MAX).collect();
         let mut from = first;
         loop {
-            match (verify_from(archive, &all, from, &live, &scratch), later.pop()) {
+            match (verify_from(archive, &all, from, from != first, &live, &scratch), later.pop()) {
                 // Damage before the newest base would fail every later verification.
                 (Err(error), Some(next)) if is_damage(&error, &asked) => {
                     tracing::error!(%error, "continuous backup is damaged; trying a newer base");
                     from = next;
                 }
-                (result, _) => {
-                    return Ok(result?.then_some(if from == first { 0 } else { from.time_ms }));
-                }
+                (result, _) => return result,
             }
         }
     };
-    session.run(check).await?.ok_or(StepError::Behind)
+    session.run(check).await?.then_some(()).ok_or(StepError::Behind)
 }
 
 /// Verifies those of `all` bases that are not before `from`. Returns false if the live state is in
@@ -214,6 +214,7 @@ fn verify_from(
     archive: &Archive,
     all: &Catalog,
     from: Cut,
+    mut follows_damage: bool,
     live: &StateDigest,
     scratch: &Path,
 ) -> Result<bool, ArchiveError> {
@@ -242,7 +243,12 @@ fn verify_from(
         Verification { window, bases, live: Some(live), depth: Depth::Records, scratch };
     archive.verify(verification, &mut |passed| match all.verified_ms(passed.base) {
         Some(_) => Ok(()),
-        None => archive.mark_verified(passed.base),
+        None => {
+            if std::mem::take(&mut follows_damage) {
+                archive.mark_intact_from(passed.base)?;
+            }
+            archive.mark_verified(passed.base)
+        }
     })?;
     let (revision, bases) = (live.point.revision, bases.len());
     tracing::info!(%timeline, revision, bases, "verified the continuous backup");

@@ -7,6 +7,7 @@ use super::status::{Session, StepError};
 use super::uploader::Uploader;
 use crate::backup::continuous::catalog::Catalog;
 use crate::backup::continuous::names::Cut;
+use crate::backup::continuous::outline::Outline;
 use crate::backup::continuous::retention::Expiry;
 use rusd_network::pb::BackupProgress;
 use std::time::{Duration, Instant};
@@ -20,8 +21,8 @@ const PAGE_SEGMENTS: usize = 1000;
 pub struct WindowCheck {
     /// Whether no member remembers where the window began, so only leftovers can show a loss.
     is_start_unknown: bool,
-    /// The bases and marks at the last check, and the reported damage. A change ends the pause.
-    seen: (Vec<Cut>, i64),
+    /// The bases and marks at the last check. A change ends the pause.
+    seen: Vec<Cut>,
     due: Instant,
 }
 
@@ -45,31 +46,32 @@ impl WindowCheck {
     pub async fn run(
         &mut self,
         uploader: &Uploader<'_>,
-        session: &Session,
         catalog: Catalog,
         newest: Cut,
     ) -> Result<(), StepError> {
         let status = &uploader.server.continuous;
-        let intact_ms = status.progress().intact_from_ms;
         let cuts = catalog.bases.iter().chain(&catalog.verified).map(|object| object.cut);
-        let seen = (cuts.collect(), intact_ms);
+        let seen: Vec<Cut> = cuts.collect();
         if seen == self.seen && Instant::now() < self.due {
             return Ok(());
         }
+        self.seen.clear();
+        let session = Session::open_retrying(uploader.config, status).await?;
         let retention = uploader.config.retention;
         let listing = session.run(move |archive, _| {
             let outline = archive.outline(&catalog)?;
             let expiry = Expiry::of(&catalog, &outline, newest.position.index, retention);
-            Ok((catalog, outline.ancestors(newest.position.index), expiry, outline.segments))
+            Ok((catalog, outline.ancestors(newest.position.index), expiry, outline))
         });
-        let (catalog, chain, expiry, segments) = listing.await?;
+        let (catalog, chain, expiry, Outline { segments, intact_from, .. }) =
+            listing.await.inspect_err(|_| status.progress.lock().is_retention_failing = true)?;
         uploader.confirm_leadership().await?;
         self.seen = seen;
         self.due =
             Instant::now() + PAUSE_PER_SEGMENT * segments.saturating_sub(PAGE_SEGMENTS) as u32;
 
         let bases = || catalog.bases.iter().map(|base| base.cut);
-        let intact = bases().find(|base| base.time_ms == intact_ms);
+        let intact = intact_from.last().copied();
         let is_usable = |base: &Cut| Some(*base) >= intact && chain.contains(&base.position.index);
         let start = bases().find(is_usable).unwrap_or(newest);
         let has_leftovers = std::mem::take(&mut self.is_start_unknown)
