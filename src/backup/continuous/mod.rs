@@ -27,8 +27,6 @@ pub mod names;
 pub mod outline;
 mod readahead;
 pub mod recover;
-#[cfg(test)]
-mod recovery_tests;
 mod replay;
 pub mod retention;
 mod retry;

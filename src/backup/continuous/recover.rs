@@ -165,3 +165,6 @@ impl Exportable for Selection<'_> {
 fn open_unnamed(file: &File) -> Result<Database, ReadError> {
     Database::open(Path::new(&format!("/dev/fd/{}", file.as_raw_fd())), Lock::Shared)
 }
+
+#[cfg(test)]
+mod tests;

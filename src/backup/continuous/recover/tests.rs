@@ -1,12 +1,12 @@
 //! Recovery, audits and key histories against a model of a cluster that uploads to a directory.
 
-use super::Archive;
-use super::audit::Finding;
-use super::catalog::{Catalog, Window};
-use super::names::{Cut, Kind, Object, Position, Timeline};
-use super::readahead::next_batch;
-use super::segment::{SegmentHead, StoredRecord};
-use super::verify::Depth;
+use crate::backup::continuous::Archive;
+use crate::backup::continuous::audit::Finding;
+use crate::backup::continuous::catalog::{Catalog, Window};
+use crate::backup::continuous::names::{Cut, Kind, Object, Position, Timeline};
+use crate::backup::continuous::readahead::next_batch;
+use crate::backup::continuous::segment::{SegmentHead, StoredRecord};
+use crate::backup::continuous::verify::Depth;
 use crate::backup::export::{ExportError, Exportable, StateSummary};
 use crate::backup::import::placeholder_record;
 use crate::config::{StoreAccess, StoreUrl};
