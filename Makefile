@@ -48,9 +48,10 @@ fix: ## format, and apply what clippy can fix
 	$(CARGO) fmt --all
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-tools: ## the real etcd tools, built into tools/bin, and MinIO
+tools: ## the real etcd tools, built into tools/bin, MinIO and Azurite
 	tools/build.sh
 	-tools/minio.sh
+	-tools/azurite.sh
 
 single-node: ## smoke test of a single member on the default ports
 	tools/build.sh etcdctl

@@ -1,6 +1,7 @@
 //! Continuous backup, with real members and a real S3 server.
 //!
 //! ```text
+//! azure      a round trip through Azure's emulator
 //! faults     leader kills under load, restarts, and outages of the store
 //! health     what members report and repair
 //! restore    a cluster, a snapshot file or a prefix, from a time or a revision
@@ -8,6 +9,7 @@
 //! integrity  damaged objects, keys, and refused settings
 //! ```
 
+mod azure;
 mod faults;
 mod health;
 mod integrity;

@@ -219,8 +219,12 @@ async fn relay(mut client: TcpStream, port: u16, hold: UploadHold) -> std::io::R
 }
 
 async fn get(port: u16, path: &str) -> Option<String> {
+    request("GET", port, path).await
+}
+
+pub async fn request(method: &str, port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+    let request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok().map(|_| response)
