@@ -380,37 +380,34 @@ fn read_flag(
         };
         error.with_advice(advice::suggest_value(flag, value))
     })?;
-    if let (Value::Number(number), Some(text)) = (value, &text)
-        && flag.kind == FlagKind::Duration
-        && flag.name.starts_with("rusd-")
-    {
-        check_bare_duration(&mut file.flags, flag, &number.to_string(), text)?;
-    }
+    let is_own_duration = flag.kind == FlagKind::Duration && flag.name.starts_with("rusd-");
+    let text = text.map(|text| match value {
+        Value::Number(number) if is_own_duration => {
+            bare_duration(&mut file.flags, flag, &number.to_string(), text)
+        }
+        _ => text,
+    });
     file.values.extend(text.map(|text| (flag, text)));
     Ok(())
 }
 
-/// Warns of a number without a unit, which is read as `text`. A retention that would be below a day
-/// was probably meant in a larger unit, and is rejected before it deletes anything.
-fn check_bare_duration(
-    flags: &mut Flags,
-    flag: &Flag,
-    number: &str,
-    text: &str,
-) -> Result<(), FileError> {
-    let duration = super::value::duration(text).unwrap_or_default();
+/// Warns of a number without a unit, which is read as `text`, and returns the value to use. A
+/// retention that would be below a day was probably meant in a larger unit, and deletes nothing.
+fn bare_duration(flags: &mut Flags, flag: &Flag, number: &str, text: String) -> String {
+    let duration = super::value::duration(&text).unwrap_or_default();
     if duration.is_zero() {
-        return Ok(());
+        return text;
     }
     let advice = Some(suggestions::value(flag.name, flag.kind, number));
     if flag.name == "rusd-backup-retention" && duration.as_secs() < 24 * 60 * 60 {
-        let error = format!("{}: {number} has no unit", flag.name);
-        return Err(FileError::Value { error }.with_advice(advice));
+        let message = format!("{number} has no unit, so no backup expires");
+        flags.note_with(true, &message, flag.name, advice);
+        return "0".into();
     }
     let understood = rusd_gocompat::format_duration(duration);
     let message = format!("{number} has no unit, and is read as {understood}");
     flags.note_with(true, &message, flag.name, advice);
-    Ok(())
+    text
 }
 
 #[cfg(test)]
@@ -486,7 +483,11 @@ mod tests {
                 assert_eq!(flags.duration(name).as_secs(), hours * 3600, "{text}");
             }
         }
-        for text in ["7", "'7'", "168", "2592000000", "d", "-1d", "1h1d", "1d2", "9999999d"] {
+        for text in ["7", "168", "2592000000"] {
+            let flags = read(text).expect(text);
+            assert!(flags.duration(name).is_zero() && flags.notices[0].warn, "{text}");
+        }
+        for text in ["'7'", "d", "-1d", "1h1d", "1d2", "9999999d"] {
             assert!(read(text).is_err(), "{text}");
         }
         for (flags, read_as) in [(read("604800"), "168h"), (parse("rusd-backup-interval: 6"), "6s")]
