@@ -350,9 +350,9 @@ migrate() {
     become_etcd_server live
     for host in a b c; do
         echo ETCD_RUSD_TAKE_OVER_USER=root:secret >>"$WORK/$host/etc/default/etcd"
-        run migration#from-etcd-live.1 "$host"
-        run migration#from-etcd-live.2 "$host"
     done
+    run migration#from-etcd-live.1
+    run migration#from-etcd-live.2 a b c
     all_members_run rusd
     run migration#from-etcd-live.3
     all_members_run rusd
