@@ -189,7 +189,8 @@ async fn leader_is_replaced_after(block: fn(&Bridge)) {
     // Several heartbeats arrive during each pre-vote.
     bridges[1..].iter().for_each(|bridge| bridge.shape(Duration::from_millis(400), 0));
     block(&bridges[0]);
-    for follower in &followers {
+    // A bridge delivers the bytes at which it breaks a connection, so a first write may pass.
+    for follower in followers.iter().chain(&followers) {
         retry("a write", || follower.put("k", "v")).await;
     }
     let message = "sends heartbeats but does not respond to pings";
