@@ -24,6 +24,7 @@ if [ ! -x "$kept/rusd" ]; then
     target="${kept%/*}/target"
     exec 9>"$target.lock"
     flock 9
+    [ ! -x "$kept/rusd" ] || { echo "$kept/rusd" && exit; }
     git archive "$commit" | tar -x --touch -C "$source"
     # Optimizing the dependencies would take longer than the tests that use this binary.
     (cd "$source" && CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0 "${CARGO:-cargo}" build --bin rusd \
