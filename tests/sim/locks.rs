@@ -85,7 +85,7 @@ impl Contest<'_> {
             self.check_key(&held, 0).await;
             holder.set(None);
             let release = |client| service.release(client, held.clone());
-            while request_over(self.client(), self.patience(), release).await.is_err() {
+            while request_over(self.client(), self.wait_time(), release).await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
             if let Some(waiter) = expired {
@@ -106,13 +106,13 @@ impl Contest<'_> {
     async fn acquire(&self, service: Service, lease: i64) -> Held {
         let mut is_retry = false;
         loop {
-            let patience = self.patience();
+            let wait_time = self.wait_time();
             let mut request = Request::new(lease);
             if self.cluster.chance(0.3) {
-                request.set_timeout(patience);
+                request.set_timeout(wait_time);
             }
             let mut call = Box::pin(service.acquire(self.client(), request));
-            match timeout(patience, &mut call).await {
+            match timeout(wait_time, &mut call).await {
                 Ok(Ok(held)) => {
                     let by = if is_retry { "a retry" } else { "the first call" };
                     println!("{service:?} acquired by {by} of {lease:x} at {}", held.revision);
@@ -121,7 +121,7 @@ impl Contest<'_> {
                 Ok(Err(_)) => sleep(self.cluster.between(Duration::ZERO..RETRY_DELAY)).await,
                 // As on a broken connection, the member learns late that the client has given up.
                 Err(_) if self.cluster.chance(0.3) => {
-                    drop(tokio::spawn(timeout(self.patience(), call)))
+                    drop(tokio::spawn(timeout(self.wait_time(), call)))
                 }
                 Err(_) => {}
             }
@@ -148,7 +148,7 @@ impl Contest<'_> {
         let range =
             RangeRequest { key, revision, serializable: revision > 0, ..Default::default() };
         let read = async |mut client: Client| client.kv.range(range).await;
-        let fault = match request_over(self.clients[seat].clone(), self.patience(), read).await {
+        let fault = match request_over(self.clients[seat].clone(), self.wait_time(), read).await {
             Ok(found) if found.get_ref().kvs.is_empty() => "the holder has lost its key".into(),
             Err(error) if error.contains("future revision") => error,
             _ => return,
@@ -174,7 +174,7 @@ impl Contest<'_> {
     }
 
     /// How long a client waits for a call: from a part of a commit to several elections.
-    fn patience(&self) -> Duration {
+    fn wait_time(&self) -> Duration {
         if self.is_over.get() {
             return REQUEST_TIMEOUT;
         }
