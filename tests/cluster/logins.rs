@@ -142,7 +142,13 @@ async fn purge_logs(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_keeps_valid_tokens_and_no_revoked_one() {
-    let flags = ["--bcrypt-cost=4", "--snapshot-count=10", "--snapshot-catchup-entries=5"];
+    // At other levels only ten purges are logged at once.
+    let flags = [
+        "--bcrypt-cost=4",
+        "--snapshot-count=10",
+        "--snapshot-catchup-entries=5",
+        "--log-level=debug",
+    ];
     let mut cluster = Cluster::running(3, &[&QUICK[..], &flags].concat()).await;
     cluster.make_leader(0).await;
     etcdctl(&cluster.endpoints(), "user add alice:pw");
