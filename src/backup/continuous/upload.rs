@@ -105,7 +105,8 @@ impl Upload<'_> {
         }
         let path = bucket.path(&self.name);
         let start = bucket.negotiate(async |(store, _)| {
-            let mut parts = store.put_multipart(&path).await?;
+            // No part is lost yet by giving up, and a member must report an outage at once.
+            let mut parts = bucket.retries.apply_to(store.put_multipart(&path)).await?;
             let result = parts.put_part(part.clone()).await;
             if result.is_err() {
                 abort(&mut *parts).await;
