@@ -184,6 +184,14 @@ impl IndexEntry {
         older.partition_point(|older| older.revision() <= at).checked_sub(1).map(|last| older[last])
     }
 
+    /// The revision of the change that follows `change`, one of the older ones.
+    pub fn revision_after(&self, change: ChangeRef) -> Revision {
+        let next = self.older.as_ref().and_then(|older| {
+            older.get(older.partition_point(|older| older.revision() <= change.revision()))
+        });
+        next.map_or_else(|| self.item.revision(), ChangeRef::revision)
+    }
+
     /// Whether the change `revision` is a put, and the key's state at the main revision `main`.
     pub fn is_live_at(&self, revision: Revision, main: i64) -> bool {
         self.change_at(main)

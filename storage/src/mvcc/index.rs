@@ -5,8 +5,9 @@ use super::count_deltas::CountDeltas;
 use super::crc_segments::Segments;
 use super::entry::IndexEntry;
 use super::item::PackedKv;
+use super::recent_changes::RecentChanges;
 use super::tree::KeyTree;
-use super::value_cache::{CacheBudget, CacheUsage, is_large};
+use super::value_cache::{CacheBudget, CacheUsage, LargeWrites};
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
@@ -20,6 +21,8 @@ pub struct KeyIndex {
     pub changes: usize,
     pub resident: CacheUsage,
     pub budget: CacheBudget,
+    pub recent: RecentChanges,
+    large_writes: LargeWrites,
     /// CRCs of the records that were applied and not yet compacted.
     pub(super) applied_crcs: Segments,
     /// The clock hand: the last key that eviction has scanned.
@@ -35,6 +38,8 @@ impl KeyIndex {
             changes: 0,
             resident,
             budget,
+            recent: RecentChanges::new(revision, budget.recent_bytes()),
+            large_writes: LargeWrites::default(),
             applied_crcs: Segments::default(),
             clock: None,
             count_deltas: CountDeltas::new(revision),
@@ -43,31 +48,39 @@ impl KeyIndex {
 
     /// Applies a change of a key. Only the writer calls this.
     pub fn apply(&mut self, record: &Record) {
-        let is_small = !is_large(record.kv.value.len());
+        let is_cached = self.budget.admits_write(record.kv.value.len());
         let key = &record.kv.key[..];
-        let resident = &mut self.resident;
-        let was = self.tree.upsert(key, |entry| match entry {
+        let (item, replaced) = self.tree.upsert(key, |entry| match entry {
             Some(entry) => {
                 // A value that was read will probably be read again after an update.
                 let item = if entry.item.was_read() {
                     PackedKv::new(record, true).mark_read()
                 } else {
-                    PackedKv::new(record, is_small)
+                    PackedKv::new(record, is_cached)
                 };
-                resident.add(&item);
-                let was = entry.live();
-                resident.remove(&entry.supersede(item));
-                (was, None)
+                ((item.clone(), Some(entry.supersede(item))), None)
             }
             None => {
-                let item = PackedKv::new(record, is_small);
-                resident.add(&item);
-                (false, Some(IndexEntry::new(item)))
+                let item = PackedKv::new(record, is_cached);
+                ((item.clone(), None), Some(IndexEntry::new(item)))
             }
         });
+        self.resident.add(&item);
+        self.large_writes.add(&item);
+        if let Some(replaced) = &replaced {
+            self.resident.remove(replaced);
+            self.large_writes.remove(replaced);
+        }
+        let was_live = replaced.as_ref().is_some_and(|replaced| !replaced.tombstone());
+        self.recent.push(record.revision, item, replaced);
+        while let Some(oldest) = self.large_writes.pop_excess(self.budget) {
+            self.tree.update(oldest.key(), |entry| {
+                assert_eq!(entry.evict().revision(), oldest.revision(), "it is the current value");
+            });
+        }
         self.changes += 1;
         self.applied_crcs.push(record);
-        if was == record.tombstone {
+        if was_live == record.tombstone {
             self.count_deltas.record(record.revision.main, key, !record.tombstone);
         }
         self.evict();

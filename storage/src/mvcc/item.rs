@@ -14,7 +14,7 @@
 
 use crate::types::{KeyValue, Record, Revision};
 use bytes::{Buf, Bytes};
-use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use prost::encoding::{decode_varint, encode_varint};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -59,14 +59,6 @@ impl<'a> ValueSlot<'a> {
     fn of(value: &'a [u8], resident: bool) -> Self {
         if resident { Self::Cached(value) } else { Self::OnDisk(value.len() as u64) }
     }
-
-    fn encoded_len(&self) -> usize {
-        match self {
-            Self::Cached(value) => value.len(),
-            Self::OnDisk(length) => encoded_len_varint(*length),
-            Self::None => 0,
-        }
-    }
 }
 
 impl PackedKv {
@@ -98,12 +90,7 @@ impl PackedKv {
             meta.lease,
         ];
         let numbers = numbers.map(i64::cast_unsigned);
-        let length = KEY_OFFSET
-            + key.len()
-            + numbers.iter().map(|number| encoded_len_varint(*number)).sum::<usize>()
-            + value.encoded_len();
         SCRATCH.with_borrow_mut(|bytes| {
-            bytes.reserve(length);
             bytes.extend_from_slice(
                 &u32::try_from(key.len()).expect("a key is far below 4 GiB").to_le_bytes(),
             );
@@ -114,16 +101,28 @@ impl PackedKv {
             );
             bytes.extend_from_slice(key);
             numbers.into_iter().for_each(|number| encode_varint(number, bytes));
-            match value {
-                ValueSlot::Cached(value) => bytes.extend_from_slice(value),
-                ValueSlot::OnDisk(length) => encode_varint(length, bytes),
-                ValueSlot::None => {}
+            if let ValueSlot::OnDisk(length) = value {
+                encode_varint(length, bytes);
             }
-            let item = Self(Arc::from(&bytes[..]));
+            let item = match value {
+                ValueSlot::Cached(value) => Self::concat(bytes, value),
+                ValueSlot::OnDisk(_) | ValueSlot::None => Self(Arc::from(&bytes[..])),
+            };
             bytes.clear();
             bytes.shrink_to(SCRATCH_BYTES);
             item
         })
+    }
+
+    /// Copies the value once, straight into the item.
+    fn concat(head: &[u8], value: &[u8]) -> Self {
+        let mut item = Arc::new_uninit_slice(head.len() + value.len());
+        let (front, back) = Arc::get_mut(&mut item).expect("it is new").split_at_mut(head.len());
+        front.write_copy_of_slice(head);
+        back.write_copy_of_slice(value);
+        // SAFETY: `front` and `back` cover the allocation, and both were just written.
+        #[allow(unsafe_code)]
+        Self(unsafe { item.assume_init() })
     }
 
     fn key_end(&self) -> usize {

@@ -37,6 +37,7 @@ mod read;
 mod read_budget;
 mod read_cost;
 mod readahead;
+mod recent_changes;
 mod retention;
 #[cfg(test)]
 mod scale_tests;
@@ -194,7 +195,7 @@ impl Store {
         self.index.read().tree.live()
     }
 
-    /// Bytes of cached values.
+    /// Bytes of the cached values that count towards the memory budget.
     pub fn resident_bytes(&self) -> u64 {
         self.index.read().resident.all
     }

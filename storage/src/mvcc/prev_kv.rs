@@ -25,13 +25,18 @@ impl Store {
             let index = self.index.read();
             locations.extend(chunk.iter().map(|(key, revision)| {
                 let readable = (pin.compact_revision()..=pin.revision()).contains(revision);
-                let seen = index.tree.get(key).filter(|_| readable)?.seen_at(*revision)?;
-                Some(match seen {
+                let entry = index.tree.get(key).filter(|_| readable)?;
+                Some(match entry.seen_at(*revision)? {
                     KeyVersion::Current(item) if item.resident().is_some() => {
                         ValueLocation::Memory(item.kv())
                     }
                     KeyVersion::Current(item) => ValueLocation::Disk(item.revision()),
-                    KeyVersion::ChangeRef(older) => ValueLocation::Disk(older.revision()),
+                    KeyVersion::ChangeRef(older) => {
+                        match index.recent.replaced_by(entry.revision_after(older)) {
+                            Some(item) => ValueLocation::Memory(item.kv()),
+                            None => ValueLocation::Disk(older.revision()),
+                        }
+                    }
                 })
             }));
         }
@@ -39,7 +44,9 @@ impl Store {
             if let Some(ValueLocation::Disk(revision)) = location { Some(*revision) } else { None }
         };
         let revisions: Vec<Revision> = locations.iter().filter_map(on_disk).collect();
-        let mut read = self.log.read(&revisions)?.into_iter();
+        // Even an empty read would lock the open frame, which apply needs.
+        let read = if revisions.is_empty() { Vec::new() } else { self.log.read(&revisions)? };
+        let mut read = read.into_iter();
         let values = locations.into_iter().map(|location| match location? {
             ValueLocation::Memory(kv) => Some(kv),
             ValueLocation::Disk(_) => Some(read.next()??.kv),

@@ -95,7 +95,11 @@ impl Store {
         bytes_max: usize,
     ) -> Result<(Vec<Record>, i64), ReadError> {
         let pin = self.pin_from(from).ok_or(Rejection::Compacted)?;
-        Ok(self.log.history_copied(from, to.min(pin.revision()), bytes_max)?)
+        let to = to.min(pin.revision());
+        if let Some(recent) = self.index.read().recent.history(from, to, bytes_max) {
+            return Ok(recent);
+        }
+        Ok(self.log.history_copied(from, to, bytes_max)?)
     }
 
     /// Passes the main revision, key and size of the same changes to `visit`, without buffering,

@@ -4,28 +4,78 @@
 //! |---|---|
 //! | that was only written | while it is among the most recent, since most are never read |
 //! | that was read | until other read values need the whole budget |
-//! | that is large | only if its key was read alone |
 //!
 //! So a write-only store needs little memory, and reads are fast. The cache is scan-resistant: a
 //! read that doesn't fit is not cached, because it would evict the working set.
 //!
 //! A frame holds few large values, so reading one from disk wastes little. And their main reader,
-//! kube-apiserver, lists them once to fill a cache of its own.
+//! kube-apiserver, lists them once to fill a cache of its own. So a large value counts as read only
+//! if its key was read alone. Those that were only written have their own limit ([`LargeWrites`]).
 
 use super::item::PackedKv;
+use crate::types::Revision;
+use std::collections::BTreeMap;
 
-/// Limit in bytes for values that were never read.
+/// Limit in bytes for small values that were never read.
 const MAX_UNREAD_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 8 << 20 };
+
+/// Limit in bytes for [`LargeWrites`] and the recent changes together: 2,500 typical pods.
+const MAX_WRITTEN_BYTES: u64 = 30 << 20;
 
 /// A value of at least this size is large.
 const LARGE_VALUE_BYTES: usize = 2 << 10;
 
-/// Whether a value of this length is cached only after a point read.
+/// Whether a value of this length counts as read only after a point read.
 pub fn is_large(value_len: usize) -> bool {
     value_len >= LARGE_VALUE_BYTES
 }
 
-/// Bytes of cached values.
+/// The length of an item's cached value, unless [`LargeWrites`] counts it.
+fn budgeted_bytes(item: &PackedKv) -> u64 {
+    item.resident().filter(|bytes| item.was_read() || !is_large(*bytes)).unwrap_or(0) as u64
+}
+
+/// The cached large values that are current and were only written, oldest first. The next update
+/// of such a key usually follows soon, and needs the value as its delta's base and as `prev_kv`.
+#[derive(Debug, Default)]
+pub struct LargeWrites {
+    items: BTreeMap<Revision, PackedKv>,
+    bytes: usize,
+}
+
+impl LargeWrites {
+    fn counts(item: &PackedKv) -> bool {
+        // The first test spares small items the decoding.
+        is_large(item.as_ref().len()) && !item.was_read() && item.resident().is_some_and(is_large)
+    }
+
+    /// Adds a new item, if it holds such a value.
+    pub fn add(&mut self, item: &PackedKv) {
+        if Self::counts(item) {
+            self.bytes += item.as_ref().len();
+            self.items.insert(item.revision(), item.clone());
+        }
+    }
+
+    /// Removes an item that was superseded.
+    pub fn remove(&mut self, item: &PackedKv) {
+        if Self::counts(item) && self.items.remove(&item.revision()).is_some() {
+            self.bytes -= item.as_ref().len();
+        }
+    }
+
+    /// Removes the oldest item if the limit is exceeded. The caller evicts its value.
+    pub fn pop_excess(&mut self, budget: CacheBudget) -> Option<PackedKv> {
+        if self.bytes <= budget.written_bytes() - budget.recent_bytes() {
+            return None;
+        }
+        let (_, oldest) = self.items.pop_first()?;
+        self.bytes -= oldest.as_ref().len();
+        Some(oldest)
+    }
+}
+
+/// Bytes of cached values, except for [`LargeWrites`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CacheUsage {
     /// All cached values.
@@ -41,14 +91,14 @@ pub struct CacheBudget(u64);
 impl CacheUsage {
     /// Counts the value of a new item, if the item holds it.
     pub fn add(&mut self, item: &PackedKv) {
-        let bytes = item.resident().unwrap_or(0) as u64;
+        let bytes = budgeted_bytes(item);
         self.all += bytes;
         self.unread += if item.was_read() { 0 } else { bytes };
     }
 
     /// Subtracts the value of an item that is dropped.
     pub fn remove(&mut self, item: &PackedKv) {
-        let bytes = item.resident().unwrap_or(0) as u64;
+        let bytes = budgeted_bytes(item);
         self.all -= bytes;
         self.unread -= if item.was_read() { 0 } else { bytes };
     }
@@ -61,7 +111,7 @@ impl CacheUsage {
 
     /// Whether this item's value must be evicted, because its class is over its limit.
     pub fn should_evict(&self, item: &PackedKv, budget: CacheBudget) -> bool {
-        item.resident().is_some_and(|bytes| bytes > 0)
+        budgeted_bytes(item) > 0
             && (self.all > budget.0 || (self.unread > MAX_UNREAD_BYTES && !item.was_read()))
     }
 
@@ -76,6 +126,22 @@ impl CacheBudget {
     /// A budget of this many bytes.
     pub fn new(bytes: u64) -> Self {
         Self(bytes)
+    }
+
+    /// What recent writes may take in addition to the budget.
+    fn written_bytes(self) -> usize {
+        MAX_WRITTEN_BYTES.min(self.0 / 8) as usize
+    }
+
+    /// The part of that for the recent changes.
+    pub fn recent_bytes(self) -> usize {
+        self.written_bytes() / 8
+    }
+
+    /// Whether a value of this length is cached when it is written. One value must not evict most
+    /// of the others.
+    pub fn admits_write(self, value_len: usize) -> bool {
+        !is_large(value_len) || value_len <= self.written_bytes() / 4
     }
 
     /// The maximum readahead: an eighth of the budget, so that prefetched values don't evict each

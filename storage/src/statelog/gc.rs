@@ -181,7 +181,8 @@ impl StateLog {
                 continue;
             }
             let body = self
-                .read_frame(info.id)
+                .frames
+                .read_state(info.id)
                 .and_then(|body| body.ok_or_else(|| damaged(info.id, "it is missing")));
             if let Err(error) = body.and_then(|body| merged.add(info, body, &self.table, alive)) {
                 // Nothing was erased from disk, so the dead puts are counted again. Otherwise the

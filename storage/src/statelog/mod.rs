@@ -6,7 +6,6 @@
 //! flushed to the engine as a frame. The buffer is not durable: after a crash the entries since the
 //! last frame are reapplied from the Raft log.
 
-mod frame_cache;
 mod frame_table;
 mod gc;
 pub(crate) mod open;
@@ -29,7 +28,6 @@ use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::{LogPosition, Record};
 use bytes::Bytes;
-use frame_cache::FrameCache;
 use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
 use std::ops::RangeInclusive;
@@ -99,8 +97,6 @@ pub struct StateLog {
     /// it.
     applied: Mutex<Option<LogPosition>>,
     table: RwLock<FrameTable>,
-    /// No other lock is taken while it is held.
-    cache: Mutex<FrameCache>,
     gc: Mutex<gc::GcState>,
     measures: Arc<Measures>,
 }
@@ -118,8 +114,7 @@ impl StateLog {
     /// A state log on an opened engine.
     pub fn new(engine: Engine, table: FrameTable, applied: Option<LogPosition>) -> Self {
         let measures = engine.measures();
-        let cache = Mutex::new(FrameCache::new(engine.memory_bytes()));
-        Self { measures, cache, ..Self::with_frames(Arc::new(engine), table, applied) }
+        Self { measures, ..Self::with_frames(Arc::new(engine), table, applied) }
     }
 
     /// A state log on any store of frames.
@@ -133,7 +128,6 @@ impl StateLog {
             open: Mutex::new(OpenFrame::new(applied)),
             applied: Mutex::new(applied),
             table: RwLock::new(table),
-            cache: Mutex::default(),
             gc: Mutex::default(),
             measures: Arc::default(),
         }
@@ -197,7 +191,8 @@ impl StateLog {
             return;
         }
         let Some((frame, summary)) = open.take_frame() else { return };
-        let (span, bytes, body) = (frame.span, frame.body.len(), frame.body.clone());
+        let span = frame.span;
+        let bytes = frame.body.len();
         let id = self.frames.put_state(frame);
         let mut table = self.table.write();
         table.count_deltas(summary.delta_bytes, summary.image);
@@ -214,7 +209,6 @@ impl StateLog {
             last_delta,
             delta_bytes,
         };
-        self.cache.lock().offer(&info, &body);
         table.insert(info);
     }
 

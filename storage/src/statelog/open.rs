@@ -167,7 +167,7 @@ impl OpenFrame {
     /// Removes the ended units, and returns them as a frame.
     pub fn take_frame(&mut self) -> Option<(StateFrame, FrameSummary)> {
         let span = self.span.take()?;
-        // The frame may stay in a queue or a cache, which count only its length.
+        // The frame may stay in a queue, which counts only its length.
         let body = if self.body.len() >= self.body.capacity() / 2 {
             std::mem::replace(&mut self.body, Vec::with_capacity(FRAME_BYTES_MAX))
         } else {

@@ -9,7 +9,6 @@ use super::StateLog;
 use super::frame_table::{FrameInfo, FrameTable};
 use super::recovery::damaged;
 use super::unit::{RecordRef, RecordRefs};
-use crate::engine::FrameId;
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
@@ -145,12 +144,6 @@ impl StateLog {
         }
     }
 
-    /// The body of a frame, from the cache or the disk; `None` if it was replaced meanwhile.
-    pub(super) fn read_frame(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        let cached = self.cache.lock().get(id);
-        if cached.is_some() { Ok(cached) } else { self.frames.read_state(id) }
-    }
-
     /// The frame that `choose` selects, with a part of its body that holds its `revisions`. Retries
     /// if the frame is replaced in between.
     fn body_of(
@@ -161,12 +154,7 @@ impl StateLog {
         let mut missed = None;
         loop {
             let Some(info) = choose(&self.table.read()) else { return Ok(None) };
-            let cached = self.cache.lock().get(info.id);
-            let body = match cached {
-                None => self.frames.read_revisions(info.id, &revisions(&info))?,
-                cached => cached,
-            };
-            if let Some(body) = body {
+            if let Some(body) = self.frames.read_revisions(info.id, &revisions(&info))? {
                 return Ok(Some((info, body)));
             }
             if missed == Some(info.id) {
