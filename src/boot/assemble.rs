@@ -142,8 +142,10 @@ fn open_in(
     raft::open(directory, raft::Options { engine, ..options }, results)
 }
 
-/// The options for opening the store.
+/// The options for opening the store. With `RUSD_TEST_SEGMENT_BYTES`, small tests fill segments.
 pub fn store_options(config: &Config) -> raft::Options {
+    let segment_bytes = std::env::var("RUSD_TEST_SEGMENT_BYTES").ok();
+    let segment_bytes = segment_bytes.and_then(|bytes| bytes.parse().ok());
     raft::Options {
         memory_bytes: config.memory_budget_bytes,
         slow_apply: Some(config.warning_apply_duration),
@@ -152,7 +154,9 @@ pub fn store_options(config: &Config) -> raft::Options {
         defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20))
             .filter(|bytes| *bytes > 0),
         engine: engine::Options {
+            format: config.storage_format,
             compression: config.compression,
+            segment_bytes: segment_bytes.unwrap_or(engine::Options::default().segment_bytes),
             without_sync: config.unsafe_no_fsync,
             journal_dir: config.wal_dir.clone(),
             newest_commit: config.is_orchestrated,

@@ -22,7 +22,8 @@ use crate::metrics::recent;
 use crate::server::Server;
 use crate::server::background::compactor::{self, Compactor};
 use crate::server::background::{
-    backups, cluster_version, corruption, publish, revision_times, self_check, slow_disk, space,
+    backups, cluster_version, corruption, publish, reclaim, revision_times, self_check, slow_disk,
+    space,
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
@@ -184,7 +185,7 @@ pub fn for_background_work(
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
-    group.start_background("space reclamation", server, |server| Box::pin(space::reclaim(server)));
+    group.start_background("space reclamation", server, |server| Box::pin(reclaim::run(server)));
     group
         .start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));
     group.start_background("corruption check under an alarm", server, |server| {

@@ -88,6 +88,13 @@ pub enum ConfigError {
          \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" (unexpected empty host ({1}))"
     )]
     EmptyClientHost(String, String),
+    #[error("--rusd-storage-format must be 1, 2 or 3, not {0}")]
+    UnknownStorageFormat(u64),
+    #[error(
+        "--rusd-compression contradicts --rusd-storage-format={0}: only format 1 is uncompressed. \
+         Remove --rusd-compression"
+    )]
+    CompressionConflict(u64),
     #[error("listen tcp: address {0}: invalid port")]
     ImpossiblePort(String),
     #[error("error setting up initial cluster: {0}")]

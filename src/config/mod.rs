@@ -25,6 +25,7 @@ pub(crate) mod rules;
 mod security;
 mod spans;
 mod startup_log;
+mod storage;
 mod store_url;
 pub mod suggestions;
 pub mod text;
@@ -48,7 +49,7 @@ pub use ui::{UiAccess, UiConfig};
 
 use addresses::Addresses;
 use rusd_network::MAX_REQUEST_BYTES;
-use rusd_storage::engine::Compression;
+use rusd_storage::engine::{Compression, StorageFormat};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -211,6 +212,8 @@ pub struct Config {
     pub memory_budget_bytes: u64,
     /// `--rusd-compression`, if it was given.
     pub compression: Option<Compression>,
+    /// `--rusd-storage-format`, if it was given.
+    pub storage_format: Option<StorageFormat>,
     /// Whether to retain extra log for a member that is briefly unreachable. An explicit
     /// `--snapshot-catchup-entries` turns that off.
     pub retains_log_for_absent: bool,
@@ -357,11 +360,8 @@ impl Config {
                 0 => crate::memory_limit::memory_bytes() / 4,
                 bytes => bytes,
             },
-            compression: match flags.text("rusd-compression") {
-                "lz4" => Some(Compression::Lz4),
-                "none" => Some(Compression::None),
-                _ => None,
-            },
+            compression: storage::compression(flags),
+            storage_format: storage::format(flags)?,
             retains_log_for_absent: !flags.is_set("snapshot-catchup-entries"),
             ui: UiConfig::new(flags),
             name,

@@ -50,7 +50,7 @@ fn evaluate(space: Space, store: u64, quota: Option<u64>, path: &Path) -> Findin
         );
     }
     // The old files remain while the store is copied.
-    let copy = store + space.copy_overhead();
+    let copy = store + space.for_copy(0);
     if space.free < copy {
         let text = format!(
             "{free} free: not enough for a copy of the {} store, which defragmentation or a \

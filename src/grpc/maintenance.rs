@@ -5,7 +5,7 @@ use super::{Api, blocking, snapshot, status, unpack};
 use crate::names::alarm_name;
 use crate::pb::etcdserverpb as pb;
 use crate::server::Error;
-use crate::server::background::space;
+use crate::server::background::reclaim;
 use crate::server::requests::downgrade;
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_server::Maintenance;
@@ -104,7 +104,7 @@ impl Maintenance for Api {
             self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
         self.server.state.request_full_gc();
         self.compact_physically().await?;
-        space::defragment(&self.server).await?;
+        reclaim::defragment(&self.server).await?;
         self.server.requests.defragment.took(watch.elapsed());
         Ok(Response::new(pb::DefragmentResponse { header: self.header_since_v3_8(0) }))
     }

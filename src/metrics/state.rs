@@ -102,7 +102,7 @@ pub(super) fn files(page: &mut Page, engine: &Engine) {
         page.gauge(
             "rusd_disk_low_bytes",
             "Free-space threshold below which this member raises the NOSPACE alarm.",
-            space.low() as f64,
+            engine.low_bytes(space) as f64,
         );
     }
 }

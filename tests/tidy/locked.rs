@@ -1,6 +1,5 @@
-//! Restricts who may depend on the crates in `patches/`. They implement only what two dependencies
-//! need, and would surprise any other user: `notify_all` wakes one waiter, and the histogram has no
-//! tables.
+//! Restricts who may depend on the crates in `patches/`. They implement only what openraft needs,
+//! and would surprise any other user: the histogram has no tables.
 
 use crate::source::read;
 
@@ -21,6 +20,5 @@ fn dependents(lock: &str, on: &str) -> Vec<String> {
 #[test]
 fn patches_are_used_only_by_their_dependencies() {
     let lock = read("Cargo.lock");
-    assert_eq!(dependents(&lock, "parking_lot 0.11."), ["rusd-storage", "sled"]);
     assert_eq!(dependents(&lock, "base2histogram "), ["openraft"]);
 }

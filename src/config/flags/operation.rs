@@ -258,9 +258,18 @@ pub const RUSD_ONLY: &[Flag] = &[
         Switch(&["lz4", "none"]),
         "",
         Implemented,
-        "Convert the data directory online: lz4 (or the flag alone) to the compressed storage \
-         format 2, none to format 1, which earlier releases can open. If unset, a new directory is \
-         compressed and an existing one keeps its format.",
+        "Convert the data directory online: lz4 (or the flag alone) from storage format 1 to the \
+         compressed format 2, none to format 1. If unset, a new directory is compressed and an \
+         existing one keeps its format.",
+    ),
+    flag(
+        "rusd-storage-format",
+        Uint,
+        "0",
+        Implemented,
+        "Convert the data directory online to storage format 3, which takes the least disk space \
+         and CPU, or to 2 or 1, which earlier releases can open. With 0, a new directory has \
+         format 3 and an existing one keeps its format.",
     ),
     flag(
         "rusd-backup-dir",

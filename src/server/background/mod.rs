@@ -7,6 +7,7 @@ pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
 pub mod publish;
+pub mod reclaim;
 pub mod revision_times;
 pub mod self_check;
 pub mod slow_disk;

@@ -143,7 +143,11 @@ impl LogPurger {
     /// the log that follows it.
     fn can_wait(&self) -> bool {
         let sending = self.consensus.links().snapshots_in_flight.load(Ordering::Relaxed) > 0;
-        sending && self.engine.space().is_some_and(|space| space.free > space.low() / 2)
+        sending
+            && self
+                .engine
+                .space()
+                .is_some_and(|space| space.free + space.low() / 2 > self.engine.low_bytes(space))
     }
 
     /// Whether a member has recently become unreachable, and could still catch up from the log.

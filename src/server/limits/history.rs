@@ -34,7 +34,9 @@ pub fn check(server: &Server, prefix: &Bytes, max_bytes: u64) -> Result<(), Erro
 /// The space that is left until the NOSPACE alarm.
 fn free_bytes(server: &Server) -> u64 {
     let quota = crate::server::requests::quota::current_limit(server);
-    let disk =
-        server.engine.space().map_or(u64::MAX, |space| space.free.saturating_sub(space.low()));
+    let disk = server
+        .engine
+        .space()
+        .map_or(u64::MAX, |space| space.free.saturating_sub(server.engine.low_bytes(space)));
     quota.saturating_sub(server.state.held_bytes()).min(disk)
 }

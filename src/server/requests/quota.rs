@@ -179,7 +179,7 @@ fn disk_full_message(server: &Server) -> String {
          the disk of {}, or run {}",
         format_mib(space.free),
         format_mib(space.total),
-        format_mib(space.low()),
+        format_mib(server.engine.low_bytes(space)),
         server.config.data_dir.display(),
         compaction_commands(server),
     )

@@ -2,11 +2,12 @@
 //! the frames written since the previous one and frees those that the store has freed.
 
 use super::Shared;
-use super::body::{Codec, StoredPart};
-use super::disk::{Disk, Extent, RingName};
+use super::body::{Codec, StoredPart, stored_bytes};
+use super::db_writer::DbWriter;
+use super::disk::{Disk, RingName};
+use super::incoming::IncomingDb;
 use super::log::LogFrame;
 use super::space::free_bytes;
-use super::state::{FrameLocation, IncomingDb};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use std::collections::{HashMap, HashSet};
@@ -21,7 +22,7 @@ const PASSES_MAX: usize = 12;
 /// Only this many passes are throttled.
 const THROTTLED_PASSES: usize = 4;
 /// Bytes copied between two calls of the throttle.
-const BATCH_BYTES: u64 = 2 << 20;
+pub const BATCH_BYTES: u64 = 2 << 20;
 /// The copy is aborted below this much free space; other processes fill the disk too.
 const FREE_BYTES_MIN: u64 = 2 << 20;
 /// A long pass logs its progress at this interval.
@@ -39,6 +40,8 @@ pub struct DbCopy {
     pub(super) source_db: u64,
     /// Whether the new storage format is compressed, if the copy converts to one.
     pub(super) compress: Option<bool>,
+    /// Whether only the log is copied, and the copy takes over the source's segments.
+    pub(super) keeps_segments: bool,
 }
 
 /// Progress and throttling state of one pass.
@@ -117,7 +120,9 @@ impl DbCopy {
             since_report: Stopwatch::start(),
         };
         self.catch_up_log(shared, disk, &mut pass)?;
-        self.catch_up_state(shared, disk, &mut pass)?;
+        if !self.keeps_segments {
+            self.catch_up_state(shared, disk, &mut pass)?;
+        }
         Ok(pass.bytes)
     }
 
@@ -141,14 +146,20 @@ impl DbCopy {
             .collect();
         for id in gone {
             if let Some(frame) = self.log.remove(&id) {
-                self.incoming.free(RingName::Log, &frame.slots)?;
+                self.incoming.free_run(RingName::Log, &frame.slots)?;
             }
         }
         for frame in &frames {
+            // One that was freed or shortened meanwhile is left to the next pass.
             if !self.log.contains_key(&frame.id)
-                && let Some((slots, bytes)) =
-                    self.copy(disk, RingName::Log, frame.id, &frame.slots, None, Some(frame))?
+                && let Some((header, parts)) =
+                    disk.read_parts(RingName::Log, frame.id, &frame.slots)?
+                && (header.span.first, header.span.last) == (frame.first, frame.last)
             {
+                let parts = self.convert(RingName::Log, parts);
+                let parts = parts.ok_or_else(|| disk.undecodable(RingName::Log, frame.slots[0]))?;
+                let slots = self.incoming.insert_run(RingName::Log, header, &parts)?;
+                let bytes = stored_bytes(&parts);
                 self.log.insert(frame.id, LogFrame { slots, bytes, ..frame.clone() });
                 pass.copied(bytes)?;
             }
@@ -169,8 +180,8 @@ impl DbCopy {
         let gone: Vec<u64> =
             self.incoming.states.keys().filter(|id| !current.contains(id)).copied().collect();
         for id in gone {
-            if let Some(FrameLocation::Slots { slots, .. }) = self.incoming.states.remove(&id) {
-                self.incoming.free(RingName::State, &slots)?;
+            if let Some(location) = self.incoming.states.remove(&id) {
+                self.incoming.free_state(location)?;
             }
         }
         for id in ids {
@@ -178,67 +189,31 @@ impl DbCopy {
                 continue;
             }
             // A queued frame is written by a later job, or found by the next pass.
-            let Some(FrameLocation::Slots { slots, extent, .. }) =
-                shared.state.lock().get(&id).cloned()
-            else {
-                continue;
-            };
-            if let Some((slots, bytes)) =
-                self.copy(disk, RingName::State, id, &slots, extent, None)?
-            {
-                self.incoming
-                    .states
-                    .insert(id, FrameLocation::Slots { slots, bytes, extent: None });
-                pass.copied(bytes)?;
-            }
+            let Some(location) = shared.state.lock().get(&id).cloned() else { continue };
+            let Some((mut header, parts)) = location.read_parts(disk, id)? else { continue };
+            // The frames that it replaced are not in the copy.
+            header.replaced = Vec::new();
+            let parts = self.convert(RingName::State, parts);
+            let parts = parts.ok_or_else(|| location.undecodable(disk))?;
+            self.incoming.put_parts(header, &parts)?;
+            pass.copied(stored_bytes(&parts))?;
         }
         Ok(())
     }
 
-    /// Copies a frame or run, and returns its new slots and stored bytes. `None` if it was freed or
-    /// changed meanwhile, which the next pass finds.
-    fn copy(
-        &mut self,
-        disk: &Disk,
-        ring: RingName,
-        id: u64,
-        slots: &[u32],
-        extent: Option<Extent>,
-        log: Option<&LogFrame>,
-    ) -> Result<Option<(Vec<u32>, u64)>, StorageError> {
-        let (mut copied, mut bytes) = (Vec::with_capacity(slots.len()), 0);
-        for (part, slot) in slots.iter().enumerate() {
-            let found = match extent.and_then(|extent| disk.read_extent(id, extent)) {
-                None => disk.read(ring, *slot)?,
-                found => found,
-            };
-            let found = found.filter(|(header, ..)| {
-                let same = log.is_none_or(|frame| {
-                    header.span.first == frame.first && header.span.last == frame.last
-                });
-                header.id == id
-                    && header.part as usize == part
-                    && header.parts as usize == slots.len()
-                    && same
-            });
-            let Some((mut header, mut body)) = found else {
-                self.incoming.free(ring, &copied)?;
-                return Ok(None);
-            };
-            // The frames that it replaced are not in the copy.
-            header.replaced = Vec::new();
-            let is_compressed = body.codec != Codec::Plain;
-            if let Some(compress) = self.compress.filter(|compress| *compress != is_compressed) {
-                let plain = body.decode().ok_or_else(|| disk.undecodable(ring, *slot))?;
-                body = if ring == RingName::State && header.parts == 1 {
-                    StoredPart::encode_state(plain, compress, self.incoming.cuts)
-                } else {
-                    StoredPart::encode(plain, compress)
-                };
-            }
-            bytes += body.bytes.len() as u64;
-            copied.push(self.incoming.insert(ring, &header, &body)?);
-        }
-        Ok(Some((copied, bytes)))
+    /// Encodes the parts of a frame or run for the copy's format; `None` if one is malformed.
+    fn convert(&self, ring: RingName, parts: Vec<StoredPart>) -> Option<Vec<StoredPart>> {
+        let Some(compress) = self.compress else { return Some(parts) };
+        let has_sections = ring == RingName::State && parts.len() == 1;
+        let convert = |part: StoredPart| {
+            Some(if compress == (part.codec != Codec::Plain) {
+                part
+            } else if has_sections {
+                StoredPart::encode_state(part.decode()?, compress, self.incoming.cuts)
+            } else {
+                StoredPart::encode(part.decode()?, compress)
+            })
+        };
+        parts.into_iter().map(convert).collect()
     }
 }

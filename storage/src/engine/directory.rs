@@ -7,6 +7,7 @@
 //! | `FORMAT` | storage format, see `format.rs` |
 //! | `CURRENT` | name of the Db directory in use; replaced by one durable rename |
 //! | `db-N/` | a sled Db; all but the current one are partial snapshots, removed at startup |
+//! | `state-N/` | segments; likewise, all but those that the current Db names |
 
 use super::files::{
     LockedFile, create_durably, failed, lock, lock_shared, restrict, sync_directory, write_durably,
@@ -23,6 +24,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The locked member directory.
@@ -33,6 +35,8 @@ pub struct Directory {
     /// Numbers of the partial Dbs that are being filled, or that wait for the switch to them.
     live: Arc<Mutex<HashSet<u64>>>,
     removals: Arc<RecentRemovals>,
+    /// The number of the current Db's segment directory; 0 if it has none.
+    current_segments: AtomicU64,
 }
 
 /// Recently removed Dbs. The file system may free their blocks some time after the unlink.
@@ -59,8 +63,15 @@ impl RecentRemovals {
     }
 }
 
-fn allocated_bytes(db: &Path) -> u64 {
-    fs::metadata(db.join("db")).map_or(0, |file| file.blocks() * 512)
+fn allocated_bytes(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.metadata().ok()).map(|file| file.blocks() * 512).sum()
+}
+
+/// The number in the name of a Db's or a segment directory.
+fn number_of(entry: &fs::DirEntry) -> Option<u64> {
+    let name = entry.file_name().into_string().ok()?;
+    name.strip_prefix("db-").or(name.strip_prefix("state-"))?.parse().ok()
 }
 
 /// Keeps a partial Db from being removed as a leftover.
@@ -98,9 +109,10 @@ impl Directory {
         let directory = Self {
             path: StorePath::new(path),
             _lock: lock,
-            format: Format::read(path, options.compression)?,
+            format: Format::read(path, options)?,
             live: Arc::default(),
             removals: Arc::default(),
+            current_segments: AtomicU64::new(0),
         };
         let current = directory.find_current(read_only)?;
         Ok((directory, current))
@@ -128,6 +140,24 @@ impl Directory {
         self.path.join(format!("db-{number}"))
     }
 
+    /// The path of the segments that were created with Db `number`.
+    pub fn segments(&self, number: u64) -> PathBuf {
+        self.path.join(format!("state-{number}"))
+    }
+
+    /// Records the segment directory of the current Db, which is then kept.
+    pub fn use_segments(&self, number: Option<u64>) {
+        self.current_segments.store(number.unwrap_or(0), Ordering::Release);
+    }
+
+    /// The directories of Dbs and segments with their numbers, except the current segments.
+    fn list(&self) -> std::io::Result<impl Iterator<Item = (u64, PathBuf)> + use<>> {
+        let current = self.segments(self.current_segments.load(Ordering::Acquire));
+        let entries = fs::read_dir(&self.path)?.flatten();
+        let numbered = entries.filter_map(|entry| Some((number_of(&entry)?, entry.path())));
+        Ok(numbered.filter(move |(_, path)| path.file_name() != current.file_name()))
+    }
+
     /// Bytes available to this process on the directory's file system; `None` if unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         free_bytes(&self.path)
@@ -152,7 +182,7 @@ impl Directory {
         let entries = fs::read_dir(&self.path).map_err(failed("list", &self.path))?;
         for entry in entries.flatten() {
             let name = entry.file_name();
-            if name == "CURRENT" || name.to_string_lossy().starts_with("db-") {
+            if name == "CURRENT" || number_of(&entry).is_some() {
                 let detail = "the FORMAT file is missing".to_string();
                 return Err(StorageError::Damaged {
                     path: entry.path(),
@@ -246,19 +276,13 @@ impl Directory {
 
     /// The highest Db number in the directory, including leftovers.
     pub fn highest(&self) -> u64 {
-        let file_names =
-            fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        file_names
-            .filter_map(|name| name.to_str()?.strip_prefix("db-")?.parse().ok())
-            .max()
-            .unwrap_or(0)
+        self.list().into_iter().flatten().map(|(number, _)| number).max().unwrap_or(0)
     }
 
     /// Bytes used by the other Dbs, which are being filled or removed.
     pub fn other_db_bytes(&self, db: &Path) -> u64 {
-        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
-        let others = entries.map(|entry| entry.path()).filter(|path| path != db);
-        let others: u64 = others.map(|path| allocated_bytes(&path)).sum();
+        let others = self.list().into_iter().flatten().filter(|(_, path)| path != db);
+        let others: u64 = others.map(|(_, path)| allocated_bytes(&path)).sum();
         // Read second, so that a Db removed in between is not missed by both.
         others + self.removals.bytes()
     }
@@ -273,22 +297,14 @@ impl Directory {
     }
 
     fn remove_all_but(&self, keep: &[u64], live: &HashSet<u64>) -> Result<(), StorageError> {
-        let entries = fs::read_dir(&self.path).map_err(failed("list", &self.path))?;
-        for entry in entries.flatten() {
-            let name = entry.file_name();
-            let Some(number) = name.to_str().and_then(|name| name.strip_prefix("db-")) else {
-                continue;
-            };
-            let number: Option<u64> = number.parse().ok();
-            let kept =
-                number.is_some_and(|number| keep.contains(&number) || live.contains(&number));
-            if !kept {
-                match self.removals.remove(&entry.path()) {
+        for (number, path) in self.list().map_err(failed("list", &self.path))? {
+            if !keep.contains(&number) && !live.contains(&number) {
+                match self.removals.remove(&path) {
                     // A partial Db also removes itself when it is dropped, so it may
                     // be gone already.
                     Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                         // Some network shares cannot delete an open file. This is retried later.
-                        tracing::warn!(path = %entry.path().display(), %error, "cannot remove an obsolete database; will retry");
+                        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database; will retry");
                     }
                     _ => {}
                 }

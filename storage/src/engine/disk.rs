@@ -10,12 +10,11 @@
 //! carries a *sequence* number, and the file `SYNCED` holds the newest one known to be durable
 //! (`disk/synced.rs`). A Db whose newest insertion is older than that is corrupt.
 
-mod extents;
 mod stored;
 pub(super) mod synced;
+mod watchdog;
 mod writable;
 
-pub use extents::{Extent, Sighting};
 pub use stored::ScannedFrame;
 #[cfg(test)]
 pub use writable::open_unlocked;
@@ -25,12 +24,13 @@ use super::files::{allocate, failed};
 use super::frame::Header;
 use super::journal;
 use super::page_cache;
+use super::segments::{self, Segments};
 use super::sled_reader::SEGMENT_BYTES;
 use super::store_path::StorePath;
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -100,7 +100,10 @@ pub struct Disk {
     /// Whether a sync has failed.
     sync_failed: AtomicBool,
     ahead: Preallocation,
-    follower: extents::Follower,
+    /// In format 3 these hold the state frames, and the state ring holds only their manifest.
+    pub segments: OnceLock<Arc<Segments>>,
+    /// The id and the slots of that manifest.
+    pub manifest: Mutex<Option<(u64, Vec<u32>)>>,
 }
 
 /// The blocks preallocated past the end of the file, as of the last check.
@@ -136,6 +139,7 @@ impl Slots {
 
     /// Returns a slot to the free list. The spacer slots are never handed out.
     pub fn release(&mut self, slot: u32) {
+        assert!(slot < self.made, "slot {slot} is freed, and {} exist", self.made);
         if slot.is_multiple_of(SLOT_SPACING) {
             self.free.push_back(slot);
         }
@@ -156,7 +160,8 @@ impl Disk {
             syncs: AtomicU64::new(0),
             sync_failed: AtomicBool::new(false),
             ahead: Preallocation::default(),
-            follower: extents::Follower::default(),
+            segments: OnceLock::new(),
+            manifest: Mutex::default(),
         }
     }
 
@@ -174,6 +179,23 @@ impl Disk {
                 detail: format!("{count} files that are never synced"),
             }),
         }
+    }
+
+    /// The segments, if the Db has format 3.
+    pub fn segments(&self) -> Option<&Arc<Segments>> {
+        self.segments.get()
+    }
+
+    /// Gives a new Db format 3. It is complete after a commit.
+    pub fn attach(&self, segments: Arc<Segments>) -> Result<(), StorageError> {
+        self.put_meta(segments::KEY, &segments.number.to_le_bytes())?;
+        assert!(self.segments.set(segments).is_ok(), "the Db has segments already");
+        Ok(())
+    }
+
+    /// Whether the last process that used this very file has shut down cleanly.
+    pub fn was_closed(&self) -> bool {
+        page_cache::was_closed(&self.file, &self.path)
     }
 
     /// Closes the Db and returns its data file.
@@ -257,8 +279,8 @@ impl Disk {
     }
 
     fn put(&self, ring: RingName, slot: u32, value: &[u8], what: &str) -> Result<(), StorageError> {
+        assert!(value.len() <= 2 * FRAME_BYTES_MAX, "{} bytes are no frame", value.len());
         let tree = self.ring(ring);
-        self.follower.behind.fetch_add(value.len(), Ordering::Relaxed);
         guarded(&self.path, what, || {
             tree.insert(slot.to_be_bytes(), value)?;
             force_eviction(tree, slot, value.len())
@@ -266,7 +288,7 @@ impl Disk {
     }
 
     /// The frame in a slot, verified. `None` for a free or absent slot.
-    pub fn read(
+    fn read(
         &self,
         ring: RingName,
         slot: u32,
@@ -293,6 +315,18 @@ impl Disk {
         id: u64,
         slots: &[u32],
     ) -> Result<Option<Bytes>, StorageError> {
+        let Some((_, parts)) = self.read_parts(ring, id, slots)? else { return Ok(None) };
+        decode_body(parts).map(Some).ok_or_else(|| self.undecodable(ring, slots[0]))
+    }
+
+    /// Like [`Self::read_run`], but as it is stored.
+    pub fn read_parts(
+        &self,
+        ring: RingName,
+        id: u64,
+        slots: &[u32],
+    ) -> Result<Option<(Header, Vec<StoredPart>)>, StorageError> {
+        let mut first = None;
         let mut parts = Vec::with_capacity(slots.len());
         for (part, slot) in slots.iter().enumerate() {
             let Some((header, body)) = self.read(ring, *slot)? else { return Ok(None) };
@@ -302,9 +336,10 @@ impl Disk {
             {
                 return Ok(None);
             }
+            first.get_or_insert(header);
             parts.push(body);
         }
-        decode_body(parts).map(Some).ok_or_else(|| self.undecodable(ring, slots[0]))
+        Ok(first.map(|header| (header, parts)))
     }
 
     /// The error for a frame that has a valid checksum, but cannot be decompressed.
@@ -345,8 +380,7 @@ impl Disk {
             // sled reads its current buffer without pinning it, and another thread that makes sled
             // write may replace the buffer meanwhile.
             let _pinned = sled::pin();
-            // This thread waits for the write anyway, so run it inline.
-            sled_locks::here(|| self.writable().db.flush().map(drop))
+            self.writable().db.flush().map(drop)
         })?;
         if !self.without_sync {
             self.file

@@ -4,64 +4,52 @@
 //! |---|---|
 //! | `1` | no frame or journal record is compressed |
 //! | `2` | they may be compressed |
-//! | `2 converting` | likewise, and a conversion in either direction is unfinished |
+//! | `3` | likewise, and the state frames are in segments |
+//! | `N converting` | a conversion between format N and a lower one is unfinished |
 //! | `N creating` | the first Db is incomplete |
 //! | `... journal` | a journal may hold the newest writes |
 //!
 //! A process writes one format for its whole life. So the conversion is complete once that process
-//! has replaced the Db, by a defragmentation or a snapshot. The file says 2 before the first
-//! compressed write, and 1 only after the last compressed frame is gone.
+//! has replaced the Db, by a defragmentation or a snapshot. The file names the higher format from
+//! before the first write until then.
 
 use super::files::{failed, write_durably};
-use super::options::Compression;
+use super::options::{Compression, Options, StorageFormat};
 use crate::error::StorageError;
 use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE_NAME: &str = "FORMAT";
-/// The newest format that this version reads and writes.
-const NEWEST: u32 = 2;
-
-/// A storage format, or a stage between two.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Plain,
-    Converting,
-    Compressed,
-}
 
 /// The content of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Content {
-    stage: Stage,
+    format: StorageFormat,
+    is_converting: bool,
     is_creating: bool,
     has_journal: bool,
 }
 
 impl Content {
     fn text(self) -> String {
-        let stage = match self.stage {
-            Stage::Plain => "1",
-            Stage::Converting => "2 converting",
-            Stage::Compressed => "2",
-        };
+        let converting = if self.is_converting { " converting" } else { "" };
         let flag = match (self.is_creating, self.has_journal) {
             (true, _) => " creating",
             (false, true) => " journal",
             (false, false) => "",
         };
-        format!("{stage}{flag}\n")
+        format!("{}{converting}{flag}\n", self.format as u32)
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let flags = [(false, false), (false, true), (true, false)];
-        [Stage::Plain, Stage::Converting, Stage::Compressed]
-            .into_iter()
-            .flat_map(|stage| {
-                flags.map(|(is_creating, has_journal)| Self { stage, is_creating, has_journal })
-            })
-            .find(|content| content.text() == text)
+        let content = Self {
+            format: StorageFormat::from_number(text.get(..1)?.parse().ok()?)?,
+            is_converting: text.contains("converting"),
+            is_creating: text.contains("creating"),
+            has_journal: text.contains("journal"),
+        };
+        (content.text() == text).then_some(content)
     }
 }
 
@@ -69,29 +57,30 @@ impl Content {
 pub struct Format {
     /// What the file holds; `None` if there is no file. Never locked during I/O.
     stored: Mutex<Option<Content>>,
-    target: Stage,
+    target: StorageFormat,
 }
 
 impl Format {
-    /// Reads the file in `directory`. Without a `requested` compression an existing store keeps its
-    /// format, and a new one is compressed.
-    pub fn read(directory: &Path, requested: Option<Compression>) -> Result<Self, StorageError> {
+    /// Reads the file in `directory`. Unless the options ask for another, an existing store keeps
+    /// its format, and a new one gets the newest.
+    pub fn read(directory: &Path, options: &Options) -> Result<Self, StorageError> {
         let path = directory.join(FILE_NAME);
         let stored = match std::fs::read_to_string(&path) {
             Ok(text) => Some(Content::parse(&text).ok_or_else(|| StorageError::UnknownFormat {
                 path,
                 found: format!("{:?}", text.trim_end()),
-                known: NEWEST,
+                known: StorageFormat::Segmented as u32,
             })?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(failed("read", &path)(error)),
         };
-        let is_plain = stored.is_some_and(|now| now.stage == Stage::Plain && !now.is_creating);
-        let target = match requested {
-            Some(Compression::None) => Stage::Plain,
-            None if is_plain => Stage::Plain,
-            Some(Compression::Lz4) | None => Stage::Compressed,
-        };
+        let existing = stored.filter(|now| !now.is_creating).map(|now| now.format);
+        let kept = existing.unwrap_or(StorageFormat::Segmented);
+        let target = options.format.unwrap_or(match options.compression {
+            Some(Compression::None) => StorageFormat::Plain,
+            Some(Compression::Lz4) => kept.max(StorageFormat::Compressed),
+            None => kept,
+        });
         Ok(Self { stored: Mutex::new(stored), target })
     }
 
@@ -107,26 +96,31 @@ impl Format {
 
     /// The format that a binary must know to open the directory now.
     pub fn number(&self) -> u32 {
-        if self.stage() == Stage::Plain { 1 } else { NEWEST }
+        self.stored.lock().map_or(self.target, |now| now.format) as u32
+    }
+
+    /// The format of the Dbs that this process creates.
+    pub fn target(&self) -> StorageFormat {
+        self.target
     }
 
     /// Whether this process compresses what it writes.
     pub fn compresses(&self) -> bool {
-        self.target == Stage::Compressed
+        self.target != StorageFormat::Plain
     }
 
     /// Whether the Db must be rewritten to reach the format that this process writes.
     pub fn needs_conversion(&self) -> bool {
-        self.stage() != self.target
+        self.stored.lock().is_some_and(|now| now.is_converting || now.format != self.target)
     }
 
-    fn stage(&self) -> Stage {
-        self.stored.lock().map_or(self.target, |now| now.stage)
+    fn new_content(&self, is_creating: bool) -> Content {
+        Content { format: self.target, is_converting: false, is_creating, has_journal: false }
     }
 
     /// Records whether the first Db is still being created.
     pub fn set_creating(&self, directory: &Path, is_creating: bool) -> Result<(), StorageError> {
-        self.update(directory, |_| Content { stage: self.target, is_creating, has_journal: false })
+        self.update(directory, |_| self.new_content(is_creating))
     }
 
     /// Records whether a journal may hold the newest writes. Releases without journal support
@@ -140,9 +134,13 @@ impl Format {
         if !self.needs_conversion() {
             return Ok(());
         }
-        let to = if self.compresses() { NEWEST } else { 1 };
+        let to = self.target as u32;
         tracing::info!(format = to, "converting the storage format in the background");
-        self.update(directory, |now| Content { stage: Stage::Converting, ..now })
+        self.update(directory, |now| Content {
+            format: now.format.max(self.target),
+            is_converting: true,
+            ..now
+        })
     }
 
     /// Must be called when `CURRENT` durably names a Db that this process has written. After a
@@ -151,7 +149,11 @@ impl Format {
         if !self.needs_conversion() {
             return;
         }
-        match self.update(directory, |now| Content { stage: self.target, ..now }) {
+        match self.update(directory, |now| Content {
+            format: self.target,
+            is_converting: false,
+            ..now
+        }) {
             Ok(()) => tracing::info!(format = self.number(), "storage format converted"),
             Err(error) => tracing::warn!(%error, "cannot record the new storage format"),
         }
@@ -164,8 +166,7 @@ impl Format {
         change: impl FnOnce(Content) -> Content,
     ) -> Result<(), StorageError> {
         let stored = *self.stored.lock();
-        let new = Content { stage: self.target, is_creating: true, has_journal: false };
-        let content = change(stored.unwrap_or(new));
+        let content = change(stored.unwrap_or(self.new_content(true)));
         // A journal flag is always written: a failed attempt to clear it may have reached the disk.
         if stored != Some(content) || content.has_journal {
             write_durably(&directory.join(FILE_NAME), &content.text())?;

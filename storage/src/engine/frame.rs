@@ -9,7 +9,7 @@
 //! | 16..20, 20..24 | part, parts |
 //! | 24..56 | first and last log position (term, index each) |
 //! | 56..72 | log: commit position (term, index + 1; 0 = none). state: first, last main revision |
-//! | 72..80 | sequence of the insertion, see [`super::disk`] |
+//! | 72..80 | sequence of the insertion, see [`super::disk`]; in a segment, its number |
 //! | 80.. | replaced frame ids (u64 each), then the body |
 //!
 //! All integers are little endian. A free slot holds [`MARKER`] and the sequence of the insertion
@@ -89,11 +89,17 @@ pub enum BadFrame {
 /// Encodes a frame around `body`.
 pub fn encode(header: &Header, sequence: u64, body: &StoredPart) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER + header.replaced.len() * 8 + body.bytes.len());
-    out.resize(HEADER, 0);
+    encode_into(&mut out, header, sequence, body);
+    out
+}
+
+/// Appends a frame to `out`.
+pub fn encode_into(out: &mut Vec<u8>, header: &Header, sequence: u64, body: &StoredPart) {
+    let start = out.len();
+    out.resize(start + HEADER, 0);
     header.replaced.iter().for_each(|id| out.extend_from_slice(&id.to_le_bytes()));
     out.extend_from_slice(&body.bytes);
-    seal(&mut out, header, body.codec, sequence);
-    out
+    seal(&mut out[start..], header, body.codec, sequence);
 }
 
 /// Fills in the first [`HEADER`] bytes of a frame whose replaced ids and body follow them already.
@@ -155,11 +161,6 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 /// The sequence number of a frame of at least [`HEADER`] bytes.
 pub fn sequence(bytes: &[u8]) -> u64 {
     u64_at(bytes, 72)
-}
-
-/// The id of a state frame that is not part of a run. The bytes are not verified.
-pub fn single_state_id(bytes: &[u8]) -> Option<u64> {
-    (bytes.len() >= HEADER && bytes[5] == STATE && u32_at(bytes, 20) == 1).then(|| u64_at(bytes, 8))
 }
 
 /// Verifies and decodes a frame.

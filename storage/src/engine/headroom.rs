@@ -11,17 +11,17 @@
 //! A file system quota may allow less than the disk has free, and most quotas are not reported.
 //! Replenishing then fails, so the disk also counts as low.
 //!
-//! The *reserve* is the ballast file `RESERVE`. It is removed when defragmentation needs its space.
+//! The *reserve* is the ballast file `RESERVE`. It is removed when a copy or a segment needs it.
 //! A new Db has its own ballast file, `SWITCH`, until `CURRENT` is rewritten to name it.
 
 use super::directory::Directory;
 use super::disk::Disk;
 use super::files::{allocate, is_out_of_space};
-use super::space::{Space, disk_space};
+use super::space::disk_space;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The ballast file that reserves space for defragmentation.
 const RESERVE: &str = "RESERVE";
@@ -86,14 +86,6 @@ impl Headroom {
     }
 }
 
-/// Whether the disk will still be low once only one Db remains, the store or its copy.
-fn is_persistently_low(directory: &Directory, disk: &Disk) -> bool {
-    let other_dbs = directory.other_db_bytes(disk.path());
-    // Read second, because the other Db may be removed in between.
-    disk_space(directory.path())
-        .is_some_and(|space| Space { free: space.free + other_dbs, ..space }.is_low())
-}
-
 /// Replenishes the headroom if much of it is used. Returns its state, and whether it is as large as
 /// it can be.
 fn replenish(disk: &Disk, wanted: u64, free: u64) -> (Headroom, bool) {
@@ -118,7 +110,8 @@ pub fn fill_headroom_of_copy(directory: &Directory, copy: &Disk) -> Headroom {
     if let Err(error) = ballast.and_then(|file| allocate(&file, 0, SWITCH_BYTES)) {
         tracing::debug!(%error, "cannot reserve space for the switch");
     }
-    DiskWatch::default().fill_headroom(directory, copy)
+    disk_space(directory.path())
+        .map_or(Headroom::Available, |space| replenish(copy, space.headroom(), space.free).0)
 }
 
 /// Frees space for pointing `CURRENT` at `copy`. It must come first: retrying after a failure would
@@ -130,36 +123,55 @@ pub fn free_space_for_switch(directory: &Directory, copy: &Disk) {
     }
 }
 
-/// The shared low-disk flag.
+/// How full the disk was at the last check.
 #[derive(Debug, Default)]
 pub struct DiskWatch {
     low: AtomicBool,
+    tight: AtomicBool,
+    /// Bytes that may be used before it is low.
+    spare: AtomicU64,
 }
 
 impl DiskWatch {
     /// Replenishes a file's headroom if necessary and returns its state. It takes microseconds.
-    pub fn fill_headroom(&self, directory: &Directory, disk: &Disk) -> Headroom {
+    /// `copied_bytes` is what must be copied to reclaim space.
+    pub fn fill_headroom(&self, directory: &Directory, disk: &Disk, copied_bytes: u64) -> Headroom {
         let Some(space) = disk_space(directory.path()) else { return Headroom::Available };
         let wanted = space.headroom();
         let (headroom, is_complete) = replenish(disk, wanted, space.free);
-        let is_low = match space.is_low() {
-            true => is_persistently_low(directory, disk),
+        let low = space.low_with_copy(copied_bytes);
+        let tight = low + space.low().max(low / 2);
+        let mut free = space.free;
+        if free < tight || !is_complete {
             // A copy of the store may hold the missing space, and will release it.
-            false => !is_complete && directory.other_db_bytes(disk.path()) < wanted,
-        };
-        self.low.store(is_low, Ordering::Relaxed);
+            let other_dbs = directory.other_db_bytes(disk.path());
+            // Read second, because the other Db may be removed in between.
+            free = directory.free_bytes().unwrap_or(free) + other_dbs;
+            if !is_complete && other_dbs < wanted {
+                free = 0;
+            }
+        }
+        self.low.store(free < low, Ordering::Relaxed);
+        self.tight.store(free < tight, Ordering::Relaxed);
+        self.spare.store(free.saturating_sub(low), Ordering::Relaxed);
         headroom
     }
 
-    /// Whether the disk was low at the last check.
+    /// Whether writes that need space must be refused.
     pub fn is_low(&self) -> bool {
         self.low.load(Ordering::Relaxed)
+    }
+
+    /// How many bytes may be used before the disk is low, if that is near.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        self.tight.load(Ordering::Relaxed).then(|| self.spare.load(Ordering::Relaxed))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::Space;
 
     #[test]
     fn the_file_gets_blocks_behind_its_end() {
@@ -171,7 +183,7 @@ mod tests {
             Disk::create(&directory.db(1), &crate::engine::Options::default()).expect("it opens");
         let total = disk_space(path.path()).expect("a disk").total;
         let wanted = Space { total, free: 0 }.headroom();
-        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);
+        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk, 0), Headroom::Available);
         let ahead = || {
             let file = std::fs::metadata(disk.file_path()).expect("it is there");
             (file.blocks() * 512).saturating_sub(file.len())
@@ -184,7 +196,7 @@ mod tests {
             std::fs::OpenOptions::new().write(true).open(disk.file_path()).expect("it opens");
         file.set_len(file.metadata().expect("it is there").len() / 2).expect("it is truncated");
         assert!(disk.preallocated_bytes() < wanted / 4, "{}", disk.preallocated_bytes());
-        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk), Headroom::Available);
+        assert_eq!(DiskWatch::default().fill_headroom(&directory, &disk, 0), Headroom::Available);
         assert!(ahead() >= wanted);
     }
 }

@@ -111,7 +111,11 @@ impl LogFrames {
     /// Adds newer frames, and leaves none in `newer`.
     pub fn append(&mut self, newer: &mut VecDeque<LogFrame>) {
         self.bytes += newer.iter().map(|frame| frame.bytes).sum::<u64>();
-        self.list.append(newer);
+        for frame in newer.drain(..) {
+            let last = self.list.back().map(|last| last.last.index);
+            assert!(last < Some(frame.first.index), "{frame:?} follows entry {last:?}");
+            self.list.push_back(frame);
+        }
     }
 
     /// Removes and returns the oldest frame.

@@ -35,13 +35,15 @@ const SLOW_SYNC_STREAK: usize = 3;
 #[derive(Debug, Default)]
 struct RecentSyncs {
     running: Option<Instant>,
+    /// Since when the writer has been working on segments without finishing a sync.
+    writing: Option<Instant>,
     /// When each sync began and how long it took, the oldest first.
     last: std::collections::VecDeque<(Instant, Duration)>,
 }
 
 impl RecentSyncs {
     fn is_slow(&self, now: Instant, slow: Duration, stall: Duration) -> bool {
-        if self.running.is_some_and(|began| now - began >= stall) {
+        if self.running.or(self.writing).is_some_and(|began| now - began >= stall) {
             return true;
         }
         let all_slow =
@@ -56,6 +58,11 @@ impl EngineMetrics {
     /// Records that an fdatasync begins.
     pub fn syncing(&self) {
         self.recent.lock().running = Some(Instant::now());
+    }
+
+    /// Records whether the writer works on segments, where a stalled disk blocks any call.
+    pub(super) fn set_writing(&self, is_writing: bool) {
+        self.recent.lock().writing = is_writing.then(Instant::now);
     }
 
     /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
@@ -76,6 +83,7 @@ impl EngineMetrics {
     /// Records that what began with [`Self::syncing`] has ended, and how long it took.
     pub fn synced(&self, took: Duration) {
         let mut recent = self.recent.lock();
+        recent.writing = recent.writing.map(|_| Instant::now());
         if let Some(began) = recent.running.take() {
             recent.last.push_back((began, took));
             if recent.last.len() > SLOW_SYNC_STREAK {
@@ -113,6 +121,7 @@ mod tests {
         let at = |secs: u64| begin + Duration::from_secs(secs);
         let took = |last: &[(u64, u64)], running: Option<u64>| RecentSyncs {
             running: running.map(at),
+            writing: None,
             last: last
                 .iter()
                 .map(|(began, took)| (at(*began), Duration::from_secs(*took)))

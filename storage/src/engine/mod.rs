@@ -1,6 +1,6 @@
 //! The storage engine, and the only module that uses sled. It has one Db (sled database) with two
 //! trees and a single writer thread. Each tree is a *ring* of reusable *slots* (keys), and each
-//! slot holds one checksummed *frame*.
+//! slot holds one checksummed *frame*. In format 3 the state frames are in segment files instead.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -13,17 +13,20 @@
 //! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |
 //! | `sections` | compression of a state frame in pieces that are read separately |
 //! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
-//! | `log`, `state` | indexes of log entries and state frames |
+//! | `log`, `location` | indexes of log entries and state frames |
+//! | `segments` | the files of state frames, and their manifest |
+//! | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
 //! | `open`, `start` | crash recovery: read-only verification, then repair |
 //! | `sled_reader` | read-only parser of sled's files |
-//! | `relocate`, `copy` | online defragmentation |
+//! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
 //! | `space`, `headroom`, `reserved_blocks` | free space and disk-full protection |
 
 mod body;
 mod checkpoint;
 mod content;
 mod copy;
+mod db_writer;
 mod direct;
 mod directory;
 mod disk;
@@ -31,7 +34,9 @@ mod files;
 mod format;
 mod frame;
 mod headroom;
+mod incoming;
 mod journal;
+mod location;
 mod log;
 mod metrics;
 mod open;
@@ -39,40 +44,41 @@ mod options;
 mod page_cache;
 mod queue;
 mod readable;
+mod reclaim;
 mod relocate;
 mod replay;
 mod reserved_blocks;
 mod sections;
+mod segments;
 mod sled_reader;
 mod space;
 mod start;
-mod state;
 mod store_path;
 mod writer;
 
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
+pub(crate) use copy::BATCH_BYTES as COPY_BATCH_BYTES;
 pub use files::{lock, sync_directory, write_synced};
+pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;
-pub use options::{Compression, Faults, Options};
+pub use options::{Compression, Faults, Options, StorageFormat};
 pub use sections::{Cut, FindCuts};
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
-pub use state::IncomingDb;
 
 use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::LogPosition;
 use bytes::Bytes;
-use copy::DbCopy;
 use directory::Directory;
 use disk::Disk;
 use frame::REPLACED_MAX;
-use headroom::DiskWatch;
+use headroom::{DiskWatch, Headroom};
+use location::{FrameLocation, FrameLocations};
 use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
 use queue::{Job, Queue, SwitchPositions};
 use sections::ALL_REVISIONS;
-use state::{FrameLocation, FrameLocations};
 use std::collections::{HashMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -96,7 +102,7 @@ pub type Completion = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 pub struct Usage {
     /// Bytes of the frames in use, after compression.
     pub frame_bytes: u64,
-    /// Size of sled's file on disk.
+    /// Size of the files that hold them.
     pub file_bytes: u64,
 }
 
@@ -128,16 +134,18 @@ struct Shared {
     is_open: AtomicBool,
     /// Held during an online defragmentation.
     relocating: Mutex<()>,
+    /// Held while segments are emptied.
+    cleaning: Mutex<()>,
 }
 
 impl Shared {
     /// Replaces the Db, the state frames and the log frames at once, so that a reader sees either
-    /// all of the old or all of the new.
+    /// all of the old or all of the new. Without `state`, the state frames stay where they are.
     fn swap_db(
         &self,
         number: u64,
         disk: Arc<Disk>,
-        mut state: FrameLocations,
+        state: Option<FrameLocations>,
         frames: VecDeque<LogFrame>,
         purged: Option<LogPosition>,
     ) {
@@ -145,14 +153,30 @@ impl Shared {
         self.current_db.store(number, Ordering::Release);
         let mut states = self.state.lock();
         let mut log = self.log.lock();
-        // Frames that were queued for the new state after the switch stay listed.
-        state.extend(
-            states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))),
-        );
-        *states = state;
+        self.directory.use_segments(disk.segments().map(|segments| segments.number));
+        if let Some(mut state) = state {
+            // Frames that were queued for the new state after the switch stay listed.
+            state.extend(
+                states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))),
+            );
+            *states = state;
+        }
         log.frames = frames.into();
         purged.into_iter().for_each(|upto| log.purge(upto));
         *current = disk;
+    }
+
+    fn state_bytes(&self) -> u64 {
+        self.frame_bytes.load(Ordering::Relaxed).saturating_sub(self.log.lock().frames.bytes())
+    }
+
+    /// What must be copied at once to reclaim space. The log does not count, as it can be purged.
+    fn copied_bytes(&self, disk: &Disk) -> u64 {
+        if disk.segments().is_some() { 0 } else { self.state_bytes() }
+    }
+
+    fn fill_headroom(&self, disk: &Disk) -> Headroom {
+        self.disk_watch.fill_headroom(&self.directory, disk, self.copied_bytes(disk))
     }
 }
 
@@ -192,6 +216,13 @@ impl Engine {
         if let Err(job) = self.shared().queue.push(job) {
             job.fail(&StorageError::Ended("the member is shutting down"));
         }
+    }
+
+    /// Queues a job, and blocks until it is complete.
+    fn run(&self, job: impl FnOnce(Completion) -> Job) -> Result<(), StorageError> {
+        let (done, completed) = mpsc::sync_channel(1);
+        self.push(job(Box::new(move |result| drop(done.send(result)))));
+        completed.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
     }
 
     // ---- log: called by raft::log_store
@@ -311,7 +342,7 @@ impl Engine {
     // ---- state: called by statelog
 
     /// Queues a state frame, which is readable at once through its id. It never blocks; callers
-    /// await [`Self::queue_space`] first.
+    /// await [`Self::queue_space`] first. Only [`Self::sync`] and a purge wait until it is durable.
     pub fn put_state(&self, frame: StateFrame) -> FrameId {
         let id = self.register(&frame);
         self.push(Job::State(id, frame));
@@ -376,37 +407,25 @@ impl Engine {
         id: FrameId,
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError> {
-        self.read_state_from(id, revisions, true)
+        self.locate(id.0).map_or(Ok(None), |(disk, location)| location.read(&disk, id.0, revisions))
     }
 
-    /// Like [`Self::read_state`], but always through sled, so that damage to its pages is noticed.
+    /// Like [`Self::read_state`], but also checks that a restart would find the frame's segment.
     pub fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        self.read_state_from(id, &ALL_REVISIONS, false)
+        if let Some((_, location)) = self.locate(id.0)
+            && let FrameLocation::Segment { record, .. } = &location
+            && record.is_unlinked()
+            && self.shared().state.lock().get(&id.0) == Some(&location)
+        {
+            return Err(record.damaged("its segment is missing"));
+        }
+        self.read_state(id)
     }
 
-    fn read_state_from(
-        &self,
-        id: FrameId,
-        revisions: &RangeInclusive<i64>,
-        may_use_extent: bool,
-    ) -> Result<Option<Bytes>, StorageError> {
-        let (disk, stored) = {
-            let disk = self.shared().disk.read();
-            let stored = self.shared().state.lock().get(&id.0).cloned();
-            (Arc::clone(&disk), stored)
-        };
-        match stored {
-            None => Ok(None),
-            Some(FrameLocation::Queued(body)) => Ok(Some(body)),
-            Some(FrameLocation::Slots { slots, extent, .. }) => {
-                let extent = extent.filter(|_| may_use_extent);
-                let found = extent.and_then(|extent| disk.read_extent(id.0, extent));
-                match found.and_then(|(_, part)| part.decode_revisions(revisions)) {
-                    Some(body) => Ok(Some(body)),
-                    None => disk.read_run(disk::RingName::State, id.0, &slots),
-                }
-            }
-        }
+    fn locate(&self, id: u64) -> Option<(Arc<Disk>, FrameLocation)> {
+        let disk = self.shared().disk.read();
+        let location = self.shared().state.lock().get(&id).cloned()?;
+        Some((Arc::clone(&disk), location))
     }
 
     // ---- both
@@ -418,10 +437,24 @@ impl Engine {
 
     /// Current sizes.
     pub fn usage(&self) -> Usage {
+        let disk = Arc::clone(&self.shared().disk.read());
         Usage {
             frame_bytes: self.shared().frame_bytes.load(Ordering::Relaxed),
-            file_bytes: self.shared().disk.read().file_bytes(),
+            file_bytes: disk.file_bytes() + disk.segments().map_or(0, |all| all.file_bytes()),
         }
+    }
+
+    /// Current sizes of sled's file alone, which [`Self::relocate`] shrinks.
+    pub fn db_usage(&self) -> Usage {
+        let disk = Arc::clone(&self.shared().disk.read());
+        Usage {
+            frame_bytes: self.log_bytes() + self.shared().copied_bytes(&disk),
+            file_bytes: disk.file_bytes(),
+        }
+    }
+
+    fn has_segments(&self) -> bool {
+        self.shared().disk.read().segments().is_some()
     }
 
     /// The writer's metrics.
@@ -463,10 +496,20 @@ impl Engine {
     /// Creates a partial Db beside the current one, to be filled while a snapshot is received. What
     /// an earlier attempt left is removed first.
     pub fn begin_install(&self) -> Result<IncomingDb, StorageError> {
+        self.create_db(self.shared().directory.format().target() == StorageFormat::Segmented)
+    }
+
+    fn create_db(&self, has_segments: bool) -> Result<IncomingDb, StorageError> {
         let shared = self.shared();
         shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire))?;
         let number = shared.last_db.fetch_add(1, Ordering::Relaxed) + 1;
-        IncomingDb::create(&shared.directory, number, &shared.options, Arc::clone(&shared.next_id))
+        IncomingDb::create(
+            &shared.directory,
+            number,
+            &shared.options,
+            Arc::clone(&shared.next_id),
+            has_segments,
+        )
     }
 
     /// Preallocates the headroom of `incoming` while the current Db still exists.
@@ -497,13 +540,6 @@ impl Engine {
         self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));
     }
 
-    /// Makes a copy the current Db, and blocks until it is.
-    fn cut_over_to(&self, copy: DbCopy) -> Result<(), StorageError> {
-        let (done, moved) = mpsc::sync_channel(1);
-        self.push(Job::Move(Box::new(copy), Box::new(move |result| drop(done.send(result)))));
-        moved.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
-    }
-
     /// Stored bytes of log frames: what a purge can free.
     pub fn log_bytes(&self) -> u64 {
         self.shared().log.lock().frames.bytes()
@@ -511,7 +547,7 @@ impl Engine {
 
     /// Stored bytes of state frames.
     pub fn state_bytes(&self) -> u64 {
-        self.shared().frame_bytes.load(Ordering::Relaxed).saturating_sub(self.log_bytes())
+        self.shared().state_bytes()
     }
 
     /// How many log frames there are. Each takes some memory, however little it holds.
@@ -542,6 +578,17 @@ impl Engine {
         self.shared().disk_watch.is_low()
     }
 
+    /// Whether the disk is low or will soon be, so that space should be reclaimed eagerly.
+    pub fn is_tight(&self) -> bool {
+        self.shared().disk_watch.spare_bytes().is_some()
+    }
+
+    /// The disk is low when less than this is free.
+    pub fn low_bytes(&self, space: Space) -> u64 {
+        let disk = Arc::clone(&self.shared().disk.read());
+        space.low_with_copy(self.shared().copied_bytes(&disk))
+    }
+
     /// Checks the free space, and replenishes the reserve and the headroom if possible.
     pub fn check_space(&self) {
         let shared = self.shared();
@@ -549,12 +596,17 @@ impl Engine {
             headroom::keep_reserve(shared.directory.path());
         }
         let disk = Arc::clone(&shared.disk.read());
-        shared.disk_watch.fill_headroom(&shared.directory, &disk);
+        shared.fill_headroom(&disk);
     }
 
     /// The storage format that a binary must know to open the directory now.
     pub fn format(&self) -> u32 {
         self.shared().directory.format().number()
+    }
+
+    /// The storage format that this process converts to, or stays at.
+    pub fn target_format(&self) -> u32 {
+        self.shared().directory.format().target() as u32
     }
 
     /// Whether new frames are compressed.
@@ -587,6 +639,9 @@ impl Engine {
     pub fn moved_to(&self, path: &Path) {
         let (shared, disk) = (self.shared(), self.shared().disk.read());
         shared.directory.moved_to(path);
+        if let Some(segments) = disk.segments() {
+            segments.moved_to(&shared.directory.segments(segments.number));
+        }
         disk.moved_to(&shared.directory.db(shared.current_db.load(Ordering::Acquire)));
     }
 }

@@ -10,18 +10,21 @@
 //! | run missing an earlier part, bad checksum, gap, overlap | corruption | rejected |
 //! | state frame replaced by a complete frame | GC interrupted before the markers | wiped |
 
-use super::body::StoredPart;
+use super::body::{StoredPart, decode_body, stored_bytes};
 use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
-use super::disk::{Disk, Extent, RingName, ScannedFrame, Slots};
+use super::disk::{Disk, RingName, ScannedFrame, Slots};
 use super::frame::Header;
 use super::headroom::DiskWatch;
+use super::incoming::IncomingDb;
 use super::journal;
+use super::location::{FrameLocation, FrameLocations};
 use super::log::{LogFrame, LogView};
+use super::options::StorageFormat;
 use super::queue::Queue;
 use super::replay::replay;
+use super::segments::{self, Segments};
 use super::start::VerifiedStore;
-use super::state::FrameLocation;
 use super::writer::{Writer, decode_position};
 use super::{Engine, FrameId, Inner, Options, Recovered, RecoveryEvent, Shared, StateFrame};
 use crate::error::StorageError;
@@ -32,7 +35,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 type Visit<'a> = &'a mut dyn FnMut(RecoveryEvent) -> Result<(), StorageError>;
 
@@ -43,8 +46,6 @@ struct Run {
     parts: Vec<(u32, u32, u64)>,
     /// Bytes that compression has saved.
     saved_bytes: u64,
-    /// Where its first part was found.
-    extent: Option<Extent>,
 }
 
 impl Run {
@@ -87,14 +88,26 @@ impl Engine {
     }
 }
 
-/// Opens the current Db for reading, or creates the first one.
+/// The state frames that recovery has found.
+#[derive(Default)]
+struct RecoveredState {
+    frames: FrameLocations,
+    upto: Option<LogPosition>,
+    /// The id of each frame, and the bytes that compression has saved.
+    savings: Vec<(u64, u64)>,
+}
+
+/// Opens the current Db for reading, or creates the first one and also returns its state slots.
 fn open_disk(
     directory: &Directory,
     current: &Current,
     options: &Options,
-) -> Result<(u64, Disk), StorageError> {
+    next_id: &Arc<AtomicU64>,
+) -> Result<(u64, Arc<Disk>, Option<Slots>), StorageError> {
     match *current {
-        Current::Open(number) => Ok((number, Disk::open(&directory.db(number), options)?)),
+        Current::Open(number) => {
+            Ok((number, Arc::new(Disk::open(&directory.db(number), options)?), None))
+        }
         Current::Create(_) if options.read_only => Err(StorageError::Io {
             action: "read",
             path: directory.path().into(),
@@ -102,10 +115,16 @@ fn open_disk(
         }),
         Current::Create(number) => {
             directory.remove_others(None)?;
-            let disk = Disk::create(&directory.db(number), options)?;
+            let has_segments = directory.format().target() == StorageFormat::Segmented;
+            let next_id = Arc::clone(next_id);
+            let mut new = IncomingDb::create(directory, number, options, next_id, has_segments)?;
+            if has_segments {
+                new.finish()?;
+            }
+            let new = new.into_ready()?;
             directory.point_to(number)?;
             directory.complete()?;
-            Ok((number, disk))
+            Ok((number, new.disk, Some(new.slots)))
         }
     }
 }
@@ -114,7 +133,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     let (directory, current) = Directory::open(path, &options)?;
     let progress = Arc::clone(&options.progress);
     progress.begin("opening the data file", 0, 0);
-    let (number, disk) = open_disk(&directory, &current, &options)?;
+    let next_id = Arc::new(AtomicU64::new(1));
+    let (number, disk, new_slots) = open_disk(&directory, &current, &options, &next_id)?;
+    let segments = disk.get_meta(segments::KEY)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
     let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || {
@@ -129,6 +150,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         deferred: HashSet::new(),
     };
     let mut state = load(&disk, RingName::State, None, &progress, &mut |slot, header, body| {
+        if segments.is_some() {
+            return Ok(());
+        }
         runs.part(header, body.decode().ok_or_else(|| disk.undecodable(RingName::State, slot))?)
     })?;
     let deferred = runs.deferred;
@@ -137,29 +161,19 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     progress.begin("checking the data", 0, 0);
     let (wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;
     let recovered_log = recover_log(&disk, &mut log, floor)?;
-    let next_id = log.max_id.max(state.max_id) + 1;
-    let frame_bytes = log.runs.values().chain(state.runs.values()).map(Run::bytes).sum();
-    let state_upto = state.runs.values().map(|run| run.header.span.last).max();
-    if any_replaced {
-        visit(RecoveryEvent::Reset)?;
-        replay_frames(&disk, &state, &mut |_| true, visit)?;
+    next_id.fetch_max(log.max_id.max(state.max_id) + 1, Ordering::Relaxed);
+    let found = if let Some(key) = segments {
+        recover_segments(&directory, &disk, &key, &state, &options, visit)?
     } else {
-        replay_frames(&disk, &state, &mut |id| deferred.contains(&id), visit)?;
-    }
-    let states = state
-        .runs
-        .iter()
-        .map(|(id, run)| {
-            (
-                *id,
-                FrameLocation::Slots {
-                    slots: run.slots(),
-                    bytes: run.bytes(),
-                    extent: run.extent.filter(|_| run.parts.len() == 1),
-                },
-            )
-        })
-        .collect();
+        if any_replaced {
+            visit(RecoveryEvent::Reset)?;
+        }
+        replay_frames(&disk, &state, &mut |id| any_replaced || deferred.contains(&id), visit)?;
+        state_in(&state)
+    };
+    directory.use_segments(disk.segments().map(|segments| segments.number));
+    let state_bytes = found.frames.values().map(FrameLocation::bytes);
+    let frame_bytes = log.runs.values().map(Run::bytes).chain(state_bytes).sum();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
     let mut recovered = Recovered {
         vote: vote.clone(),
@@ -167,11 +181,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         last: view.last,
         committed: recovered_log.committed,
     };
-    let expansions = (log.runs.iter().chain(&state.runs))
-        .filter(|(_, run)| run.saved_bytes > 0 && !directory.format().compresses())
-        .map(|(id, run)| (*id, run.saved_bytes))
+    let expansions = (log.runs.iter().map(|(id, run)| (*id, run.saved_bytes)).chain(found.savings))
+        .filter(|(_, saved)| *saved > 0 && !directory.format().compresses())
         .collect();
-    let disk = Arc::new(disk);
     // A new Db must not be filled where an old one couldn't be removed.
     let last_db = AtomicU64::new(directory.highest().max(number));
     let shared = Arc::new(Shared {
@@ -179,9 +191,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         options,
         disk: RwLock::new(Arc::clone(&disk)),
         log: Mutex::new(view),
-        state: Mutex::new(states),
+        state: Mutex::new(found.frames),
         queue: Queue::default(),
-        next_id: Arc::new(AtomicU64::new(next_id)),
+        next_id,
         next_job: AtomicU64::new(1),
         current_db: AtomicU64::new(number),
         last_db,
@@ -195,9 +207,10 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         disk_watch: DiskWatch::default(),
         is_open: AtomicBool::new(false),
         relocating: Mutex::default(),
+        cleaning: Mutex::default(),
     });
-    let writer =
-        Writer::new(Arc::clone(&shared), disk, [log.slots, state.slots], vote, floor, state_upto);
+    let slots = [log.slots, new_slots.unwrap_or(state.slots)];
+    let writer = Writer::new(Arc::clone(&shared), disk, slots, vote, floor, found.upto);
     let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
     let journal = journal
         .map(|mark| replay(&engine, &mark, synced.journal_record, &mut recovered))
@@ -209,6 +222,50 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         *engine.shared().committed.lock() = recovered.committed;
     }
     Ok(VerifiedStore { engine, recovered, writer, wiped, journal })
+}
+
+fn state_in(ring: &Ring) -> RecoveredState {
+    let location = |run: &Run| FrameLocation::Slots { slots: run.slots(), bytes: run.bytes() };
+    RecoveredState {
+        frames: ring.runs.iter().map(|(id, run)| (*id, location(run))).collect(),
+        upto: ring.runs.values().map(|run| run.header.span.last).max(),
+        savings: ring.runs.iter().map(|(id, run)| (*id, run.saved_bytes)).collect(),
+    }
+}
+
+/// Opens the segments of a Db in format 3, whose state ring holds the manifest.
+fn recover_segments(
+    directory: &Directory,
+    disk: &Disk,
+    key: &[u8],
+    ring: &Ring,
+    options: &Options,
+    visit: Visit<'_>,
+) -> Result<RecoveredState, StorageError> {
+    let number = key.try_into().map_err(|_| damaged(disk, "segments key", "wrong length"))?;
+    let number = u64::from_le_bytes(number);
+    let missing = || damaged(disk, "manifest", format!("there are {}", ring.runs.len()));
+    let (id, run) =
+        ring.runs.first_key_value().filter(|_| ring.runs.len() == 1).ok_or_else(missing)?;
+    let manifest = disk.read_run(RingName::State, *id, &run.slots())?.ok_or_else(missing)?;
+    let path = directory.segments(number);
+    let mut found = RecoveredState::default();
+    let segments =
+        Segments::open(number, &path, &manifest, options, &mut |record, header, parts| {
+            let saved: usize = parts.iter().map(StoredPart::saved_bytes).sum();
+            let location =
+                FrameLocation::Segment { record: record.clone(), bytes: stored_bytes(&parts) };
+            let body = decode_body(parts).ok_or_else(|| location.undecodable(disk))?;
+            if header.id >= *id || found.frames.insert(header.id, location).is_some() {
+                return Err(record.damaged("it does not belong to the manifest"));
+            }
+            found.upto = found.upto.max(Some(header.span.last));
+            found.savings.push((header.id, saved as u64));
+            visit(RecoveryEvent::Frame(FrameId(header.id), StateFrame { span: header.span, body }))
+        })?;
+    disk.segments.get_or_init(|| Arc::new(segments));
+    *disk.manifest.lock() = Some((*id, run.slots()));
+    Ok(found)
 }
 
 /// The committed prefix of the log, given that `known` is committed. A leader never overwrites its
@@ -306,14 +363,13 @@ fn load(
         };
         ring.max_id = ring.max_id.max(frame.as_ref().map_or(0, |frame| frame.header.id));
         match frame {
-            Some(ScannedFrame { header, body, extent }) if !purged(&header) => {
+            Some(ScannedFrame { header, body }) if !purged(&header) => {
                 ring.slots.found(slot, false);
                 let part = (header.part, slot, body.bytes.len() as u64);
                 let run = ring.runs.entry(header.id).or_insert_with(|| Run {
                     header: header.clone(),
                     parts: Vec::new(),
                     saved_bytes: 0,
-                    extent,
                 });
                 if run.header.parts != header.parts || run.header.span != header.span {
                     return Err(disk.damaged(

@@ -14,8 +14,27 @@ const GROUP_COMMIT_DELAY: Duration = Duration::from_micros(1000);
 pub enum Compression {
     /// Uncompressed: storage format 1.
     None,
-    /// With LZ4: storage format 2.
+    /// With LZ4: storage format 2 or 3.
     Lz4,
+}
+
+/// How a member directory stores its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StorageFormat {
+    /// Everything is in sled, uncompressed.
+    Plain = 1,
+    /// Everything is in sled, compressed.
+    Compressed = 2,
+    /// The log is in sled and the state in segment files, both compressed.
+    Segmented = 3,
+}
+
+impl StorageFormat {
+    /// The format with this number, if there is one.
+    pub fn from_number(number: u32) -> Option<Self> {
+        let all = [Self::Plain, Self::Compressed, Self::Segmented];
+        all.into_iter().find(|format| *format as u32 == number)
+    }
 }
 
 /// Options for opening the engine.
@@ -41,9 +60,13 @@ pub struct Options {
     /// How many bytes the parts of incomplete runs may take in memory during the opening. Runs
     /// beyond that are read a second time.
     pub run_bytes_max: usize,
-    /// A store in the other format is converted by its next defragmentation. If unset, an existing
-    /// store keeps its format and a new one is compressed.
+    /// A store in another format is converted by its next defragmentation. If unset, an existing
+    /// store keeps its format and a new one gets the newest.
+    pub format: Option<StorageFormat>,
+    /// If `format` is unset, asks for the nearest one with this compression.
     pub compression: Option<Compression>,
+    /// The size of the segments of a small state, and the bytes between two commits.
+    pub segment_bytes: u64,
     /// Finds where a state frame may be cut into sections that are compressed separately.
     pub cuts: FindCuts,
     /// Skips fsync. A machine crash then loses acknowledged data.
@@ -88,7 +111,9 @@ impl Default for Options {
             any_order: false,
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,
+            format: None,
             compression: None,
+            segment_bytes: 4 << 20,
             cuts: |_| Vec::new(),
             without_sync: false,
             journal_dir: None,

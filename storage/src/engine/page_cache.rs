@@ -60,7 +60,8 @@ pub fn clear_clean_shutdown(directory: &Path) -> io::Result<()> {
     }
 }
 
-fn was_closed(file: &File, directory: &Path) -> bool {
+/// Whether this very file was last used up to a clean shutdown.
+pub fn was_closed(file: &File, directory: &Path) -> bool {
     let recorded = fs::read_to_string(directory.join(CLOSED));
     recorded.is_ok_and(|recorded| fingerprint(file).is_ok_and(|now| now == recorded))
 }

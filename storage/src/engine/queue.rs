@@ -6,8 +6,11 @@
 //! no lock. So the queue is bounded in bytes, except for frames started before it filled.
 #![allow(clippy::disallowed_methods)]
 
+use super::body::StoredPart;
 use super::copy::DbCopy;
+use super::frame::Header;
 use super::journal::{self, Journal};
+use super::location::FrameLocation;
 use super::log::EncodedLogFrame;
 use super::{Completion, FrameId, IncomingDb, LogEntry, StateFrame};
 use crate::error::StorageError;
@@ -47,6 +50,10 @@ pub enum Job {
     State(FrameId, StateFrame),
     /// Replaces the listed state frames by the given one, or by nothing.
     Replace(Option<(FrameId, StateFrame)>, Vec<FrameId>),
+    /// Moves a frame to the last segment, if it is still at this location.
+    Rewrite(Box<(FrameLocation, Header, Vec<StoredPart>)>),
+    /// Starts a new segment.
+    Seal,
     /// Changes nothing, and is complete when everything before it is durable.
     Sync(Completion),
     /// Makes an installed snapshot the current Db.
@@ -230,7 +237,12 @@ pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
 impl Job {
     /// Whether the job may wait for more entries to share its sync with.
     pub fn can_wait(&self) -> bool {
-        matches!(self, Self::Append(..) | Self::State(..) | Self::Replace(..))
+        matches!(self, Self::Append(..)) || self.is_state_change()
+    }
+
+    /// Whether the job concerns only state frames.
+    pub fn is_state_change(&self) -> bool {
+        matches!(self, Self::State(..) | Self::Replace(..) | Self::Rewrite(..) | Self::Seal)
     }
 
     /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
@@ -287,7 +299,11 @@ impl Job {
             | Self::Journal(_, done) => {
                 done(Err(error.clone()));
             }
-            Self::LogFrames(..) | Self::State(..) | Self::Replace(..) => {}
+            Self::LogFrames(..)
+            | Self::State(..)
+            | Self::Replace(..)
+            | Self::Rewrite(..)
+            | Self::Seal => {}
         }
     }
 }

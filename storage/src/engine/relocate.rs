@@ -1,5 +1,5 @@
 //! Online defragmentation: copies the live frames into a new file while the store is in use, since
-//! sled's file hardly ever shrinks.
+//! sled's file hardly ever shrinks. In format 3 these are only the log's frames.
 //!
 //! The calling thread copies frames, ids included, while the writer thread continues (`copy.rs`).
 //! A pass misses what is written or freed during it, so passes repeat until little is
@@ -11,6 +11,7 @@ use super::Engine;
 use super::copy::{DbCopy, Throttle, no_space_error};
 use super::files::truncate_gradually;
 use super::headroom::free_reserve;
+use super::queue::Job;
 use crate::error::StorageError;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,30 +44,36 @@ impl Engine {
             (shared.current_db.load(Ordering::Acquire), Arc::clone(&disk))
         };
         let compress = self.needs_conversion().then_some(self.compresses());
-        let incoming = self.begin_install()?;
-        let mut copy = DbCopy { incoming, log: HashMap::new(), source_db, compress };
+        let keeps_segments = old.segments().is_some() && compress.is_none();
+        let incoming = if keeps_segments { self.create_db(false)? } else { self.begin_install()? };
+        let mut copy =
+            DbCopy { incoming, log: HashMap::new(), source_db, compress, keeps_segments };
         let missing = copy.catch_up_by_passes(shared, &old, throttle)?;
         if missing > MAX_CUTOVER_BYTES {
             return Err(StorageError::Abandoned("the copy cannot keep up with the write rate"));
         }
         copy.incoming.finish()?;
-        let moved = self.cut_over_to(copy);
+        let moved = self.run(|done| Job::Move(Box::new(copy), done));
         // Closing and removing a large file is slow, so it happens here rather than on the writer
         // thread. The file must stay intact while it has readers.
         if let Some(old) = Arc::into_inner(old).filter(|_| moved.is_ok()) {
             truncate_gradually(&old.into_file());
         }
-        moved.and(shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire)))
+        let removed = shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire));
+        let disk = Arc::clone(&shared.disk.read());
+        shared.fill_headroom(&disk);
+        moved.and(removed)
     }
 }
 
 impl Engine {
     /// Bytes that the frames take in a copy of the store. They grow if it converts to format 1.
     pub fn copy_bytes(&self) -> u64 {
-        let (shared, used) = (self.shared(), self.usage().frame_bytes);
-        if shared.expansions.is_empty() || !self.needs_conversion() {
-            return used;
+        if !self.needs_conversion() {
+            return self.db_usage().frame_bytes;
         }
+        let shared = self.shared();
+        let used = self.usage().frame_bytes;
         let mut ids: Vec<u64> = shared.state.lock().keys().copied().collect();
         ids.extend(shared.log.lock().frames.iter().map(|frame| frame.id));
         used + ids.iter().filter_map(|id| shared.expansions.get(id)).sum::<u64>()
@@ -75,13 +82,12 @@ impl Engine {
     /// Additional bytes of free space needed for a copy of the store.
     pub fn missing_space_for_copy(&self) -> u64 {
         let used = self.copy_bytes();
-        self.space()
-            .map_or(0, |space| (used + used / 4 + space.copy_overhead()).saturating_sub(space.free))
+        self.space().map_or(0, |space| space.for_copy(used).saturating_sub(space.free))
     }
 
     /// Whether a copy would be much smaller.
-    fn is_fragmented(&self) -> bool {
-        let usage = self.usage();
+    pub(super) fn is_fragmented(&self) -> bool {
+        let usage = self.db_usage();
         usage.file_bytes > usage.frame_bytes / 4 * 5 + FILE_OVERHEAD_BYTES
     }
 

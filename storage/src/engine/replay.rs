@@ -10,7 +10,6 @@ use super::queue::Job;
 use super::{Engine, LogEntry, Recovered};
 use crate::error::StorageError;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 
 /// A previous run's journal whose content is queued for the writer.
 pub struct ReplayedJournal {
@@ -110,10 +109,7 @@ fn queue_missing(
 
 /// Hands the writer thread a new journal, or none, and waits until it is in effect.
 fn use_journal(engine: &Engine, journal: Option<Journal>) -> Result<(), StorageError> {
-    let (done, used) = mpsc::sync_channel(1);
-    engine
-        .push(Job::Journal(journal.map(Box::new), Box::new(move |result| drop(done.send(result)))));
-    used.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))
+    engine.run(|done| Job::Journal(journal.map(Box::new), done))
 }
 
 impl Engine {

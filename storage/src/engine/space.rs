@@ -41,10 +41,18 @@ impl Space {
         self.headroom() / 2
     }
 
-    /// The space that a copy of the store needs beyond its own size: the minimum headroom, plus an
+    /// The space that a copy of these frames needs: sled's overhead, the minimum headroom, and an
     /// allowance for log written meanwhile.
-    pub fn copy_overhead(self) -> u64 {
-        self.headroom() / 4 + HEADROOM_MIN / 2
+    pub fn for_copy(self, frame_bytes: u64) -> u64 {
+        frame_bytes + frame_bytes / 4 + self.headroom() / 4 + HEADROOM_MIN / 2
+    }
+
+    /// Like [`Self::low`], for a store that can reclaim space only by copying these frames.
+    pub fn low_with_copy(self, frame_bytes: u64) -> u64 {
+        match frame_bytes {
+            0 => self.low(),
+            _ => self.low().max(self.for_copy(frame_bytes) + self.low() / 2),
+        }
     }
 }
 

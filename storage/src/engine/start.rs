@@ -47,6 +47,9 @@ impl VerifiedStore {
         }
         progress.begin("opening the data file", 0, 0);
         directory.remove_others(Some(shared.current_db.load(Ordering::Acquire)))?;
+        if let Some(segments) = writer.disk.segments() {
+            segments.repair(writer.disk.was_closed())?;
+        }
         // sled writes a small file when it opens a Db.
         if directory.free_bytes().is_some_and(|free| free < OPEN_BYTES) {
             free_reserve(directory.path());

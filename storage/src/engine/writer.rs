@@ -22,12 +22,14 @@ mod cutover;
 mod disk_full;
 mod switch;
 
+use super::body::StoredPart;
+use super::db_writer::DbWriter;
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::files::failed;
 use super::journal::{self, Journal};
 use super::log::{LogFrame, LogFrameBuilder, decode_entries};
 use super::queue::Job;
-use super::state::update_extents;
+use super::segments::Segments;
 use super::{Completion, LogEntry, Shared};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -35,6 +37,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The writer stops waiting for more entries once this many are queued. In measurements a longer
@@ -63,6 +66,8 @@ pub struct Writer {
     /// Newest log position that an inserted state frame covers. A purge must not go beyond it.
     pub(super) state_upto: Option<LogPosition>,
     pub(super) unsynced: usize,
+    /// Whether this batch has checked the headroom. One that only the journal takes need not.
+    is_space_checked: bool,
     /// How long the last sync of the journal or the Db took.
     last_sync: Duration,
     /// The entries buffered for the next frame.
@@ -103,6 +108,7 @@ impl Writer {
             floor,
             state_upto,
             unsynced: 0,
+            is_space_checked: false,
             last_sync: Duration::ZERO,
             packed: LogFrameBuilder::default(),
             packed_from: 0,
@@ -145,7 +151,11 @@ impl Writer {
         if self.shared.failure.borrow().is_some() {
             return;
         }
-        let ended = if self.journal.is_some() { self.replace_journal(None) } else { self.sync() };
+        // What is left fits the headroom of a full disk too.
+        self.is_space_checked = true;
+        let ended = self.commit_segments().and_then(|()| {
+            if self.journal.is_some() { self.replace_journal(None) } else { self.sync() }
+        });
         match ended {
             Ok(()) => {
                 self.raise_watermark();
@@ -165,7 +175,10 @@ impl Writer {
     }
 
     fn write_batch(&mut self) -> Result<(), StorageError> {
-        self.wait_for_disk_space()?;
+        self.is_space_checked = false;
+        if self.shared.disk_watch.is_low() || !self.pending.iter().all(Job::can_wait) {
+            self.wait_for_disk_space()?;
+        }
         let begun = Instant::now();
         self.compress_large_batch();
         self.acknowledged = !self.bypasses_journal() && self.commit_to_journal()?;
@@ -173,6 +186,9 @@ impl Writer {
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
                 last = Some(*number);
+            } else if job.is_state_change() && self.disk.segments().is_some() {
+                self.change_segments(job)?;
+                continue;
             } else {
                 self.flush_packed()?;
                 self.publish();
@@ -349,9 +365,11 @@ impl Writer {
             }
             Job::State(id, frame) => self.put_state(id, &frame, Vec::new()),
             Job::Replace(new, old) => self.replace(new, old),
+            Job::Rewrite(frame) => self.rewrite(*frame),
+            Job::Seal => self.disk.segments().map_or(Ok(()), |segments| segments.seal()),
             Job::Sync(done) => {
                 self.wait(done);
-                Ok(())
+                self.commit_segments()
             }
             Job::Switch(incoming, to, done) => {
                 self.wait(done);
@@ -383,15 +401,25 @@ impl Writer {
         }
     }
 
-    /// Counts bytes that are about to be inserted, and syncs first when they would exceed the limit
-    /// of unsynced bytes.
-    pub(super) fn count(&mut self, bytes: usize) -> Result<(), StorageError> {
-        let bytes = bytes.max(INSERTED_BYTES_MIN);
-        if self.unsynced + bytes > UNSYNCED_BYTES_MAX {
-            self.sync()?;
-            self.wait_for_disk_space()?;
+    /// Commits only between two jobs, which makes each of them atomic.
+    fn change_segments(&mut self, job: Job) -> Result<(), StorageError> {
+        self.shared.metrics.set_writing(true);
+        self.job(job)?;
+        self.shared.metrics.set_writing(false);
+        let is_due = self.disk.segments().is_some_and(|segments| segments.is_commit_due());
+        if is_due { self.commit_segments() } else { Ok(()) }
+    }
+
+    /// After this, the Db's next sync makes the state frames durable in format 3 too.
+    pub(super) fn commit_segments(&mut self) -> Result<(), StorageError> {
+        if !self.disk.segments().is_some_and(|segments| segments.has_changed()) {
+            return Ok(());
         }
-        self.unsynced += bytes;
+        self.flush_packed()?;
+        self.publish();
+        self.shared.metrics.set_writing(true);
+        self.commit_state()?;
+        self.shared.metrics.set_writing(false);
         Ok(())
     }
 
@@ -423,22 +451,6 @@ impl Writer {
         }
     }
 
-    /// Syncs the Db. The journal keeps its epoch, since it may hold more.
-    pub(super) fn sync(&mut self) -> Result<(), StorageError> {
-        let begun = Instant::now();
-        self.shared.metrics.syncing();
-        self.disk.sync()?;
-        self.unsynced = 0;
-        self.last_sync = begun.elapsed();
-        self.shared.metrics.fdatasynced(self.last_sync);
-        // During a switch the frame locations still belong to the old Db.
-        if Arc::ptr_eq(&self.disk, &self.shared.disk.read()) {
-            let extents = self.disk.new_extents();
-            update_extents(&mut self.shared.state.lock(), extents);
-        }
-        Ok(())
-    }
-
     pub(super) fn raise_watermark(&self) {
         self.disk.raise_watermark();
         self.shared.checkpoints.written();
@@ -450,6 +462,55 @@ impl Writer {
             None => Ok(()),
             Some(faults) => faults.at(name).map_err(failed("switch", self.shared.directory.path())),
         }
+    }
+}
+
+impl DbWriter for Writer {
+    fn disk(&self) -> Arc<Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    fn slots(&mut self, ring: RingName) -> &mut Slots {
+        match ring {
+            RingName::Log => &mut self.log_slots,
+            RingName::State => &mut self.state_slots,
+        }
+    }
+
+    fn next_id(&self) -> u64 {
+        self.shared.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let bytes = bytes.max(INSERTED_BYTES_MIN);
+        if !self.is_space_checked {
+            self.wait_for_disk_space()?;
+        }
+        if self.unsynced + bytes > UNSYNCED_BYTES_MAX {
+            self.sync()?;
+            self.wait_for_disk_space()?;
+        }
+        self.unsynced += bytes;
+        Ok(())
+    }
+
+    /// The journal keeps its epoch, since it may hold more.
+    fn sync(&mut self) -> Result<(), StorageError> {
+        let begun = Instant::now();
+        self.shared.metrics.syncing();
+        self.disk.sync()?;
+        self.unsynced = 0;
+        self.last_sync = begun.elapsed();
+        self.shared.metrics.fdatasynced(self.last_sync);
+        Ok(())
+    }
+
+    fn make_room(&mut self, segments: &Segments, parts: &[StoredPart]) -> Result<(), StorageError> {
+        self.wait_for_segment_space(segments, parts)
+    }
+
+    fn prepare_log_slot(&mut self, part: &StoredPart) -> Result<(), StorageError> {
+        if part.bytes.len() >= INSERTED_BYTES_MIN { self.pad_next_log_slot() } else { Ok(()) }
     }
 }
 

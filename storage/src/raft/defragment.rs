@@ -1,13 +1,11 @@
-//! Offline defragmentation at startup: reclaims the unused space in sled's file.
+//! Offline defragmentation, at startup and for `rusd utl defrag`.
 //!
-//! sled reuses space but never returns it, so its file stays at its peak size. Before the member
-//! serves, the state and the log entries after it are moved to a new Db like a received snapshot
-//! (`Engine::switch`), which is crash-safe at every point. Log entries that the state covers are
-//! dropped; a follower that still needs them gets a snapshot.
+//! It is the online one (`Engine::defragment`), after a purge of the log entries that the state
+//! covers. A follower that still needs them gets a snapshot.
 
-use super::damaged;
-use crate::engine::{Engine, FrameId, MARGIN_BYTES, Options, RecoveryEvent, Span, StateFrame};
+use crate::engine::{COPY_BATCH_BYTES, Engine, MARGIN_BYTES, Options, RecoveryEvent};
 use crate::error::StorageError;
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -16,16 +14,16 @@ use std::sync::mpsc;
 /// # Errors
 /// The store can't be opened, or the disk fails.
 pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError> {
-    let (mut frames, progress): (Vec<(FrameId, Span)>, _) = (Vec::new(), options.progress.clone());
+    let progress = options.progress.clone();
+    let mut applied = None;
     let options = Options { cuts: crate::statelog::find_cuts, ..options };
     let (engine, _) = Engine::open(directory, options, &mut |event| {
         match event {
-            RecoveryEvent::Frame(id, frame) => frames.push((id, frame.span)),
-            RecoveryEvent::Reset => frames.clear(),
+            RecoveryEvent::Frame(_, frame) => applied = applied.max(Some(frame.span.last)),
+            RecoveryEvent::Reset => applied = None,
         }
         Ok(())
     })?;
-    let applied = frames.iter().map(|(_, span)| span.last).max();
     let before = engine.usage();
     if let Some(last) = applied {
         tracing::info!(
@@ -33,21 +31,15 @@ pub fn defragment(directory: &Path, options: Options) -> Result<(), StorageError
             current_db_size_in_use_bytes = before.frame_bytes,
             "defragmenting"
         );
-        frames.sort_unstable_by_key(|(id, _)| id.0);
-        let mut incoming = engine.begin_install()?;
-        progress.begin("copying the data into a smaller file", 0, frames.len() as u64);
-        for (done, (id, span)) in (1..).zip(frames) {
-            let body = engine
-                .read_state(id)?
-                .ok_or_else(|| damaged(directory, "state frame", "it is missing"))?;
-            let bytes = body.len() as u64;
-            incoming.put_state(StateFrame { span, body })?;
-            progress.reached(done, bytes);
-        }
-        incoming.finish()?;
-        let (done, switched) = mpsc::sync_channel(1);
-        engine.switch(incoming, last, Box::new(move |result| drop(done.send(result))));
-        switched.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))?;
+        let (done, purged) = mpsc::sync_channel(1);
+        engine.purge(last, Box::new(move |result| drop(done.send(result))));
+        purged.recv().unwrap_or(Err(StorageError::Ended("the writer thread has stopped")))?;
+        progress.begin("copying the data into a smaller file", 0, engine.copy_bytes());
+        let copied = Cell::new(0);
+        engine.defragment(&|_| {
+            copied.update(|bytes| bytes + COPY_BATCH_BYTES);
+            progress.reached(copied.get(), COPY_BATCH_BYTES);
+        })?;
         let after = engine.usage().file_bytes;
         tracing::info!(
             db_size_before_bytes = before.file_bytes,

@@ -132,7 +132,7 @@ impl StateLog {
     /// checks in the index whether a record must stay. Returns false at the end of the cycle; the
     /// next call starts a new one. `try_flush` must be called once before each cycle.
     pub fn compact_step(&self, alive: &dyn Fn(&Record) -> bool) -> Result<bool, StorageError> {
-        self.frames.wait_for_queue();
+        self.frames.make_room();
         let mut gc = self.gc.lock();
         if gc.retired {
             return Ok(false);

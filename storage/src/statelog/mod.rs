@@ -58,8 +58,8 @@ pub trait Frames: Send + Sync {
     fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         self.read_state(id)
     }
-    /// Blocks until the queue can take more frames. Hold no lock that Raft needs.
-    fn wait_for_queue(&self) {}
+    /// Blocks until the queue and the disk can take more frames. Hold no lock that Raft needs.
+    fn make_room(&self) {}
 }
 
 impl Frames for Engine {
@@ -82,8 +82,9 @@ impl Frames for Engine {
     fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         Engine::verify_state(self, id)
     }
-    fn wait_for_queue(&self) {
-        Engine::wait_for_queue(self);
+    fn make_room(&self) {
+        self.wait_for_queue();
+        self.reclaim();
     }
 }
 

@@ -2,7 +2,7 @@
 //! skips this phase.
 
 use super::synced::Synced;
-use super::{Disk, Extent, RingName};
+use super::{Disk, RingName};
 use crate::engine::body::StoredPart;
 use crate::engine::files::failed;
 use crate::engine::frame::{self, Header};
@@ -30,7 +30,6 @@ pub struct ReadOnlyDb {
 pub struct ScannedFrame {
     pub header: Header,
     pub body: StoredPart,
-    pub extent: Option<Extent>,
 }
 
 impl Disk {
@@ -128,7 +127,7 @@ impl Disk {
                 .map_err(|bad| self.damaged(ring, slot, bad.to_string()))?;
             self.observe_sequence(frame::sequence(&value.bytes), true);
             frames.push((slot, value.offset, value.bytes.len()));
-            visit(slot, Some(ScannedFrame { header, body, extent: Extent::of(&value) }))
+            visit(slot, Some(ScannedFrame { header, body }))
         })?;
         stored.frames[ring as usize].get_or_init(|| frames);
         Ok(())

@@ -1,5 +1,6 @@
 //! Opens a Db with sled. sled writes as soon as it opens, so this must follow verification.
 
+use super::watchdog::Watchdog;
 use super::{Disk, RingName, guarded};
 use crate::engine::files::{disable_copy_on_write, failed, keep_owner, sync_directory};
 use crate::engine::sled_reader::SEGMENT_BYTES;
@@ -9,7 +10,6 @@ use std::fs::{self, File, OpenOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Retries, and the delay between them, while our own previous Db still holds sled's lock: 2 s in
 /// total.
@@ -23,6 +23,7 @@ pub struct Writable {
     pub state: sled::Tree,
     /// The file `SYNCED`.
     pub watermark: Arc<File>,
+    _watchdog: Watchdog,
     // Declared after the other handles, so that it is the one that closes the Db.
     _closer: Closer,
 }
@@ -69,7 +70,6 @@ impl Disk {
         self.open_sled(options)?;
         reader.check_recovery()?;
         *stored = None;
-        self.follower.inherited.store(self.sequence.load(Ordering::Relaxed), Ordering::Relaxed);
         Ok(())
     }
 
@@ -91,7 +91,8 @@ impl Disk {
             .open(&path)
             .map_err(failed("open", &path))?;
         let (watermark, _closer) = (Arc::new(watermark), Closer(Some(db.clone())));
-        self.writable.get_or_init(|| Writable { db, log, state, watermark, _closer });
+        let _watchdog = Watchdog::start(db.clone())?;
+        self.writable.get_or_init(|| Writable { db, log, state, watermark, _watchdog, _closer });
         keep_owner(&self.path);
         fs::read_dir(&*self.path)
             .into_iter()

@@ -144,14 +144,6 @@ pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
     })
 }
 
-/// Whether these bytes look like the header of a message of these `segments`.
-pub(super) fn begins_message(header: &[u8; MESSAGE_HEADER_MAX], segments: Range<u64>) -> bool {
-    let mut cursor = Cursor::new(&header[4..]);
-    let is_written = cursor.byte().is_some_and(|kind| kind != 0);
-    is_written
-        && cursor.number().and(cursor.number()).is_some_and(|segment| segments.contains(&segment))
-}
-
 /// The number of the segment that holds an LSN, as [`message`] takes it.
 pub(super) fn segment_of(lsn: u64) -> Range<u64> {
     lsn / SEGMENT..lsn / SEGMENT + 1

@@ -11,19 +11,15 @@
 //! |---|---|
 //! | `format` | the byte layout |
 //! | `table` | the page table: which messages make up each page |
-//! | `tail` | the messages that an open database appends |
 //! | `tree` | keys and values |
 
 mod format;
 mod table;
-mod tail;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub use format::SEGMENT_BYTES;
-pub use tail::LogTail;
-pub use tree::Value;
 
 use super::files::failed;
 use crate::error::StorageError;
@@ -33,6 +29,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use tree::Value;
 
 /// The name of `sled::Db`'s default tree.
 pub const DEFAULT_TREE: &str = "__sled__default";

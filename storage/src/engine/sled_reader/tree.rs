@@ -2,7 +2,7 @@
 //! parent may not reflect a child's split yet, so the list of leaves is authoritative.
 
 use super::SledReader;
-use super::format::{Cursor, Kind};
+use super::format::Cursor;
 use crate::error::StorageError;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -66,19 +66,6 @@ impl Node {
         let key = cursor.byte().filter(|kind| *kind == 0).and_then(|_| cursor.string())?;
         self.set(key, delta, &mut cursor)
     }
-}
-
-/// Passes the values in the body of one message to `visit`.
-pub(super) fn values_of(kind: Kind, body: &Value, visit: &mut dyn FnMut(Value)) {
-    let node = match kind {
-        Kind::Base => Node::decode(body),
-        Kind::Delta => {
-            let mut node = Node::default();
-            node.apply(body).map(|()| node)
-        }
-        Kind::Canceled | Kind::Cap | Kind::Free | Kind::Unsupported => None,
-    };
-    node.into_iter().flat_map(|node| node.values.into_values()).for_each(visit);
 }
 
 /// The page that names the root of each tree.

@@ -2,10 +2,11 @@
 
 use super::{Writer, encode_position};
 use crate::engine::body::{StoredPart, encode_state_body, stored_bytes};
+use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
+use crate::engine::location::FrameLocation;
 use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder};
-use crate::engine::state::FrameLocation;
 use crate::engine::{FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -13,9 +14,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// sled keeps a slot's old values on disk, and reads them on the next write, until the tenth write
-/// consolidates its leaf. So a large log frame is preceded by this many markers, which leaves up to
-/// four dead frames in a slot instead of nine. More would make sled move state frames too often.
-const LOG_PADDING_WRITES: usize = 1;
+/// consolidates its leaf. So a large log frame is preceded by this many markers, which leaves no
+/// dead frame in its slot.
+const LOG_PADDING_WRITES: usize = 9;
+/// The same in formats 1 and 2, where it leaves up to four. More would make sled move state frames
+/// too often.
+const SHARED_FILE_PADDING_WRITES: usize = 1;
 
 impl Writer {
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
@@ -35,7 +39,7 @@ impl Writer {
 
     pub(super) fn insert_log_frame(&mut self, frame: &EncodedLogFrame) -> Result<(), StorageError> {
         let (begun, first, last) = (Instant::now(), frame.first, frame.last);
-        let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id();
         let committed =
             self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at });
         let span = Span { first, last, ..Span::default() };
@@ -56,32 +60,13 @@ impl Writer {
         }
     }
 
-    fn insert_run(
-        &mut self,
-        ring: RingName,
-        mut header: Header,
-        parts: &[StoredPart],
-    ) -> Result<Vec<u32>, StorageError> {
-        let mut slots = Vec::with_capacity(parts.len());
-        for (part, body) in parts.iter().enumerate() {
-            header.set_part(part, parts.len());
-            if ring == RingName::Log && body.bytes.len() >= INSERTED_BYTES_MIN {
-                self.pad_next_log_slot()?;
-            }
-            self.count(body.bytes.len() + HEADER + header.replaced.len() * 8)?;
-            let free = match ring {
-                RingName::Log => &mut self.log_slots,
-                RingName::State => &mut self.state_slots,
-            };
-            slots.push(self.disk.insert(ring, free, &header, body)?);
-        }
-        Ok(slots)
-    }
-
-    fn pad_next_log_slot(&mut self) -> Result<(), StorageError> {
+    pub(super) fn pad_next_log_slot(&mut self) -> Result<(), StorageError> {
         let Some(slot) = self.log_slots.next_free() else { return Ok(()) };
-        self.count(LOG_PADDING_WRITES * INSERTED_BYTES_MIN)?;
-        (0..LOG_PADDING_WRITES).try_for_each(|_| self.disk.mark(RingName::Log, slot))
+        let writes =
+            self.disk.segments().map_or(SHARED_FILE_PADDING_WRITES, |_| LOG_PADDING_WRITES);
+        // The leaf that is rewritten holds at most one other frame.
+        self.count(writes.div_ceil(2) * INSERTED_BYTES_MIN)?;
+        (0..writes).try_for_each(|_| self.disk.mark(RingName::Log, slot))
     }
 
     /// Removes the entries from index `from` on. It starts with the highest frame, since after a
@@ -95,7 +80,8 @@ impl Writer {
             if frame.first.index >= from {
                 // The frame is unlisted first, so that readers don't find it when its slots change.
                 self.shared.log.lock().frames.pop_back();
-                self.free(RingName::Log, &frame.slots, frame.bytes)?;
+                self.free_run(RingName::Log, &frame.slots)?;
+                self.uncount(frame.bytes);
             } else {
                 return self.shorten(frame, from);
             }
@@ -120,24 +106,14 @@ impl Writer {
         self.disk.overwrite(RingName::Log, frame.slots[0], &header, &parts[0])?;
         let bytes = stored_bytes(&parts);
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.frame_bytes.fetch_sub(frame.bytes, Ordering::Relaxed);
+        self.uncount(frame.bytes);
         log.frames.replace_back(LogFrame { last, bytes, ..frame });
         Ok(())
     }
 
-    /// Marks slots as free, from the last part backwards. A run that a crash leaves half freed then
-    /// lacks its last parts, and is recognized by that.
-    fn free(&mut self, ring: RingName, slots: &[u32], bytes: u64) -> Result<(), StorageError> {
-        for slot in slots.iter().rev() {
-            self.count(INSERTED_BYTES_MIN)?;
-            self.disk.mark(ring, *slot)?;
-            match ring {
-                RingName::Log => self.log_slots.release(*slot),
-                RingName::State => self.state_slots.release(*slot),
-            }
-        }
-        self.shared.frame_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Ok(())
+    fn uncount(&self, bytes: u64) {
+        let before = self.shared.frame_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(before >= bytes, "{bytes} bytes of frames are freed, and {before} were in use");
     }
 
     pub(super) fn purge(&mut self, upto: LogPosition) -> Result<(), StorageError> {
@@ -153,6 +129,7 @@ impl Writer {
                 detail,
             });
         }
+        self.commit_segments()?;
         self.count(INSERTED_BYTES_MIN)?;
         self.disk.put_meta("floor", &encode_position(upto))?;
         self.floor = Some(upto);
@@ -164,7 +141,7 @@ impl Writer {
         let mut log = self.shared.log.lock();
         while log.frames.front().is_some_and(|frame| frame.last.index <= index) {
             let Some(frame) = log.frames.pop_front() else { return };
-            self.shared.frame_bytes.fetch_sub(frame.bytes, Ordering::Relaxed);
+            self.uncount(frame.bytes);
             frame.slots.iter().for_each(|slot| self.log_slots.release(*slot));
         }
     }
@@ -177,12 +154,26 @@ impl Writer {
     ) -> Result<(), StorageError> {
         let header = Header { replaced, ..Header::new(FrameKind::State, id.0, frame.span) };
         let parts = encode_state_body(&frame.body, self.compresses(), self.shared.options.cuts);
-        let slots = self.insert_run(RingName::State, header, &parts)?;
+        let location = self.write_state(header, &parts)?;
         self.state_upto = self.state_upto.max(Some(frame.span.last));
-        let bytes = stored_bytes(&parts);
-        self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.shared.state.lock().insert(id.0, FrameLocation::Slots { slots, bytes, extent: None });
+        self.shared.frame_bytes.fetch_add(location.bytes(), Ordering::Relaxed);
+        let before = self.shared.state.lock().insert(id.0, location);
+        assert!(matches!(before, Some(FrameLocation::Queued(_))), "{id:?} was not queued");
         Ok(())
+    }
+
+    /// Moves a frame to the last segment, unless it was freed since it was read.
+    pub(super) fn rewrite(
+        &mut self,
+        (old, header, parts): (FrameLocation, Header, Vec<StoredPart>),
+    ) -> Result<(), StorageError> {
+        let id = header.id;
+        if self.shared.state.lock().get(&id) != Some(&old) {
+            return Ok(());
+        }
+        let new = self.write_state(header, &parts)?;
+        self.shared.state.lock().insert(id, new);
+        self.free_state(old)
     }
 
     /// Writes the copy before the markers, so that after a crash exactly one of the copy and the
@@ -197,8 +188,9 @@ impl Writer {
         }
         for id in old {
             let stored = self.shared.state.lock().remove(&id.0);
-            if let Some(FrameLocation::Slots { slots, bytes, .. }) = stored {
-                self.free(RingName::State, &slots, bytes)?;
+            if let Some(location) = stored {
+                self.uncount(location.bytes());
+                self.free_state(location)?;
             }
         }
         Ok(())

@@ -3,10 +3,12 @@
 
 use super::{Writer, encode_position};
 use crate::engine::copy::DbCopy;
+use crate::engine::db_writer::DbWriter;
 use crate::engine::headroom::free_space_for_switch;
+use crate::engine::incoming::ReadyDb;
 use crate::engine::journal::{self, Journal};
+use crate::engine::location::FrameLocation;
 use crate::engine::log::LogFrame;
-use crate::engine::state::{FrameLocation, ReadyDb};
 use crate::error::StorageError;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +25,11 @@ impl Writer {
             return Ok(Err(StorageError::Abandoned("a snapshot was installed meanwhile")));
         }
         self.step("move: begun")?;
+        let keeps_segments = copy.keeps_segments;
+        if keeps_segments {
+            // Both Dbs get the same manifest, so the copy's commit unlinks nothing.
+            self.commit_segments()?;
+        }
         let (shared, disk, source_db) =
             (Arc::clone(&self.shared), Arc::clone(&self.disk), copy.source_db);
         let copied =
@@ -47,7 +54,11 @@ impl Writer {
         (self.disk, self.state_slots, self.log_slots, self.unsynced) =
             (disk, slots, log_slots, unsynced);
         let log_bytes: u64 = frames.iter().map(|frame| frame.bytes).sum();
-        let state_bytes: u64 = states.values().map(FrameLocation::bytes).sum();
+        let states = (!keeps_segments).then_some(states);
+        let state_bytes = match &states {
+            Some(states) => states.values().map(FrameLocation::bytes).sum(),
+            None => shared.state_bytes(),
+        };
         shared.frame_bytes.store(log_bytes + state_bytes, Ordering::Relaxed);
         shared.swap_db(number, Arc::clone(&self.disk), states, frames, None);
         shared.directory.format().finish_conversion(shared.directory.path());
@@ -58,7 +69,7 @@ impl Writer {
 
     /// Writes the metadata keys to the copy and syncs it.
     fn complete(&self, copy: DbCopy) -> Result<(ReadyDb, VecDeque<LogFrame>), StorageError> {
-        let DbCopy { incoming, mut log, .. } = copy;
+        let DbCopy { incoming, mut log, keeps_segments, .. } = copy;
         let frames: Vec<u64> = self.shared.log.lock().frames.iter().map(|frame| frame.id).collect();
         let missing = || StorageError::Abandoned("a frame of the log is missing in the copy");
         let frames = frames
@@ -66,9 +77,12 @@ impl Writer {
             .map(|id| log.remove(id).ok_or_else(missing))
             .collect::<Result<VecDeque<LogFrame>, _>>()?;
         let written = |(id, stored): (&u64, &FrameLocation)| {
-            matches!(stored, FrameLocation::Slots { .. }).then_some(*id)
+            (!matches!(stored, FrameLocation::Queued(_))).then_some(*id)
         };
-        if self
+        if let Some(segments) = self.disk.segments().filter(|_| keeps_segments) {
+            assert!(!segments.has_changed(), "the segments have changed during a cutover");
+            incoming.disk().attach(Arc::clone(segments))?;
+        } else if self
             .shared
             .state
             .lock()

@@ -1,8 +1,10 @@
 //! Write stall on a full disk: the writer blocks until space is freed.
 
 use super::Writer;
-use crate::engine::headroom::Headroom;
+use crate::engine::body::StoredPart;
+use crate::engine::headroom::{Headroom, free_reserve};
 use crate::engine::queue::take_moves;
+use crate::engine::segments::Segments;
 use crate::engine::space::{disk_space, format_mib};
 use crate::error::StorageError;
 use std::sync::Arc;
@@ -15,13 +17,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Writer {
     /// Blocks while the disk is so full that sled might get ENOSPC, from which it cannot recover.
     pub(super) fn wait_for_disk_space(&mut self) -> Result<(), StorageError> {
+        self.is_space_checked = true;
+        // Do not block journal replay: it is small, and reads depend on it.
+        if !self.shared.is_open.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.wait_until(|writer| {
+            Ok(writer.shared.fill_headroom(&writer.disk) == Headroom::Available)
+        })
+    }
+
+    /// Blocks until the last segment can take these parts.
+    pub(super) fn wait_for_segment_space(
+        &mut self,
+        segments: &Segments,
+        parts: &[StoredPart],
+    ) -> Result<(), StorageError> {
+        if segments.reserve(parts)? {
+            return Ok(());
+        }
+        // This unlinks the dead segments.
+        self.commit_segments()?;
+        if !segments.reserve(parts)? {
+            free_reserve(self.shared.directory.path());
+        }
+        self.wait_until(|_| segments.reserve(parts))
+    }
+
+    fn wait_until(
+        &mut self,
+        has_space: impl Fn(&Self) -> Result<bool, StorageError>,
+    ) -> Result<(), StorageError> {
         let shared = Arc::clone(&self.shared);
         let mut waits_since = None;
-        // Do not block journal replay: it is small, and reads depend on it.
-        let is_open = shared.is_open.load(Ordering::Relaxed);
-        while is_open
-            && shared.disk_watch.fill_headroom(&shared.directory, &self.disk) == Headroom::Exhausted
-        {
+        while !has_space(self)? {
             if waits_since.is_none() {
                 waits_since = Some(Instant::now());
                 let (path, free) = (
@@ -31,7 +60,7 @@ impl Writer {
                 tracing::error!(
                     path = %path.display(),
                     "the disk is full: writes are blocked ({} free). Delete other files on that \
-                     disk; the member then resumes automatically",
+                     disk, or enlarge it; the member then resumes automatically",
                     format_mib(free)
                 );
                 shared.metrics.syncing();

@@ -1,10 +1,12 @@
 //! Snapshot installation: atomically switches the store to the received Db.
 
 use super::{Writer, encode_position};
+use crate::engine::db_writer::DbWriter;
 use crate::engine::headroom::free_space_for_switch;
+use crate::engine::incoming::{IncomingDb, ReadyDb};
+use crate::engine::location::FrameLocation;
 use crate::engine::log::LogFrame;
 use crate::engine::queue::SwitchPositions;
-use crate::engine::state::{FrameLocation, IncomingDb, ReadyDb};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -63,7 +65,7 @@ impl Writer {
         self.shared.swap_db(
             number,
             Arc::clone(&self.disk),
-            states,
+            Some(states),
             std::mem::take(&mut self.framed),
             Some(floor),
         );

@@ -1,58 +1,19 @@
-//! The index of state frames, and the staging Db that a snapshot or a defragmentation fills.
+//! The staging Db that a snapshot or a defragmentation fills.
 
-use super::body::{StoredPart, encode_state_body, stored_bytes};
+use super::body::{StoredPart, encode_state_body};
+use super::db_writer::DbWriter;
 use super::directory::{Directory, InUseGuard, RecentRemovals};
-use super::disk::{
-    Disk, Extent, INSERTED_BYTES_MIN, RingName, Sighting, Slots, UNSYNCED_BYTES_MAX,
-};
-use super::frame::{FrameKind, HEADER, Header};
+use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
+use super::frame::{FrameKind, Header};
 use super::headroom::{Headroom, fill_headroom_of_copy};
+use super::location::{FrameLocation, FrameLocations};
 use super::sections::FindCuts;
+use super::segments::Segments;
 use super::{FrameId, Options, Shared, StateFrame};
 use crate::error::StorageError;
-use bytes::Bytes;
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Where a state frame is.
-#[derive(Clone, Debug)]
-pub enum FrameLocation {
-    /// The frame is still in the writer's queue.
-    Queued(Bytes),
-    /// The frame is in these slots, one per part.
-    Slots {
-        /// The slots, in the order of the parts.
-        slots: Vec<u32>,
-        /// Stored bytes of the body.
-        bytes: u64,
-        /// Where it is in the file, if that is known.
-        extent: Option<Extent>,
-    },
-}
-
-impl FrameLocation {
-    /// Bytes of the body.
-    pub fn bytes(&self) -> u64 {
-        match self {
-            Self::Queued(body) => body.len() as u64,
-            Self::Slots { bytes, .. } => *bytes,
-        }
-    }
-}
-
-/// All state frames by id.
-pub type FrameLocations = HashMap<u64, FrameLocation>;
-
-/// Records the result of [`Disk::new_extents`].
-pub fn update_extents(states: &mut FrameLocations, sightings: Vec<Sighting>) {
-    for sighting in sightings {
-        if let Some(FrameLocation::Slots { extent, .. }) = states.get_mut(&sighting.id) {
-            sighting.update(extent);
-        }
-    }
-}
 
 /// A staging Db. If it is dropped without a switch, its directory is removed. It waits for each of
 /// its syncs, which bounds the dirty data and so the stalls of the disk's other users.
@@ -93,9 +54,9 @@ pub struct ReadyDb {
     pub live: InUseGuard,
 }
 
-/// Removes a directory on drop unless `keep` is set.
+/// Removes the directories of a Db and its segments on drop unless `keep` is set.
 struct PartialDirGuard {
-    path: PathBuf,
+    paths: [PathBuf; 2],
     removals: Arc<RecentRemovals>,
     keep: bool,
 }
@@ -103,10 +64,10 @@ struct PartialDirGuard {
 impl Drop for PartialDirGuard {
     fn drop(&mut self) {
         // If the directory can't be removed now, the next install or the next open removes it.
-        if !self.keep
-            && let Err(error) = self.removals.remove(&self.path)
-        {
-            tracing::debug!(path = %self.path.display(), %error, "partial snapshot not removed");
+        for path in self.paths.iter().filter(|path| !self.keep && path.exists()) {
+            if let Err(error) = self.removals.remove(path) {
+                tracing::debug!(path = %path.display(), %error, "partial snapshot not removed");
+            }
         }
     }
 }
@@ -117,18 +78,23 @@ impl IncomingDb {
         number: u64,
         options: &Options,
         next_id: Arc<AtomicU64>,
+        has_segments: bool,
     ) -> Result<Self, StorageError> {
         let live = directory.live(number);
-        let path = directory.db(number);
-        if path.exists() {
+        let paths = [directory.db(number), directory.segments(number)];
+        if let Some(path) = paths.iter().find(|path| path.exists()) {
             // Leftover frames would be recovered as valid.
             return Err(StorageError::Occupied(format!(
                 "{} already exists and cannot be removed",
                 path.display()
             )));
         }
-        let partial = PartialDirGuard { path, removals: directory.removals(), keep: false };
-        let disk = Arc::new(Disk::create(&partial.path, options)?);
+        let partial = PartialDirGuard { paths, removals: directory.removals(), keep: false };
+        let segments = has_segments.then(|| Segments::create(number, &partial.paths[1], options));
+        let segments = segments.transpose()?.map(Arc::new);
+        // This syncs the member directory.
+        let disk = Arc::new(Disk::create(&partial.paths[0], options)?);
+        segments.map_or(Ok(()), |segments| disk.attach(segments))?;
         let (slots, log_slots, states) =
             (Slots::default(), Slots::default(), FrameLocations::new());
         Ok(Self {
@@ -149,63 +115,31 @@ impl IncomingDb {
 
     /// Writes a frame, and syncs whenever the limit of unsynced bytes is reached. It blocks.
     pub fn put_state(&mut self, frame: StateFrame) -> Result<FrameId, StorageError> {
-        self.check()?;
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id();
         let parts = encode_state_body(&frame.body, self.compresses, self.cuts);
-        let mut header = Header::new(FrameKind::State, id, frame.span);
-        let mut slots = Vec::with_capacity(parts.len());
-        for (part, body) in parts.iter().enumerate() {
-            header.set_part(part, parts.len());
-            slots.push(self.insert(RingName::State, &header, body)?);
-        }
-        self.states
-            .insert(id, FrameLocation::Slots { slots, bytes: stored_bytes(&parts), extent: None });
+        self.put_parts(Header::new(FrameKind::State, id, frame.span), &parts)?;
         Ok(FrameId(id))
+    }
+
+    /// Like [`Self::put_state`], for a frame that is encoded already.
+    pub(super) fn put_parts(
+        &mut self,
+        header: Header,
+        parts: &[StoredPart],
+    ) -> Result<(), StorageError> {
+        self.check()?;
+        let id = header.id;
+        let location = self.write_state(header, parts).inspect_err(|_| self.failed = true)?;
+        assert!(self.states.insert(id, location).is_none(), "frame {id} was written twice");
+        if self.disk.segments().is_some_and(|segments| segments.is_commit_due()) {
+            self.commit_state().inspect_err(|_| self.failed = true)?;
+        }
+        Ok(())
     }
 
     /// Stored bytes of the state frames.
     pub fn state_bytes(&self) -> u64 {
         self.states.values().map(FrameLocation::bytes).sum()
-    }
-
-    fn slots(&mut self, ring: RingName) -> &mut Slots {
-        match ring {
-            RingName::Log => &mut self.log_slots,
-            RingName::State => &mut self.slots,
-        }
-    }
-
-    /// Writes one frame as it is, and returns its slot.
-    pub(super) fn insert(
-        &mut self,
-        ring: RingName,
-        header: &Header,
-        body: &StoredPart,
-    ) -> Result<u32, StorageError> {
-        self.count(body.bytes.len() + HEADER)?;
-        let disk = Arc::clone(&self.disk);
-        disk.insert(ring, self.slots(ring), header, body)
-    }
-
-    /// Frees slots. This Db has no readers yet, so the order does not matter.
-    pub(super) fn free(&mut self, ring: RingName, slots: &[u32]) -> Result<(), StorageError> {
-        for slot in slots {
-            self.count(INSERTED_BYTES_MIN)?;
-            self.disk.mark(ring, *slot)?;
-            self.slots(ring).release(*slot);
-        }
-        Ok(())
-    }
-
-    /// Counts bytes that are about to be inserted, and syncs first when they would exceed the limit
-    /// of unsynced bytes.
-    fn count(&mut self, bytes: usize) -> Result<(), StorageError> {
-        let bytes = bytes.max(INSERTED_BYTES_MIN);
-        if self.unsynced + bytes > UNSYNCED_BYTES_MAX {
-            self.finish()?;
-        }
-        self.unsynced += bytes;
-        Ok(())
     }
 
     /// Preallocates this Db's headroom while the current Db still exists.
@@ -227,18 +161,55 @@ impl IncomingDb {
     /// Makes all frames durable.
     pub fn finish(&mut self) -> Result<(), StorageError> {
         self.check()?;
-        self.disk.sync().inspect_err(|_| self.failed = true)?;
-        self.disk.raise_watermark();
-        self.unsynced = 0;
-        update_extents(&mut self.states, self.disk.new_extents());
-        Ok(())
+        self.commit_state().inspect_err(|_| self.failed = true)?;
+        self.sync()
     }
 
     pub(super) fn into_ready(mut self) -> Result<ReadyDb, StorageError> {
         self.check()?;
+        self.commit_state()?;
         self.partial.keep = true;
         let Self { disk, number, slots, log_slots, states, unsynced, live, .. } = self;
         Ok(ReadyDb { disk, states, number, slots, log_slots, unsynced, live })
+    }
+}
+
+impl DbWriter for IncomingDb {
+    fn disk(&self) -> Arc<Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    fn slots(&mut self, ring: RingName) -> &mut Slots {
+        match ring {
+            RingName::Log => &mut self.log_slots,
+            RingName::State => &mut self.slots,
+        }
+    }
+
+    fn next_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let bytes = bytes.max(INSERTED_BYTES_MIN);
+        if self.unsynced + bytes > UNSYNCED_BYTES_MAX {
+            self.sync()?;
+        }
+        self.unsynced += bytes;
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.check()?;
+        self.disk.sync().inspect_err(|_| self.failed = true)?;
+        self.disk.raise_watermark();
+        self.unsynced = 0;
+        Ok(())
+    }
+
+    fn make_room(&mut self, segments: &Segments, parts: &[StoredPart]) -> Result<(), StorageError> {
+        let full = StorageError::DiskFull("no space left on the disk for the new state");
+        segments.reserve(parts)?.then_some(()).ok_or(full)
     }
 }
 
@@ -253,7 +224,13 @@ mod tests {
         let (directory, _) = Directory::open(path.path(), &Options::default()).expect("it opens");
         std::fs::create_dir_all(directory.db(7)).expect("made");
         let create = |number| {
-            IncomingDb::create(&directory, number, &Options::default(), Arc::new(AtomicU64::new(1)))
+            IncomingDb::create(
+                &directory,
+                number,
+                &Options::default(),
+                Arc::new(AtomicU64::new(1)),
+                true,
+            )
         };
         assert_eq!(directory.highest(), 7);
         assert!(create(7).is_err());

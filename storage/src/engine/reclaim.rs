@@ -1,0 +1,128 @@
+//! Returns the space of freed state frames to the file system.
+//!
+//! Garbage collection writes before it frees, so it calls [`Engine::reclaim`] before each step and
+//! cannot fill the disk. In format 3 that moves the survivors of the emptiest segments, which are
+//! then unlinked. The caller's thread reads them, so that a cold read delays no write. The older
+//! formats need a copy of the whole store, which is made while it still fits.
+
+use super::Engine;
+use super::copy::Throttle;
+use super::queue::Job;
+use super::segments::SegmentUsage;
+use crate::error::StorageError;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Freed frames may take this share of the live ones' space, plus two small segments. Less would
+/// move more survivors.
+const GARBAGE_DIVISOR: u64 = 5;
+/// The same for a defragmentation.
+const THOROUGH_GARBAGE_DIVISOR: u64 = 32;
+
+impl Engine {
+    /// Reclaims space if that is due. It blocks. A damaged segment takes the store out of service.
+    pub fn reclaim(&self) {
+        let result = if !self.needs_reclaim() {
+            Ok(())
+        } else if self.has_segments() {
+            // Going further than necessary saves syncs.
+            self.clean_segments(self.tolerated_garbage() / 4 * 3)
+        } else {
+            self.relocate(&|_| ())
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, "cannot reclaim space");
+        }
+    }
+
+    /// Whether [`Self::reclaim`] has work. It waits for the disk only if that is low.
+    pub fn needs_reclaim(&self) -> bool {
+        let segments = self.shared().disk.read().segments().cloned();
+        self.shared().is_open.load(Ordering::Relaxed)
+            && match segments {
+                Some(segments) => garbage(&segments.usage()) > self.tolerated_garbage(),
+                None => self.is_low() && self.is_fragmented(),
+            }
+    }
+
+    /// Reclaims nearly all unused space. It blocks only the caller.
+    ///
+    /// # Errors
+    /// As [`Self::relocate`].
+    pub fn defragment(&self, throttle: Throttle<'_>) -> Result<(), StorageError> {
+        self.clean_segments(self.state_bytes() / THOROUGH_GARBAGE_DIVISOR)?;
+        self.relocate(throttle)
+    }
+
+    /// It shrinks as the disk fills, so that garbage does not make the disk low.
+    fn tolerated_garbage(&self) -> u64 {
+        let segment = self.shared().options.segment_bytes;
+        let usual = self.state_bytes() / GARBAGE_DIVISOR + 2 * segment;
+        self.shared().disk_watch.spare_bytes().map_or(usual, |spare| usual.min(spare.max(segment)))
+    }
+
+    /// Empties segments, the emptiest first, until at most `goal` bytes of garbage are left.
+    fn clean_segments(&self, goal: u64) -> Result<(), StorageError> {
+        let shared = self.shared();
+        let _alone = shared.cleaning.lock();
+        let Some(segments) = shared.disk.read().segments().cloned() else { return Ok(()) };
+        let mut victims = segments.usage();
+        let last = victims.last().map(|segment| segment.number);
+        let mut left = garbage(&victims);
+        victims.retain(|segment| segment.dead_bytes > 0);
+        victims.sort_by_key(|segment| segment.live_bytes * 1024 / segment.dead_bytes);
+        // Bytes queued since the last sync; `None` if no segment waits for one.
+        let mut queued = None;
+        for victim in victims {
+            let fits = || self.free_bytes().is_none_or(|free| free >= victim.live_bytes);
+            if left > goal && !fits() && queued.take().is_some() {
+                self.sync_now()?;
+            }
+            if left <= goal || !fits() {
+                break;
+            }
+            if Some(victim.number) == last {
+                self.push(Job::Seal);
+                self.sync_now()?;
+                if segments.usage().last().map(|segment| segment.number) == last {
+                    continue;
+                }
+            }
+            let queued = queued.get_or_insert(0);
+            for id in segments.frames_in(victim.number) {
+                if *queued >= shared.options.segment_bytes {
+                    self.sync_now()?;
+                    *queued = 0;
+                }
+                *queued += self.move_frame(id).inspect_err(|error| self.fail(error))?;
+            }
+            left -= victim.dead_bytes;
+        }
+        if queued.is_some() {
+            self.sync_now()?;
+            let disk = Arc::clone(&shared.disk.read());
+            shared.fill_headroom(&disk);
+        }
+        Ok(())
+    }
+
+    /// Queues a frame for the last segment, and returns its size.
+    fn move_frame(&self, id: u64) -> Result<u64, StorageError> {
+        // After a conversion, a frame that is written twice would be found twice.
+        let found = self.locate(id).filter(|(disk, _)| disk.segments().is_some());
+        let Some((disk, location)) = found else { return Ok(0) };
+        let bytes = location.bytes();
+        if let Some((header, parts)) = location.read_parts(&disk, id)? {
+            self.push(Job::Rewrite(Box::new((location, header, parts))));
+        }
+        Ok(bytes)
+    }
+
+    fn sync_now(&self) -> Result<(), StorageError> {
+        self.run(Job::Sync)
+    }
+}
+
+fn garbage(segments: &[SegmentUsage]) -> u64 {
+    segments.iter().map(|segment| segment.dead_bytes).sum()
+}

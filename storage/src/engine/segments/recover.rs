@@ -1,0 +1,115 @@
+//! Crash recovery of the segments. Everything that the manifest lists must be there and intact.
+//! Whatever else is there was never committed, or is freed, and is removed after verification.
+
+use super::manifest::{self, Entry};
+use super::record::{self, PREFIX_BYTES, Record, SegmentFile};
+use super::{Segment, Segments, remove_file};
+use crate::engine::Options;
+use crate::engine::body::StoredPart;
+use crate::engine::files::{failed, sync_directory};
+use crate::engine::frame::Header;
+use crate::error::StorageError;
+use bytes::Buf;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+type Visit<'a> = &'a mut dyn FnMut(&Record, Header, Vec<StoredPart>) -> Result<(), StorageError>;
+
+impl Segments {
+    /// Verifies the segments of a manifest, and passes each live frame to `visit`. Writes nothing.
+    pub fn open(
+        number: u64,
+        path: &Path,
+        manifest: &[u8],
+        options: &Options,
+        visit: Visit<'_>,
+    ) -> Result<Self, StorageError> {
+        let entries = manifest::decode(manifest)
+            .ok_or_else(|| damaged(path, "the manifest cannot be decoded".into()))?;
+        let total = entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
+        options.progress.begin("reading the data and building the index of keys", 0, total);
+        let segments = Self::new(number, path, options);
+        let mut done = 0;
+        for entry in entries {
+            let segment = scan(segments.open_file(&entry)?, &entry, visit)?;
+            segments.table.lock().segments.insert(entry.number, segment);
+            done += entry.bytes;
+            options.progress.reached(done, entry.bytes);
+        }
+        Ok(segments)
+    }
+
+    fn open_file(&self, entry: &Entry) -> Result<SegmentFile, StorageError> {
+        let path = self.path.join(record::file_name(entry.number));
+        let file = match File::options().read(true).write(!self.options.read_only).open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(damaged(&path, "it is missing".into()));
+            }
+            opened => opened.map_err(failed("open", &path))?,
+        };
+        let length = file.metadata().map_err(failed("read", &path))?.len();
+        if length < entry.bytes {
+            let detail = format!("it is truncated to {length} of {} bytes", entry.bytes);
+            return Err(damaged(&path, detail));
+        }
+        Ok(SegmentFile { number: entry.number, file, directory: Arc::clone(&self.path) })
+    }
+
+    /// Removes what the manifest does not list, which must be durable. Unless the Db
+    /// `was_closed` in this place, the rest may be a fresh copy, and is synced.
+    pub fn repair(&self, was_closed: bool) -> Result<(), StorageError> {
+        for entry in fs::read_dir(&**self.path).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let number = name.to_str().and_then(|name| name.strip_suffix(record::EXTENSION));
+            let number: Option<u64> = number.and_then(|number| number.parse().ok());
+            if number.is_some_and(|number| !self.table.lock().segments.contains_key(&number)) {
+                remove_file(&entry.path());
+            }
+        }
+        let (last, end) = self.table.lock().end();
+        if last.file.metadata().map_err(|error| last.failed("read", error))?.len() > end {
+            last.file.set_len(end).map_err(|error| last.failed("truncate", error))?;
+            // The kernel may still have to report a failed write of the part that is gone.
+            if let Err(error) = last.file.sync_data() {
+                tracing::warn!(path = %last.path().display(), %error, "a disk write failed before this start; continuing with the data on disk");
+            }
+        }
+        if was_closed {
+            return Ok(());
+        }
+        self.table.lock().segments.values_mut().for_each(|segment| segment.is_synced = false);
+        self.sync()?;
+        sync_directory(&self.path).map_err(failed("sync", &self.path))
+    }
+}
+
+fn scan(file: SegmentFile, entry: &Entry, visit: Visit<'_>) -> Result<Segment, StorageError> {
+    let mut segment = Segment { is_synced: true, ..Segment::new(file) };
+    let file = Arc::clone(&segment.file);
+    for is_live in &entry.is_live {
+        let possible = PREFIX_BYTES as u64..=entry.bytes - segment.bytes;
+        let mut prefix = [0; PREFIX_BYTES];
+        if !possible.is_empty() {
+            let read = file.file.read_exact_at(&mut prefix, segment.bytes);
+            read.map_err(|error| file.failed("read", error))?;
+        }
+        let record = segment.next_record(prefix.as_slice().get_u64_le());
+        if !possible.contains(&record.bytes) {
+            return Err(record.damaged("its length is impossible"));
+        }
+        let frame = is_live.then(|| record.read()).transpose()?;
+        segment.push(&record, &prefix, frame.as_ref().map(|(header, _)| header.id));
+        frame.map_or(Ok(()), |(header, parts)| visit(&record, header, parts))?;
+    }
+    if (segment.bytes, segment.checksum) != (entry.bytes, entry.checksum) {
+        return Err(damaged(&file.path(), "its checksum does not match the manifest".into()));
+    }
+    Ok(segment)
+}
+
+fn damaged(path: &Path, detail: String) -> StorageError {
+    StorageError::Damaged { path: path.into(), what: "state segment".into(), detail }
+}
