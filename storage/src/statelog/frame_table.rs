@@ -93,6 +93,10 @@ impl FrameInfo {
         let of_records = self.payload.dead + self.record_overhead() * self.dead;
         of_records + if self.obsolete(image) { self.delta_bytes } else { 0 }
     }
+
+    fn live_bytes(&self, image: Option<u64>) -> u64 {
+        self.bytes.saturating_sub(self.dead_bytes(image)) as u64
+    }
 }
 
 /// All frames in log order, which can also be found by revision.
@@ -103,6 +107,8 @@ pub struct FrameTable {
     revisions: BTreeMap<i64, u64>,
     /// Bytes of all frames.
     bytes: u64,
+    /// Those of them that are not garbage.
+    live: u64,
     /// Log index of the newest image flushed to the engine. Older deltas are obsolete.
     pub(super) image: Option<u64>,
     /// Bytes of the deltas flushed since that image, including it.
@@ -135,6 +141,8 @@ impl FrameTable {
         let before = self.frames.insert(info.span.first.index, info);
         self.bytes =
             self.bytes + info.bytes as u64 - before.map_or(0, |before| before.bytes as u64);
+        self.live += info.live_bytes(self.image);
+        self.live -= before.map_or(0, |before| before.live_bytes(self.image));
         if info.span.first_revision > 0 {
             self.revisions.insert(info.span.first_revision, info.span.first.index);
         }
@@ -143,7 +151,7 @@ impl FrameTable {
     /// Counts the deltas of a newly flushed frame; `image` is the log index of its newest image.
     pub(super) fn count_deltas(&mut self, bytes: usize, image: Option<u64>) {
         if image > self.image {
-            self.image = image;
+            self.set_image(image);
             self.obsolete += std::mem::take(&mut self.valid);
         }
         self.valid += bytes;
@@ -151,7 +159,7 @@ impl FrameTable {
 
     /// Counts the deltas of all frames of a store that was just opened.
     pub(super) fn recount_deltas(&mut self, image: Option<u64>) {
-        self.image = image;
+        self.set_image(image);
         let of = |obsolete: bool| {
             self.frames
                 .values()
@@ -160,6 +168,11 @@ impl FrameTable {
                 .sum()
         };
         (self.obsolete, self.valid) = (of(true), of(false));
+    }
+
+    fn set_image(&mut self, image: Option<u64>) {
+        self.image = image;
+        self.live = self.iter().map(|info| info.live_bytes(image)).sum();
     }
 
     /// Bytes of the deltas that became obsolete since the last GC cycle began.
@@ -176,6 +189,7 @@ impl FrameTable {
     pub fn remove(&mut self, info: &FrameInfo) {
         let removed = self.frames.remove(&info.span.first.index);
         self.bytes -= removed.map_or(0, |removed| removed.bytes as u64);
+        self.live -= removed.map_or(0, |removed| removed.live_bytes(self.image));
         if info.span.first_revision > 0 {
             self.revisions.remove(&info.span.first_revision);
         }
@@ -223,8 +237,10 @@ impl FrameTable {
         let Some(index) = self.index_of(revision.main) else { return false };
         match self.frames.get_mut(&index) {
             Some(info) if revision.main <= info.span.last_revision => {
+                self.live -= info.live_bytes(self.image);
                 info.dead = (info.dead + 1).min(info.records);
                 info.payload.count_dead(record);
+                self.live += info.live_bytes(self.image);
                 true
             }
             _ => false,
@@ -269,10 +285,20 @@ impl FrameTable {
 
     /// Estimate of the bytes that are not dead.
     pub fn live_bytes(&self) -> u64 {
-        self.frames
-            .values()
-            .map(|info| info.bytes.saturating_sub(info.dead_bytes(self.image)) as u64)
-            .sum()
+        self.live
+    }
+
+    /// The same for the frames that begin after the main revision `main`.
+    pub(super) fn live_bytes_after(&self, main: i64) -> u64 {
+        let Some((_, first)) = self.revisions.range(main.saturating_add(1)..).next() else {
+            return 0;
+        };
+        self.frames.range(*first..).map(|(_, info)| info.live_bytes(self.image)).sum()
+    }
+
+    /// The frames in log order.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &FrameInfo> {
+        self.frames.values()
     }
 
     /// Number of frames.

@@ -3,6 +3,10 @@
 //! image that makes many deltas obsolete, since leases can churn without any key writes or
 //! compactions.
 //!
+//! If that would leave more garbage than a quarter of the live bytes, the cycle also rewrites the
+//! frames with the largest share of garbage, and only as many as it takes (greedy cleaning). When
+//! space is short, it leaves a sixteenth.
+//!
 //! Two rules make it crash-safe. First, the change that superseded a record is flushed to the
 //! engine before the record is erased (`StateLog::try_flush`). Second, a dead tombstone is erased
 //! only after all earlier puts of its key: a put that outlived its tombstone would be resurrected
@@ -18,6 +22,7 @@ use crate::error::StorageError;
 use crate::types::{LogPosition, Record};
 use bytes::Bytes;
 use parking_lot::RwLock;
+use std::cmp::Reverse;
 
 /// Frames below this size are merged with their neighbours.
 const SMALL_BYTES: usize = 16 << 10;
@@ -31,6 +36,11 @@ const READ_PER_STEP: usize = 1 << 20;
 const GARBAGE_DIVISOR: usize = 2;
 /// The same for a thorough cycle.
 const THOROUGH_GARBAGE_DIVISOR: usize = 16;
+/// A cycle leaves at most 1/N as much garbage as there are live bytes. A larger N saves disk, and
+/// rewrites frames more often.
+const LEFTOVER_DIVISOR: u64 = 4;
+/// The same when space is short.
+const TIGHT_LEFTOVER_DIVISOR: u64 = 16;
 /// This many bytes of obsolete deltas trigger a cycle without a compaction.
 const OBSOLETE_BYTES_TRIGGER: usize = 1 << 20;
 /// Kept tombstones below this size are not worth an exhaustive cycle, except during `defrag`.
@@ -61,6 +71,48 @@ impl GcDepth {
     }
 }
 
+/// The order in which frames are worth rewriting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    garbage_percent: usize,
+    /// Among equals the oldest goes first, since its survivors are the least likely to die soon.
+    age: Reverse<u64>,
+}
+
+/// Which frames a cycle rewrites.
+#[derive(Clone, Copy, Debug, Default)]
+struct GcPlan {
+    depth: GcDepth,
+    /// Frames of at least this priority are rewritten at any depth.
+    cutoff: Option<Priority>,
+}
+
+impl GcPlan {
+    fn new(table: &RwLock<FrameTable>, is_requested: bool, is_tight: bool) -> Self {
+        let table = table.read();
+        let image = table.image;
+        let mut plan = Self { depth: GcDepth::of(&table, is_requested), cutoff: None };
+        let divisor = if is_tight { TIGHT_LEFTOVER_DIVISOR } else { LEFTOVER_DIVISOR };
+        let mut tolerated = table.live_bytes() / divisor;
+        // The last frame is never rewritten.
+        let mut left: Vec<(Priority, u64)> = (table.iter().rev().skip(1))
+            .filter(|info| !info.is_worth_rewriting(image, plan))
+            .map(|info| (info.priority(image), info.collectable_bytes(image) as u64))
+            .filter(|(_, garbage)| *garbage > 0)
+            .collect();
+        drop(table);
+        left.sort_unstable();
+        for (priority, garbage) in left {
+            if garbage > tolerated {
+                plan.cutoff = Some(priority);
+                break;
+            }
+            tolerated -= garbage;
+        }
+        plan
+    }
+}
+
 /// The progress of GC.
 #[derive(Debug, Default)]
 pub struct GcState {
@@ -68,8 +120,9 @@ pub struct GcState {
     next: u64,
     /// A thorough cycle is requested.
     wanted: bool,
-    /// Which frames this cycle rewrites.
-    depth: GcDepth,
+    /// Space is short.
+    is_tight: bool,
+    plan: GcPlan,
     /// Another state has replaced this one, so its frames must not be touched any more.
     pub(super) retired: bool,
 }
@@ -101,7 +154,16 @@ impl FrameInfo {
         self.dead >= self.records && (self.last_delta.is_none() || self.obsolete(image))
     }
 
-    fn is_worth_rewriting(&self, image: Option<u64>, depth: GcDepth) -> bool {
+    fn collectable_bytes(&self, image: Option<u64>) -> usize {
+        self.bytes.saturating_sub(self.surviving_bytes(image))
+    }
+
+    fn priority(&self, image: Option<u64>) -> Priority {
+        let garbage_percent = (self.collectable_bytes(image) * 100).div_ceil(self.bytes.max(1));
+        Priority { garbage_percent, age: Reverse(self.span.first.index) }
+    }
+
+    fn is_worth_rewriting(&self, image: Option<u64>, GcPlan { depth, cutoff }: GcPlan) -> bool {
         // Tombstones kept by the last rewrite are dead, but would be kept again.
         let all_held = self.dead == self.held;
         let divisor = if depth != GcDepth::Normal && !all_held {
@@ -112,6 +174,7 @@ impl FrameInfo {
         self.is_dead(image, divisor)
             || self.is_all_garbage(image)
             || (depth == GcDepth::Exhaustive && self.dead > 0)
+            || cutoff.is_some_and(|cutoff| self.priority(image) >= cutoff)
     }
 
     /// Whether the frame can be freed without reading it: it is all garbage and has no records, so
@@ -139,14 +202,24 @@ impl StateLog {
         }
         if gc.next == 0 {
             self.table.write().reset_obsolete_bytes();
-            gc.depth = GcDepth::of(&self.table.read(), std::mem::take(&mut gc.wanted));
+            gc.plan = GcPlan::new(&self.table, std::mem::take(&mut gc.wanted), gc.is_tight);
         }
-        let (chosen, next) = choose(&self.table.read(), gc.next, gc.depth);
+        let (chosen, next) = choose(&self.table.read(), gc.next, gc.plan);
         if !chosen.is_empty() {
             self.rewrite(chosen, alive)?;
         }
         gc.next = next.unwrap_or(0);
         Ok(next.is_some())
+    }
+
+    /// Sets whether space is short, for the cycles that have not started.
+    pub(crate) fn set_gc_tight(&self, is_tight: bool) {
+        self.gc.lock().is_tight = is_tight;
+    }
+
+    /// Bytes of the frames that a compaction at `revision` leaves whole.
+    pub(crate) fn live_bytes_after(&self, revision: i64) -> u64 {
+        self.table.read().live_bytes_after(revision)
     }
 
     /// Requests a thorough cycle, which runs even if nothing was compacted.
@@ -233,22 +306,22 @@ impl StateLog {
 
 /// Chooses the next frames to merge from log index `from` on, and returns where to resume (`None`
 /// at the end). The last frame is never chosen, because it records the applied position.
-fn choose(table: &FrameTable, from: u64, depth: GcDepth) -> (Vec<FrameInfo>, Option<u64>) {
+fn choose(table: &FrameTable, from: u64, plan: GcPlan) -> (Vec<FrameInfo>, Option<u64>) {
     let mut chosen: Vec<FrameInfo> = Vec::new();
     let (mut bytes, mut read) = (0, 0);
     let mut next = from;
     for _ in 0..FRAMES_PER_STEP {
         let Some(info) = table.from_index(next).filter(|info| !table.is_last(info)) else {
-            return (drop_if_pointless(chosen, table, depth), None);
+            return (drop_if_pointless(chosen, table, plan), None);
         };
         let surviving_bytes = info.surviving_bytes(table.image);
         let to_read = if info.can_free_unread(table.image) { 0 } else { info.bytes };
-        let fits = info.is_worth_rewriting(table.image, depth) || info.bytes < SMALL_BYTES;
+        let fits = info.is_worth_rewriting(table.image, plan) || info.bytes < SMALL_BYTES;
         let full = bytes + surviving_bytes > FULL_BYTES
             || read + to_read > READ_PER_STEP
             || chosen.len() == MERGES_PER_STEP;
         if !chosen.is_empty() && (!fits || full) {
-            let selected = drop_if_pointless(std::mem::take(&mut chosen), table, depth);
+            let selected = drop_if_pointless(std::mem::take(&mut chosen), table, plan);
             if !selected.is_empty() {
                 return (selected, Some(next));
             }
@@ -261,12 +334,12 @@ fn choose(table: &FrameTable, from: u64, depth: GcDepth) -> (Vec<FrameInfo>, Opt
         }
         next = info.span.first.index + 1;
     }
-    (drop_if_pointless(chosen, table, depth), Some(next))
+    (drop_if_pointless(chosen, table, plan), Some(next))
 }
 
 /// Drops a choice that isn't worth the work: a single small frame with nothing dead in it.
-fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, depth: GcDepth) -> Vec<FrameInfo> {
-    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, depth) {
+fn drop_if_pointless(chosen: Vec<FrameInfo>, table: &FrameTable, plan: GcPlan) -> Vec<FrameInfo> {
+    if chosen.len() == 1 && !chosen[0].is_worth_rewriting(table.image, plan) {
         Vec::new()
     } else {
         chosen

@@ -86,6 +86,7 @@ impl FrameTable {
     pub fn verify(&self) -> Totals {
         let mut totals = Totals::default();
         while !self.check_next(&mut totals, 7).unwrap_or_else(|violation| panic!("{violation}")) {}
+        assert_eq!(self.live, self.iter().map(|info| info.live_bytes(self.image)).sum::<u64>());
         totals
     }
 }
