@@ -4,6 +4,7 @@
 //! (re)connect. Every caller identifies itself in one metadata entry ([`Caller`]) and must pass
 //! peer admission ([`membership::admit`]) before its request reaches openraft.
 
+mod append_window;
 mod call;
 pub mod caller;
 pub mod cause;

@@ -1,6 +1,7 @@
 //! The gRPC peer service. Each handler admits the caller, decodes the request, passes it to
 //! openraft or to the member, and encodes the response.
 
+use crate::append_window::AppendWindow;
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::inbound_traffic::InboundMeter;
 use crate::membership::{self, Acknowledged, FencingReason, Rejection, Verdict};
@@ -395,11 +396,10 @@ impl RaftInternal for Service {
         let (parts, metrics) = (self.0.clone(), self.0.links.metrics(caller.member_id));
         let mut admission = StreamAdmission::new(&self.0, caller);
         let ends = AppendStreamGuard::new(self.0.links.clone(), &metrics);
-        let input = request
-            .into_inner()
-            .scan((), |(), message| future::ready(message.ok()))
-            .take_while(move |_| future::ready(admission.is_admitted()))
-            .scan(ends, {
+        let messages = request.into_inner().scan((), |(), message| future::ready(message.ok()));
+        let (mut window, messages) = AppendWindow::limit(messages, self.0.engine.memory_bytes());
+        let input =
+            messages.take_while(move |_| future::ready(admission.is_admitted())).scan(ends, {
                 move |_, message| {
                     let request = parts.append_from(&caller, message);
                     match &request {
@@ -416,9 +416,9 @@ impl RaftInternal for Service {
                     future::ready(request.ok())
                 }
             });
-        let responses = self.0.raft.stream_append(input).map(|response| match response {
-            Ok(response) => Ok(codec::stream_response_to(response)),
-            Err(error) => Err(fatal(error)),
+        let responses = self.0.raft.stream_append(input).map(move |response| {
+            window.answered();
+            response.map(codec::stream_response_to).map_err(fatal)
         });
         Ok(Response::new(Box::pin(responses)))
     }

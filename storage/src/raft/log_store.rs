@@ -16,6 +16,7 @@ use crate::engine::{Engine, LogEntry};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::{Stream, stream};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -142,6 +143,23 @@ impl LogStore {
         }
         Ok(entries)
     }
+
+    /// Like [`Self::read`], but skips what is purged, as openraft expects.
+    fn read_remaining(&self, first: u64, end: u64, once: bool) -> Result<Vec<Entry>, StorageError> {
+        loop {
+            let (Some((oldest, newest)), _) = self.engine.log_bounds() else {
+                return Ok(Vec::new());
+            };
+            let from = first.max(oldest);
+            let upto = end.min(newest.index + 1);
+            let entries = self.read(from, upto, once)?;
+            let next = entries.last().map_or(from, |entry| entry.log_id.index + 1);
+            // The result is short only if the log was purged or truncated between the two reads.
+            if next >= upto || (once && next > from) {
+                return Ok(entries);
+            }
+        }
+    }
 }
 
 /// Encodes an entry for the engine.
@@ -232,34 +250,55 @@ pub fn decode_vote(mut body: Bytes) -> Option<Vote> {
     }
 }
 
+/// The first index of a range, and the one after its last.
+fn indexes(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let first = match range.start_bound() {
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(index) => index.saturating_add(1),
+        Bound::Excluded(index) => *index,
+        Bound::Unbounded => u64::MAX,
+    };
+    (first, end)
+}
+
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let first = match range.start_bound() {
-            Bound::Included(index) => *index,
-            Bound::Excluded(index) => index.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(index) => index.saturating_add(1),
-            Bound::Excluded(index) => *index,
-            Bound::Unbounded => u64::MAX,
-        };
-        // openraft may request a range that starts in the purged part, and expects the remainder.
-        // The engine would return nothing.
-        loop {
-            let (Some((oldest, newest)), _) = self.engine.log_bounds() else {
-                return Ok(Vec::new());
-            };
-            let (from, upto) = (first.max(oldest), end.min(newest.index + 1));
-            let entries = self.read(from, upto, false)?;
-            // The result is short only if the log was purged or truncated between the two reads.
-            if entries.last().map_or(from, |entry| entry.log_id.index + 1) >= upto {
-                return Ok(entries);
+        let (first, end) = indexes(&range);
+        Ok(self.read_remaining(first, end, false)?)
+    }
+
+    /// Reads the entries to apply a chunk at a time. After an absence they may not fit in memory.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (mut next, end) = indexes(&range);
+        let mut chunk = Vec::<Entry>::new().into_iter();
+        stream::iter(std::iter::from_fn(move || {
+            if chunk.as_slice().is_empty() && next < end {
+                match self.read_remaining(next, end, true) {
+                    Ok(entries) => {
+                        next = entries.last().map_or(end, |last| last.log_id.index + 1);
+                        chunk = entries.into_iter();
+                    }
+                    Err(error) => {
+                        next = end;
+                        return Some(Err(io::Error::from(error)));
+                    }
+                }
             }
-        }
+            chunk.next().map(Ok)
+        }))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
