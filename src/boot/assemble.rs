@@ -148,6 +148,7 @@ pub fn store_options(config: &Config) -> raft::Options {
     let segment_bytes = segment_bytes.and_then(|bytes| bytes.parse().ok());
     raft::Options {
         memory_bytes: config.memory_budget_bytes,
+        quota_bytes: config.quota_bytes,
         slow_apply: Some(config.warning_apply_duration),
         held_after: (config.backups.continuous.as_ref())
             .and_then(|_| saved_hold(&config.data_dir.join("member"))),

@@ -5,6 +5,7 @@ use crate::config::Retention;
 use crate::server::leases::Leadership;
 use crate::server::{Error, Server};
 use crate::watch::History;
+use rusd_network::tick;
 use rusd_storage::Rejection;
 use rusd_storage::command::{Compact, proposal};
 use std::collections::VecDeque;
@@ -21,8 +22,12 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// frees.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Interval between checks for compacted records.
-const GC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before GC starts or tries again, so that compactions in quick succession share a round.
+const GC_START_DELAY: Duration = Duration::from_millis(100);
+/// Interval between checks for garbage that no compaction announces, such as expired leases.
+const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An urgent compaction sleeps only while it waits for another thread, and at most this long.
+const URGENT_DELAY: Duration = Duration::from_millis(1);
 
 /// Compacts while this member is the leader; followers only sample revisions.
 pub struct Compactor {
@@ -122,12 +127,14 @@ impl Compactor {
 pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
     let (batch, delay) =
         (server.config.compaction_batch_limit, server.config.compaction_sleep_interval);
-    while stop.run_until_cancelled(tokio::time::sleep(GC_POLL_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(wait_for_garbage(&server)).await.is_some() {
         loop {
             let (store, stopping) = (server.state.store(), stop.clone());
             let run_batch = move || store.compact_batch(batch, &|| !stopping.is_cancelled());
             match tokio::task::spawn_blocking(run_batch).await {
-                Ok(Ok(true)) if !stop.is_cancelled() => tokio::time::sleep(delay).await,
+                Ok(Ok(true)) if !stop.is_cancelled() => {
+                    stop.run_until_cancelled(pause(&server, delay)).await;
+                }
                 Ok(Err(error)) => {
                     tracing::error!(%error, "compaction failed");
                     break;
@@ -136,4 +143,26 @@ pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
             }
         }
     }
+}
+
+/// Sleeps between two batches, unless the compaction is urgent or becomes so.
+async fn pause(server: &Server, delay: Duration) {
+    let until_urgent = async {
+        while !server.state.store().is_compaction_urgent() {
+            tick::next().await;
+        }
+        tokio::time::sleep(URGENT_DELAY).await;
+    };
+    let _ = tokio::time::timeout(delay, until_urgent).await;
+}
+
+async fn wait_for_garbage(server: &Server) {
+    let signal = server.state.store().compaction_signal();
+    if !server.state.store().is_compacting() {
+        tokio::select! {
+            () = signal.notified() => {}
+            () = tick::every(GC_POLL_INTERVAL) => return,
+        }
+    }
+    tokio::time::sleep(GC_START_DELAY).await;
 }

@@ -32,13 +32,14 @@ pub async fn watch(server: &Server) {
         if let Ok(Some(space)) = space.await {
             free_at_warning = warn(server, space, free_at_warning);
         }
-        server.quota.measure(&server.state);
+        server.quota.measure(server);
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
         server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
         if server.quota.is_disk_full(server)
-            || (server.quota.is_exceeded(server) && !server.state.has_alarm(AlarmType::Nospace))
+            || (server.quota.is_exceeded(server).await
+                && !server.state.has_alarm(AlarmType::Nospace))
         {
             quota::raise(server).await;
         }
@@ -108,7 +109,7 @@ fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
 
 /// Warns if quota usage has reached a new tenth. Returns the value for the next call.
 fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
-    let size = server.state.held_bytes();
+    let size = server.state.store().needed_bytes();
     let tenths = size.saturating_mul(10) / limit.max(1);
     if tenths < QUOTA_WARNING_TENTHS || tenths <= tenths_at_warning {
         return if tenths + 1 < QUOTA_WARNING_TENTHS { 0 } else { tenths_at_warning };

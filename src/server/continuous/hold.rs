@@ -11,6 +11,7 @@
 use super::status::TICK;
 use crate::config::ContinuousConfig;
 use crate::server::Server;
+use crate::server::requests::quota::{NEAR_QUOTA_PERCENT, exceeds_quota};
 use rusd_storage::command::AlarmType;
 use rusd_storage::engine::{sync_directory, write_synced};
 use std::io;
@@ -22,9 +23,8 @@ use std::time::{Duration, Instant};
 const FILE: &str = "BACKUP_HOLD";
 /// The hold moves this often, or at once if a compaction waits for it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-/// From this share of the quota on, compaction waits for a failing store only for `GRACE`.
-const NEAR_QUOTA_PERCENT: u64 = 85;
-/// From this share on it does not wait at all. It must free the space before writes stop, at 200.
+/// From this share of the quota on, compaction does not wait for uploads. It must free the space
+/// before writes stop, at 200.
 const OVER_QUOTA_PERCENT: u64 = 150;
 /// Longer than a segment takes from a write to a follower's next poll.
 pub const GRACE: Duration = Duration::from_secs(6);
@@ -75,11 +75,7 @@ fn save(member: &Path, revision: i64, has_timeline: bool) -> io::Result<()> {
     sync_directory(member)
 }
 
-fn exceeds_quota(server: &Server, percent: u64) -> bool {
-    let limit = server.config.quota_bytes.map(|quota| (quota / 100).saturating_mul(percent));
-    limit.is_some_and(|limit| server.state.held_bytes() > limit)
-}
-
+/// Whether compaction waits for a failing store only for `GRACE`.
 fn is_near_quota(server: &Server) -> bool {
     exceeds_quota(server, NEAR_QUOTA_PERCENT) || server.engine.is_low()
 }

@@ -7,6 +7,7 @@
 //! Members compact at their own pace and have their own quotas. Therefore this is checked before
 //! proposing, unlike the size of the live keys.
 
+use crate::server::requests::quota::ceiling_bytes;
 use crate::server::{Error, Server};
 use bytes::Bytes;
 use rusd_storage::Rejection;
@@ -33,10 +34,16 @@ pub fn check(server: &Server, prefix: &Bytes, max_bytes: u64) -> Result<(), Erro
 
 /// The space that is left until the NOSPACE alarm.
 fn free_bytes(server: &Server) -> u64 {
-    let quota = crate::server::requests::quota::current_limit(server);
+    let quota = server.config.quota_bytes.unwrap_or(u64::MAX);
+    let needed = server.state.store().needed_bytes();
+    let sizes = server.state.sizes();
+    // The prefix's history includes what a compaction is about to free.
+    let unpruned = sizes.live.saturating_sub(needed);
+    let below_quota = quota.saturating_sub(needed).saturating_add(unpruned);
+    let below_ceiling = ceiling_bytes(server).saturating_sub(sizes.held);
     let disk = server
         .engine
         .space()
         .map_or(u64::MAX, |space| space.free.saturating_sub(server.engine.low_bytes(space)));
-    quota.saturating_sub(server.state.held_bytes()).min(disk)
+    below_quota.min(below_ceiling).min(disk)
 }

@@ -3,28 +3,42 @@
 //! The member that detects this raises the NOSPACE alarm, and all members then reject such writes
 //! until an operator disarms it.
 //!
+//! Garbage does not count, just as etcd reuses its free pages. It is bounded by other means:
+//!
+//! | size with garbage | what happens |
+//! |---|---|
+//! | near the quota | garbage collection (GC) is thorough and unthrottled |
+//! | above the quota | apply slows down to the pace of GC |
+//! | twice the quota, the *ceiling* | if GC is held back, writes wait, and then raise the alarm |
+//!
 //! A write's cost is etcd's estimate. A background task measures the size (`background/space.rs`);
 //! between measurements the costs of admitted writes are added to it.
 
 use crate::server::requests::principal::Principal;
 use crate::server::{Error, Server};
 use rusd_storage::Rejection;
-use rusd_storage::apply::State;
 use rusd_storage::command::{
     Alarm, AlarmType, Operation, Put, Txn, alarm::Action, operation, proposal::Command,
 };
 use rusd_storage::engine::format_mib;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 /// Cost of a put in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Cost of a lease.
 const LEASE_GRANT_BYTES: u64 = 64;
+/// From this share of the quota on, space is short.
+pub const NEAR_QUOTA_PERCENT: u64 = 85;
+/// How long writes wait at the ceiling. Slow watchers and continuous backup give way sooner; a
+/// snapshot that is being sent does not.
+const CEILING_TIMEOUT: Duration = Duration::from_secs(4);
+const CEILING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The estimated size of the store.
 #[derive(Debug, Default)]
 pub struct Quota {
-    /// Bytes at the last measurement.
+    /// Bytes that counted against the quota at the last measurement.
     measured: AtomicU64,
     /// Total cost of the writes admitted since then.
     admitted: AtomicU64,
@@ -38,9 +52,15 @@ pub struct Quota {
 
 impl Quota {
     /// Measures the store.
-    pub fn measure(&self, state: &State) {
+    pub fn measure(&self, server: &Server) {
+        let state = &server.state;
+        let store = state.store();
+        store
+            .set_space_tight(exceeds_quota(server, NEAR_QUOTA_PERCENT) || server.engine.is_tight());
         self.admitted.store(0, Relaxed);
-        self.measured.store(state.held_bytes(), Relaxed);
+        // This reaches the quota when the store reaches the ceiling.
+        let beyond_quota = held_back_bytes(server).saturating_sub(quota_bytes(server));
+        self.measured.store(store.needed_bytes().max(beyond_quota), Relaxed);
         self.alarmed.store(state.has_alarm(AlarmType::Nospace), Relaxed);
     }
 
@@ -51,11 +71,11 @@ impl Quota {
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
     /// larger quota may admit writes that exceed this one's.
-    pub fn is_exceeded(&self, server: &Server) -> bool {
+    pub async fn is_exceeded(&self, server: &Server) -> bool {
         let puts = server.measures.keys.puts.get();
         self.puts.swap(puts, Relaxed) != puts
-            && server.config.quota_bytes.is_some_and(|limit| self.measured.load(Relaxed) >= limit)
-            && current_limit(server) <= server.state.held_bytes()
+            && self.measured.load(Relaxed) >= quota_bytes(server)
+            && matches!(has_room(server, 0).await, Ok(false))
     }
 
     /// Whether the disk is so full that writes must stop.
@@ -68,15 +88,46 @@ impl Quota {
     }
 }
 
-/// The size at which writes stop. Continuous backup delays compactions, which must not stop them,
-/// so the quota doubles until a compaction has freed its space. The backup gives way well before
-/// that is reached (`continuous/hold.rs`). Measure the store after this call.
-pub fn current_limit(server: &Server) -> u64 {
-    let quota = server.config.quota_bytes.unwrap_or(u64::MAX);
-    if server.config.backups.continuous.is_some() && server.state.store().is_compacting() {
-        return quota.saturating_mul(2);
+fn quota_bytes(server: &Server) -> u64 {
+    server.config.quota_bytes.unwrap_or(u64::MAX)
+}
+
+/// The size at which garbage that cannot be collected stops writes.
+pub fn ceiling_bytes(server: &Server) -> u64 {
+    quota_bytes(server).saturating_mul(2)
+}
+
+/// Whether the store, with its garbage, is larger than this share of the quota.
+pub fn exceeds_quota(server: &Server, percent: u64) -> bool {
+    server.state.held_bytes() > (quota_bytes(server) / 100).saturating_mul(percent)
+}
+
+/// The size with garbage, or 0 while GC is able to reduce it.
+fn held_back_bytes(server: &Server) -> u64 {
+    if server.state.store().can_compact() { 0 } else { server.state.held_bytes() }
+}
+
+/// Decides whether a write of this cost fits, once the estimate says that it does not.
+async fn has_room(server: &Server, cost: u64) -> Result<bool, Error> {
+    let fits_quota = || server.state.store().needed_bytes() + cost < quota_bytes(server);
+    let fits_ceiling = || held_back_bytes(server) + cost < ceiling_bytes(server);
+    server.quota.measure(server);
+    if server.quota.allows(quota_bytes(server), cost) {
+        return Ok(true);
     }
-    quota
+    // A member that is behind sees a size of the past, and may lack a compaction.
+    server.read.linearizable().await?;
+    let began = Instant::now();
+    while fits_quota() {
+        if fits_ceiling() {
+            return Ok(true);
+        }
+        if began.elapsed() > CEILING_TIMEOUT || server.state.has_alarm(AlarmType::Nospace) {
+            break;
+        }
+        tokio::time::sleep(CEILING_POLL_INTERVAL).await;
+    }
+    Ok(false)
 }
 
 /// The cost of a command; 0 unless it puts keys or grants a lease.
@@ -114,14 +165,13 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     if cost == 0 {
         return Ok(());
     }
-    let (quota, limit) = (&server.quota, server.config.quota_bytes.unwrap_or(u64::MAX));
-    if !quota.allows(limit, cost) || quota.is_disk_full(server) {
-        let limit = current_limit(server);
-        quota.measure(&server.state);
-        if !quota.allows(limit, cost) || quota.is_disk_full(server) {
-            raise(server).await;
-            return Err(Rejection::NoSpace.into());
-        }
+    let quota = &server.quota;
+    // Boxed, because it is rare and would enlarge the future of every write.
+    if quota.is_disk_full(server)
+        || !(quota.allows(quota_bytes(server), cost) || Box::pin(has_room(server, cost)).await?)
+    {
+        raise(server).await;
+        return Err(Rejection::NoSpace.into());
     }
     quota.admitted.fetch_add(cost, Relaxed);
     if quota.alarmed.load(Relaxed) {
@@ -166,7 +216,7 @@ pub async fn raise(server: &Server) {
         ),
         Err(error) => tracing::warn!(%error, "failed to raise the NOSPACE alarm"),
     }
-    server.quota.measure(&server.state);
+    server.quota.measure(server);
 }
 
 /// Describes a full disk and the remedy.
@@ -187,22 +237,27 @@ fn disk_full_message(server: &Server) -> String {
 
 /// Describes an exceeded quota and the remedy.
 fn quota_exceeded_message(server: &Server, size: u64) -> String {
-    let limit = server.config.quota_bytes.unwrap_or(u64::MAX);
+    let limit = quota_bytes(server);
     let full = format!(
         "quota exceeded, {} of {} used (--quota-backend-bytes)",
         format_mib(size),
         format_mib(limit)
     );
-    // Compaction alone would leave it nearly full.
-    match server.state.sizes().live > limit / 10 * 9 {
-        true => format!(
+    let store = server.state.store();
+    let commands = compaction_commands(server);
+    let totals = store.prefix_total(b"").sum;
+    if totals.bytes >= totals.history / 10 * 9 {
+        format!(
             "{full}. It holds hardly any history, so delete keys or raise the quota of all \
-             members, and run {}",
-            compaction_commands(server)
-        ),
-        false => {
-            format!("{full}. Most of that may be history: run {}", compaction_commands(server))
-        }
+             members, and run {commands}"
+        )
+    } else if store.is_compacting() && size > limit && store.needed_bytes() < limit / 10 * 9 {
+        format!(
+            "{full}. A snapshot or a long read holds back compaction: let it finish, and run \
+             {commands}"
+        )
+    } else {
+        format!("{full}. Most of that may be history: run {commands}")
     }
 }
 

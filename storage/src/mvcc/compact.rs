@@ -1,6 +1,9 @@
 //! MVCC compaction. Logical compaction takes effect at once; physical compaction frees memory and
 //! disk in throttled steps. A physical round hashes the history, prunes the index, flushes the
 //! changes that superseded records, and finally garbage-collects the frames.
+//!
+//! The throttle gives way when space is short or the next compaction is waiting. If writes still
+//! outrun it, the apply thread helps (`raft/gc_assist.rs`).
 
 use super::Store;
 use super::compaction_hash::{CompactionHash, LiveSegments};
@@ -14,6 +17,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::sync::Notify;
 
 /// Default number of keys that a prune step scans, and the bytes of prunable keys that it collects;
 /// a key may be as long as a request.
@@ -50,12 +54,20 @@ pub(super) struct CompactionWork {
     queue: VecDeque<PendingCompaction>,
     /// Whether `round` works on a compaction. Its own lock is held during disk reads.
     is_running: bool,
+    /// All records that this compact revision hides are counted as dead.
+    pruned: i64,
+    /// The store is near its quota, or its disk is filling up.
+    is_tight: bool,
+    /// No GC cycle has begun since space became short.
+    wants_tight_cycle: bool,
+    /// Wakes the background task.
+    added: Arc<Notify>,
     pub(super) round: Arc<Mutex<CompactionRound>>,
 }
 
 pub(super) struct CompactionRound {
     phase: CompactionPhase,
-    /// The compact revision of this round; -1 if it only collects obsolete lease deltas.
+    /// The compact revision of this round; -1 if it only collects garbage.
     target: i64,
     /// The compactions merged into this round. Each is hashed before anything is pruned, so that
     /// its hash is the same on all members regardless of their progress.
@@ -82,7 +94,15 @@ impl CompactionWork {
             live_segments: None,
             processed: 0,
         };
-        Self { queue: VecDeque::new(), is_running: false, round: Arc::new(Mutex::new(round)) }
+        Self {
+            queue: VecDeque::new(),
+            is_running: compact_revision >= 0,
+            pruned: compact_revision,
+            is_tight: false,
+            wants_tight_cycle: false,
+            added: Arc::default(),
+            round: Arc::new(Mutex::new(round)),
+        }
     }
 
     /// The oldest logical compaction that hasn't begun physically.
@@ -107,6 +127,7 @@ impl Store {
         let _pins = self.pins.lock();
         self.compacted.store(revision, Ordering::Release);
         work.queue.push_back(PendingCompaction { revision, before: Some(before) });
+        work.added.notify_one();
         Ok(())
     }
 
@@ -123,6 +144,53 @@ impl Store {
         work.is_running || !work.queue.is_empty()
     }
 
+    /// Whether a compaction is running, or could start because nothing holds it back.
+    pub fn can_compact(&self) -> bool {
+        let work = self.work.lock();
+        work.is_running || self.ready_count(&work, &self.pins.lock()) > 0
+    }
+
+    /// The number of revisions from the first to the last of the compactions that wait.
+    pub(crate) fn compaction_backlog(&self) -> u64 {
+        self.work.lock().next().map_or(0, |first| self.compact_revision().abs_diff(first))
+    }
+
+    /// Whether compaction must not be throttled: space is short, or the next one is waiting.
+    pub fn is_compaction_urgent(&self) -> bool {
+        let work = self.work.lock();
+        work.is_tight || work.is_running && self.ready_count(&work, &self.pins.lock()) > 0
+    }
+
+    /// Sets whether space is short. When it becomes so, the garbage that earlier cycles have
+    /// tolerated is collected.
+    pub fn set_space_tight(&self, is_tight: bool) {
+        let mut work = self.work.lock();
+        if is_tight && !work.is_tight {
+            work.wants_tight_cycle = true;
+            work.added.notify_one();
+        }
+        work.is_tight = is_tight;
+    }
+
+    /// Is notified after a compaction, and when space becomes short. It serves one waiter.
+    pub fn compaction_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.work.lock().added)
+    }
+
+    /// The size without garbage. Until a compaction is pruned its garbage is unknown, and this is a
+    /// lower bound: the current values or the later history, whichever is more.
+    pub fn needed_bytes(&self) -> u64 {
+        // In this order, so that a compaction that begins or ends meanwhile counts as unpruned.
+        let pruned = self.work.lock().pruned;
+        let live = self.log.sizes().live;
+        let compacted = self.compact_revision();
+        if compacted <= pruned {
+            return live;
+        }
+        let current = self.index.read().tree.sum().bytes;
+        live.min(current.max(self.log.live_bytes_after(compacted)))
+    }
+
     /// Runs [`Self::compact_some`] with the default step size.
     pub fn compact_step(&self) -> Result<bool, StorageError> {
         self.compact_some(PRUNE_KEYS)
@@ -130,7 +198,7 @@ impl Store {
 
     /// Runs steps until about `records` records are processed, which is etcd's unit for
     /// `--compaction-batch-limit`, or until `should_continue` returns false. Returns false when
-    /// everything is done.
+    /// everything is done. An urgent compaction ignores the limit.
     pub fn compact_batch(
         &self,
         records: usize,
@@ -142,7 +210,8 @@ impl Store {
             let round = round.lock();
             // An idle or settling round waits for another thread, so it must not spin.
             let is_waiting = matches!(round.phase, CompactionPhase::Idle | CompactionPhase::Settle);
-            if is_waiting || round.processed >= records || !should_continue() {
+            let is_full = round.processed >= records && !self.is_compaction_urgent();
+            if is_waiting || is_full || !should_continue() {
                 return Ok(true);
             }
         }
@@ -170,14 +239,15 @@ impl Store {
         round.phase = match phase {
             CompactionPhase::Idle => {
                 round.hashes = self.next_targets();
+                let wants_tight_cycle = self.work.lock().wants_tight_cycle;
                 match round.hashes.back().map(|last| last.revision) {
                     Some(revision) => {
                         (round.target, round.watch) = (revision, Some(step));
                         CompactionPhase::NextHash
                     }
-                    // Nothing to prune, but obsolete lease deltas may justify a GC pass of their
-                    // own.
-                    None if self.log.wants_gc() => {
+                    // Nothing to prune, but obsolete lease deltas or a lack of space may justify a
+                    // GC pass of their own.
+                    None if wants_tight_cycle || self.log.wants_gc() => {
                         round.target = -1;
                         CompactionPhase::Settle
                     }
@@ -197,7 +267,7 @@ impl Store {
                 .prune(&from, &mut round, keys)
                 .map_or(CompactionPhase::Settle, CompactionPhase::Prune),
             CompactionPhase::Settle if !self.log.try_flush() => CompactionPhase::Settle,
-            CompactionPhase::Settle => CompactionPhase::Gc,
+            CompactionPhase::Settle => self.begin_gc(),
             CompactionPhase::Gc => self.gc_step(&mut round)?,
         };
         if let Some(pause) = pause {
@@ -224,6 +294,15 @@ impl Store {
             || self.log.wants_thorough_gc())
     }
 
+    fn begin_gc(&self) -> CompactionPhase {
+        let mut work = self.work.lock();
+        work.wants_tight_cycle = false;
+        let is_tight = work.is_tight;
+        drop(work);
+        self.log.set_gc_tight(is_tight);
+        CompactionPhase::Gc
+    }
+
     fn gc_step(&self, round: &mut CompactionRound) -> Result<CompactionPhase, StorageError> {
         // A step may also free frames that hold no records.
         round.processed += 1;
@@ -235,15 +314,20 @@ impl Store {
         Ok(if has_more { CompactionPhase::Gc } else { CompactionPhase::Idle })
     }
 
-    /// Dequeues the logical compactions that no pin, watch dispatcher or backup holds back. If
-    /// there are more than the hash cache holds, only the newest run; they subsume the older ones.
-    fn next_targets(&self) -> VecDeque<PendingCompaction> {
-        let mut work = self.work.lock();
-        let pins = self.pins.lock();
+    /// The number of queued compactions that no pin, watch dispatcher or backup holds back.
+    fn ready_count(&self, work: &CompactionWork, pins: &Pins) -> usize {
         let pinned =
             pins.first_key_value().map_or(i64::MAX, |(compact_revision, _)| *compact_revision);
         let limit = pinned.min(self.retained.limit());
-        let ready = work.queue.partition_point(|pending| pending.revision <= limit);
+        work.queue.partition_point(|pending| pending.revision <= limit)
+    }
+
+    /// Dequeues the logical compactions that are ready. If there are more than the hash cache
+    /// holds, only the newest run; they subsume the older ones.
+    fn next_targets(&self) -> VecDeque<PendingCompaction> {
+        let mut work = self.work.lock();
+        let pins = self.pins.lock();
+        let ready = self.ready_count(&work, &pins);
         let mut targets: VecDeque<PendingCompaction> = work.queue.drain(..ready).collect();
         targets.drain(..targets.len().saturating_sub(MAX_CACHED_HASHES));
         work.is_running = !targets.is_empty();
@@ -311,6 +395,9 @@ impl Store {
         self.log.measures().compactions.keys.add(dead.len() as u64);
         round.processed += dead.len() + scanned / SCANNED_KEYS_PER_RECORD;
         self.log.mark_all_dead(dead.iter().map(|(at, older)| older.dead(&keys[*at])));
+        if last.is_none() {
+            self.work.lock().pruned = target;
+        }
         last
     }
 

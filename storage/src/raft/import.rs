@@ -103,7 +103,8 @@ impl Import {
             Some(log_id(end.committed)),
         );
         let state_machine =
-            StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
+            StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member())
+                .with_quota(options.quota_bytes);
         Ok(OpenedStore {
             engine,
             state,

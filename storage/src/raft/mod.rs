@@ -4,6 +4,7 @@
 mod defragment;
 mod divergence;
 mod force_new_cluster;
+mod gc_assist;
 mod import;
 mod inspect;
 pub mod log_store;
@@ -69,6 +70,8 @@ pub struct Options {
     /// No earlier run has removed history after this revision: see `Store::hold_after`. What a
     /// compaction hides there is loaded too.
     pub held_after: Option<i64>,
+    /// Above this size of the state, apply slows down to the pace of garbage collection.
+    pub quota_bytes: Option<u64>,
 }
 
 /// The opened store, with the two parts that openraft works on: the log store and
@@ -117,7 +120,8 @@ pub fn open(
         recovered.committed.map(types::log_id),
     );
     let state_machine =
-        StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member());
+        StateMachine::new(Arc::clone(&state), engine.clone(), sink, log_store.sole_member())
+            .with_quota(options.quota_bytes);
     Ok(OpenedStore {
         engine,
         state,

@@ -1,6 +1,7 @@
 //! The Raft state machine: openraft's `RaftStateMachine` on [`State`]. It applies batches of
 //! entries, provides snapshots at a pinned revision, and installs received ones.
 
+use super::gc_assist::GcAssist;
 use super::single_member::SingleMemberTracker;
 use super::types::{
     Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
@@ -32,6 +33,8 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload>;
 
 /// Maximum entries applied before they are published and other tasks may run.
 const BATCH_ENTRIES: usize = 256;
+/// A batch also ends once the state has grown by this much, which a few short entries can cause.
+const BATCH_BYTES: u64 = 1 << 20;
 /// Decoding a command of this size may take milliseconds: a 64 KiB transaction can have five
 /// thousand operations.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
@@ -58,6 +61,7 @@ pub struct StateMachine {
     /// Consecutive transfers that were interrupted.
     interruptions: Arc<AtomicU64>,
     sole: Arc<SingleMemberTracker>,
+    assist: GcAssist,
 }
 
 impl StateMachine {
@@ -67,7 +71,29 @@ impl StateMachine {
         sink: Arc<dyn ResultSink>,
         sole: Arc<SingleMemberTracker>,
     ) -> Self {
-        Self { state, engine, sink, taken: Arc::default(), interruptions: Arc::default(), sole }
+        Self {
+            state,
+            engine,
+            sink,
+            taken: Arc::default(),
+            interruptions: Arc::default(),
+            sole,
+            assist: GcAssist::default(),
+        }
+    }
+
+    /// See [`super::Options::quota_bytes`].
+    pub(super) fn with_quota(self, quota_bytes: Option<u64>) -> Self {
+        Self { assist: GcAssist::new(quota_bytes), ..self }
+    }
+
+    /// Reports that a batch is published up to `applied`, and helps GC if that is behind.
+    fn end_batch(&mut self, applied: LogPosition) {
+        self.advanced(applied);
+        let steps = self.assist.steps_due(&self.state);
+        if steps > 0 {
+            run_blocking(|| self.assist.run(&self.state, steps));
+        }
     }
 
     /// Reports that a batch is published up to `applied`.
@@ -293,22 +319,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(first) = next.take() {
             // Backpressure: a slow or hung disk blocks only apply.
             self.engine.queue_space().await;
+            let full_bytes = self.state.held_bytes() + BATCH_BYTES;
             let mut applied = self.apply_one(last, first?)?;
             // Further entries that are ready join the batch.
             for _ in 1..BATCH_ENTRIES {
-                if !self.engine.has_queue_space() {
+                if !self.engine.has_queue_space() || self.state.held_bytes() > full_bytes {
                     break;
                 }
                 match entries.next().now_or_never() {
                     Some(Some(more)) => applied = self.apply_one(Some(applied), more?)?,
                     Some(None) => {
-                        self.advanced(applied);
+                        self.end_batch(applied);
                         return Ok(());
                     }
                     None => break,
                 }
             }
-            self.advanced(applied);
+            self.end_batch(applied);
             last = Some(applied);
             tokio::task::consume_budget().await;
             next = entries.next().await;
