@@ -398,6 +398,7 @@ test_chart() {
     for members in 1 3 9; do
         "$helm" template rusd "$chart" -n prod --set members=$members --set monitoring.enabled=true --set monitoring.board=true >"$WORK/$members.yaml"
     done
+    has "a small volume" 'needs volumes of 20992Mi' "$("$helm" install rusd "$chart" --dry-run=client --set 'flags={--quota-backend-bytes=8589934592}')"
     # As after `helm upgrade --reuse-values` from a chart without these values.
     "$helm" template rusd "$chart" --set podSecurityContext=null --set securityContext=null >"$WORK/reused.yaml"
     [ "$(grep -c 'runAsNonRoot: true\|readOnlyRootFilesystem: true' "$WORK/reused.yaml")" = 4 ] ||

@@ -12,6 +12,8 @@ image:
 imagePullSecrets: []
 
 storage:
+  # It depends on the quota: see "Size a volume" in docs/quotas.md. The chart warns if it is too small,
+  # assuming storage format 3 unless `flags` choose another. `rusd doctor` checks an existing volume.
   size: 8Gi
   # Defaults to the cluster's default storage class. Use a fast disk.
   className: ""
