@@ -36,6 +36,7 @@
 mod args;
 mod client;
 mod commands;
+mod etcd_quota;
 mod exit;
 pub mod limits;
 mod log;
@@ -52,6 +53,7 @@ pub mod utl;
 
 use args::{Arg, Command, CommandPath, Flags};
 pub use client::HttpResponse;
+pub use etcd_quota::EtcdQuota;
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
 pub use native::FlagInfo;

@@ -11,6 +11,7 @@ use crate::backup::continuous::time::{format_time, now_ms};
 use crate::backup::restore::BUMP_STEP;
 use crate::config::{Config, Flags, urls};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
+use rusd_ctl::EtcdQuota;
 use rusd_gocompat::quote;
 use std::error::Error;
 use std::net::TcpStream;
@@ -220,6 +221,7 @@ impl Chosen {
         let file = tempfile::NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
         recovered.write_snapshot(file.as_file()).map_err(|error| failed(&error))?;
         file.as_file().sync_all().map_err(|error| failed(&error))?;
+        let bytes = file.as_file().metadata().map_err(|error| failed(&error))?.len();
         file.persist_noclobber(path).map_err(|error| failed(&error))?;
         rusd_storage::engine::sync_directory(directory).map_err(|error| failed(&error))?;
         let RestorePoint { point, start, .. } = self.word;
@@ -234,6 +236,7 @@ impl Chosen {
                 format!(" Restore it with --bump-revision={bump}, so that no revision repeats.")
             }
         };
-        Ok(format!("Wrote {}, without limits.{advice}\n", path.display()))
+        let quota = EtcdQuota::for_snapshot(bytes);
+        Ok(format!("Wrote {}, without limits.{advice}\n{quota}\n", path.display()))
     }
 }

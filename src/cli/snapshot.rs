@@ -8,6 +8,7 @@ use crate::backup::restore::Restore;
 use crate::backup::status::{Prefix, Status};
 use crate::config::urls;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rusd_ctl::EtcdQuota;
 use rusd_ctl::undo::{Backup, BackupKey, BackupQuery, get_flags, snapshot_get};
 use rusd_gocompat::format_size;
 use rusd_storage::KeyValue;
@@ -270,6 +271,9 @@ fn run_status(file: &Path, matches: &ArgMatches) -> Result<ExitCode, Box<dyn Err
     let Inspected { status, to_apply } = inspect(file, depth, false)?;
     warn_of_unapplied_entries(to_apply);
     let format = matches.get_one::<String>("write-out").map_or("simple", String::as_str);
+    if format != "json" {
+        print_stderr(&format!("{}\n", EtcdQuota::for_snapshot(status.total_size)));
+    }
     Ok(print(&match format {
         "json" => format!("{}\n", serde_json::to_string(&status)?),
         "fields" => format!(

@@ -10,6 +10,7 @@ use crate::pb::etcdserverpb::{ResponseHeader, SnapshotResponse};
 use crate::server::Error;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use rusd_ctl::EtcdQuota;
 use rusd_etcdfiles::bolt::DigestWriter;
 use rusd_etcdfiles::bolt::write::WriteError;
 use rusd_storage::transfer::PinnedState;
@@ -58,7 +59,12 @@ pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
         let failure = match send(pinned, header, &sender, &runtime) {
             Ok((bytes, took)) => {
                 measures.snapshots.sent.took(took);
-                tracing::info!(bytes, ?took, "sent a snapshot to a client");
+                tracing::info!(
+                    bytes,
+                    ?took,
+                    etcd_quota_backend_bytes = EtcdQuota::for_snapshot(bytes).bytes(),
+                    "sent a snapshot to a client"
+                );
                 None
             }
             Err(error) => {

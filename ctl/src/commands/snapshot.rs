@@ -1,12 +1,12 @@
 //! `snapshot save`: downloads a member's snapshot and writes it to a file atomically.
 
-use crate::Invocation;
 use crate::client::{RpcError, client_of, method, with_deadline};
 use crate::exit::{Exit, INTERRUPTED, NO_CONNECTION, Outcome, fail};
 use crate::log;
 use crate::pb::{SnapshotRequest, SnapshotResponse};
 use crate::print::stdout;
 use crate::settings::Settings;
+use crate::{EtcdQuota, Invocation};
 use rusd_gocompat::{format_duration, format_size};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -124,6 +124,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         .and_then(|directory| directory.sync_all())
         .or_else(|_| file.sync_all())
         .map_err(|error| failed("could not fsync snapshot", &error))?;
-    log::info(None, "saved", &[("path", shown.into())]);
+    let note = EtcdQuota::for_snapshot(size).to_string();
+    log::info(None, "saved", &[("path", shown.into()), ("note", note.into())]);
     Ok(version)
 }

@@ -8,8 +8,8 @@ mod show;
 use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind, text};
 use crate::commands::about;
 use crate::exit::{BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
-use crate::print::Format;
-use crate::{Invocation, start};
+use crate::print::{Format, stderr_line};
+use crate::{EtcdQuota, Invocation, start};
 use std::ffi::OsString;
 use std::marker::PhantomData;
 use std::os::unix::ffi::OsStringExt;
@@ -366,7 +366,13 @@ async fn status<F: DataFiles>(call: Invocation) -> Outcome {
     let file = path(&call, 0);
     must_exist(&file)?;
     let format = format(&call)?;
-    show::status(format, &failed(F::status(&file))?)
+    let status = failed(F::status(&file))?;
+    show::status(format, &status)?;
+    // Scripts also parse JSON from a terminal, where stderr is mixed in.
+    if format != Format::Json {
+        stderr_line(EtcdQuota::for_snapshot(status.total_size));
+    }
+    Ok(())
 }
 
 async fn hash<F: DataFiles>(call: Invocation) -> Outcome {

@@ -8,6 +8,7 @@ use crate::backup::backup_dir::{BackupDir, BackupDirError, BackupFile};
 use crate::server::{Error, Server};
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
+use rusd_ctl::EtcdQuota;
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,7 +85,12 @@ pub async fn run(server: &Arc<Server>) {
             Ok(backup) => {
                 server.backups.made.inc();
                 *server.backups.failing_from.lock() = None;
-                tracing::info!(path = %backup.path.display(), bytes = backup.bytes, "wrote a backup and verified it");
+                tracing::info!(
+                    path = %backup.path.display(),
+                    bytes = backup.bytes,
+                    etcd_quota_backend_bytes = EtcdQuota::for_snapshot(backup.bytes).bytes(),
+                    "wrote a backup and verified it"
+                );
                 *server.backups.newest.lock() = Some(backup);
             }
             Err(error) => {
