@@ -188,7 +188,9 @@ async fn a_restore_leaves_out_compacted_history_and_its_point_is_used_once() {
     store.wait_uploaded(1, overwrite().await).await;
     cluster.kill(0);
     let file = store.path("snapshot.db").display().to_string();
-    store.output(&["restore", "URL", &format!("--to-revision={compacted}"), "--output", &file]);
+    let wrote =
+        store.output(&["restore", "URL", &format!("--to-revision={compacted}"), "--output", &file]);
+    assert!(wrote.contains("etcd needs --quota-backend-bytes="), "{wrote}");
     let bytes = std::fs::metadata(file).expect("written").len();
     assert!(bytes < 2 * VALUE_BYTES as u64, "{bytes}");
 

@@ -5,6 +5,7 @@ use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
 use crate::harness::{rusd, tool};
+use rusd::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -155,4 +156,37 @@ async fn a_restore_may_bump_the_revision() {
     );
     assert_eq!(ours.revision, before.revision + 1_000_000_000);
     assert_eq!(with_revision(ours, 0).leases, with_revision(etcd, 0).leases);
+}
+
+/// Values of 1,400 bytes waste almost a third of bbolt's pages.
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_accepts_writes_with_the_quota_that_an_export_names() {
+    let source = Cluster::running(1, &[]).await;
+    let mut client = Client::long_timeout(&source.members[0].client_url());
+    for batch in 0..100 {
+        let put = |number| {
+            let key = format!("{batch}/{number}").into();
+            let put = PutRequest { key, value: vec![b'v'; 1400].into(), ..Default::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        let txn = TxnRequest { success: (0..120).map(put).collect(), ..Default::default() };
+        client.kv.txn(txn).await.expect("a txn");
+    }
+    let path = source.root().join("snapshot.db");
+    let file = path.display().to_string();
+    let named = |arguments: &[&str]| {
+        let stderr = run_tool(rusd(), arguments).stderr;
+        let flag = stderr.split(' ').find(|word| word.starts_with("--quota-backend-bytes="));
+        flag.unwrap_or_else(|| panic!("{arguments:?} names no quota: {stderr}")).to_owned()
+    };
+    let flag = named(&["ctl", "--endpoints", &source.endpoints()[0], "snapshot", "save", &file]);
+    assert_eq!(named(&["snapshot", "status", &file]), flag);
+    assert_eq!(named(&["utl", "snapshot", "status", &file]), flag);
+    let mut etcd = restored(Kind::Etcd, &path, &[]).await;
+    etcd.terminate(0).await;
+    etcd.members[0].flags.push(flag);
+    etcd.start_all();
+    etcd.wait_all().await;
+    let client = Client::long_timeout(&etcd.members[0].client_url());
+    client.put("key", "value").await.expect("etcd has room");
 }

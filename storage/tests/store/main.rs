@@ -11,6 +11,7 @@
 //! | `untouched` | read-only and failed opens change no file |
 //! | `raft` | openraft's own suite for log stores and state machines |
 //! | `apply`, `auth`, `leases`, `large` | applying entries, also with thousands of keys and users |
+//! | `garbage` | how much garbage is left, and what counts against the quota |
 //! | `limits` | size limits on keys |
 //! | `grants` | role permissions, compared with etcd's |
 //! | `revision_exhaustion` | running out of revisions |
@@ -29,6 +30,7 @@ mod divergence;
 mod engine;
 mod engine_scale;
 mod format;
+mod garbage;
 mod grants;
 mod interrupted_replace;
 mod journal;

@@ -1,6 +1,8 @@
 //! Runs openraft's own log suite on the real store, and tests the state across
 //! restarts and snapshots.
 
+use crate::common::Member;
+use futures::StreamExt;
 use openraft::RaftSnapshotBuilder;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -230,4 +232,23 @@ async fn force_new_cluster_keeps_the_whole_log() {
     assert_eq!(again.state.members().iter().map(|member| member.id).collect::<Vec<_>>(), [3]);
     assert!(again.state.is_removed(1) && again.state.is_removed(2));
     assert_eq!(again.pending_single_member_index(3).expect("readable"), None);
+}
+
+/// The entries of a long absence may not fit in memory. An entry that is appended after the stream
+/// has begun shows that it reads as it goes.
+#[tokio::test]
+async fn entries_to_apply_are_read_in_chunks() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = Member::open(directory.path());
+    for _ in 0..6 {
+        member.put("key", &"v".repeat(400_000)).await.expect("a put");
+    }
+    let mut reader = member.opened.log_store.clone();
+    let entries = openraft::RaftLogReader::entries_stream(&mut reader, 2..9).await;
+    let mut indexes = Box::pin(entries.map(|entry| entry.expect("readable").log_id.index));
+    assert_eq!(indexes.next().await, Some(2));
+    for _ in 0..2 {
+        member.put("key", "later").await.expect("a put");
+    }
+    assert_eq!(indexes.collect::<Vec<_>>().await, [3, 4, 5, 6, 7, 8]);
 }
