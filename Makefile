@@ -139,22 +139,20 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response co
 		$(CARGO) test --workspace --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
 .PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
-# The report records the command that produced it.
-bench_command = make $@$(if $(ONLY), ONLY=$(ONLY))$(if $(filter-out 3,$(ROUNDS)), ROUNDS=$(ROUNDS))$(if $(SEED), SEED=$(SEED))$(if $(PODS), PODS=$(PODS))
-bench_tools = tools/build.sh etcd etcdutl benchmark bench
+bench_tools = tools/build.sh etcd etcdutl bench
 bench_flags = $(if $(SEED),-seed $(SEED)) $(if $(PODS),-pods $(PODS)) $(if $(BEFORE),-before $(BEFORE))
 
 bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 PODS=10000 SEED=1; BEFORE=path adds an earlier rusd
 	$(bench_tools)
 	tools/bin/bench -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-publish: build ## measure and write docs/benchmarks.md, in about 15 minutes on a quiet machine; ONLY= measures some rows again
+bench-publish: build ## measure and write docs/benchmarks.md and the README's figures, in about 14 minutes on a quiet machine; ONLY= measures some rows again
 	$(bench_tools)
-	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags) -command "$(bench_command)"
+	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-scale: build ## time and memory of each operation with PODS=150000; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
+bench-scale: build ## each operation with PODS=150000 may take 12 times as long as with a tenth; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
 	$(bench_tools)
-	tools/bin/bench -rounds 1 -only scale $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
+	tools/bin/bench -rounds $(ROUNDS) -only scale $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
 
 bench-quick: build ## the main workloads with small values, in less than three minutes; BEFORE=path adds an earlier rusd
 	$(bench_tools)
@@ -163,7 +161,7 @@ bench-quick: build ## the main workloads with small values, in less than three m
 bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
 	$(debug_build)
 	$(bench_tools)
-	cd tools/bench && go test ./...
+	cd tools/bench && go test -count=1 ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
 bench-micro: build ## criterion micro-benches of the storage

@@ -1,5 +1,5 @@
-//! Documentation checks: the paths, links, log phrases and metrics in the docs exist, and the
-//! README's figures match the benchmarks.
+//! Documentation checks: the paths, links, log phrases and metrics in the docs exist.
+//! The tests of `tools/bench` check the README's figures.
 
 use crate::PRODUCT;
 use crate::source::{read, root, sources};
@@ -173,25 +173,4 @@ fn metrics_that_etcd_lacks_are_documented() {
         ours.into_iter().filter(|name| !table.contains(&format!("`{name}`"))).collect::<Vec<_>>(),
         Vec::<&str>::new()
     );
-}
-
-#[test]
-fn the_readme_repeats_figures_of_the_benchmarks() {
-    let (readme, page) = (read("README.md"), read("docs/benchmarks.md"));
-    let rows: Vec<&str> = section(&readme, "Performance")
-        .lines()
-        .filter(|line| line.starts_with("| "))
-        .skip(1)
-        .collect();
-    assert_eq!(rows.len(), 5, "{rows:?}");
-    for row in rows {
-        // The figures for etcd and rusd, without units. They must come from the same row.
-        let figures: Vec<&str> =
-            row.split(" | ").skip(1).filter_map(|cell| cell.split(' ').next()).collect();
-        assert_eq!(figures.len(), 2, "{row}");
-        assert!(
-            page.contains(&format!("| {} |", figures.join(" | "))),
-            "not in docs/benchmarks.md: {row}"
-        );
-    }
 }

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
-	"slices"
-	"sync"
-	"sync/atomic"
+	"strings"
 	"syscall"
 	"time"
 
@@ -20,11 +17,10 @@ import (
 )
 
 const (
-	backupKeys    = 500000
-	backupValue   = 2000
-	backupChanges = 100000
-	// backupPairs is how often the member with backup and the one without take turns.
-	backupPairs = 3
+	backupKeys     = 500000
+	backupValue    = 2000
+	backupChanges  = 100000
+	backupCostSecs = 30
 	// segmentInterval is the server's interval between uploads. A member's CPU is counted this long after its last put, to include them.
 	segmentInterval = 3 * time.Second
 	// idleWindow spans two of an idle cluster's uploads.
@@ -33,13 +29,13 @@ const (
 
 // backingUp measures continuous backup to a MinIO on loopback, which shares the machine's CPUs and disk with the members.
 func backingUp() Scenario {
-	turns := "Two members take turns; the baseline has no backup. Values are incompressible."
+	paired := "Two members run at the same time; the baseline has no backup. Values are incompressible."
 	return Scenario{ID: "backup", Long: true, RusdOnly: true, NeedsMinIO: true, Workloads: []Workload{
-		{ID: "backup-put-64", Title: "continuous backup: put 256 B, 64 clients", Note: turns, Run: func(r *Round) (report.Sample, error) {
-			return r.backupCost(puts{n: r.N(100000, 64), clients: 64, batch: 1, keys: keySpace, size: valueSize})
+		{ID: "backup-put-64", Title: "continuous backup: put 256 B, 64 clients" + atRate(3000, 64), Note: paired, Run: func(r *Round) (report.Sample, error) {
+			return r.backupCost(puts(64, 0, 3000))
 		}},
-		{ID: "backup-put-polite", Title: "continuous backup: put 256 B, 1 client, 1 ms think time", Note: turns, Run: func(r *Round) (report.Sample, error) {
-			return r.backupCost(puts{n: r.N(3000, 1), clients: 1, batch: 1, keys: 1000, size: valueSize, think: thinkTime})
+		{ID: "backup-put-polite", Title: "continuous backup: put 256 B, 1 client" + atRate(200, 1), Note: paired, Run: func(r *Round) (report.Sample, error) {
+			return r.backupCost(puts(1, 0, 200))
 		}},
 		{ID: "backup-loss", Title: "continuous backup: acknowledged writes lost with the member and its disk",
 			Note: "The worst of three kills, late in the interval between two uploads.", Run: backupLoss},
@@ -49,48 +45,6 @@ func backingUp() Scenario {
 			Note: "The baseline is `etcdutl snapshot restore` of the same state from a local file, and etcd's start.", Run: backupRestore},
 		{ID: "backup-idle", Title: "continuous backup: 3 idle members", Run: backupIdle},
 	}}
-}
-
-// puts is a load of incompressible values.
-type puts struct {
-	n, clients, batch, keys, size int
-	think                         time.Duration
-}
-
-// run returns the latency of each request in milliseconds.
-func (p puts) run(r *Round) ([]float64, error) {
-	client, err := r.Client()
-	if err != nil {
-		return nil, err
-	}
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
-	defer cancel()
-	order, times, errs := scattered(p.keys), make([]float64, p.n/p.batch), make([]error, p.clients)
-	var next atomic.Int64
-	var all sync.WaitGroup
-	for c := range p.clients {
-		all.Go(func() {
-			var seed [32]byte
-			for i := range seed {
-				seed[i] = byte(rand.Uint32())
-			}
-			random, value := rand.NewChaCha8(seed), make([]byte, p.size)
-			for i := int(next.Add(1)) - 1; i < len(times) && errs[c] == nil; i = int(next.Add(1)) - 1 {
-				var ops []clientv3.Op
-				for j := range p.batch {
-					_, _ = random.Read(value) // it never fails
-					ops = append(ops, clientv3.OpPut(millionName(order[(i*p.batch+j)%p.keys]), string(value)))
-				}
-				time.Sleep(p.think)
-				begin := time.Now()
-				errs[c] = commit1(ctx, client, ops)
-				times[i] = ms(time.Since(begin))
-			}
-		})
-	}
-	all.Wait()
-	return times, errors.Join(errs...)
 }
 
 // state returns the store's revision and its number of keys.
@@ -109,13 +63,8 @@ func (r *Round) state() (revision, keys int64, err error) {
 	return response.Header.Revision, response.Count, nil
 }
 
-// scaled shortens a time for quick runs and smoke tests.
-func (r *Round) scaled(d time.Duration) time.Duration {
-	return time.Duration(float64(d) * min(r.env.Scale, 1))
-}
-
 // backupCost runs the same load on a member with backup and on one without.
-func (r *Round) backupCost(p puts) (report.Sample, error) {
+func (r *Round) backupCost(l smallLoad) (report.Sample, error) {
 	defer r.cleanUp()
 	on, _, err := r.uploading(1)
 	if err != nil {
@@ -128,29 +77,16 @@ func (r *Round) backupCost(p puts) (report.Sample, error) {
 	if err := off.start(); err != nil {
 		return nil, err
 	}
-	sample, times := report.Sample{}, map[string][]float64{}
-	for turn := range 2 * backupPairs {
-		member, prefix := on, ""
-		if turn%4 == 1 || turn%4 == 2 {
-			member, prefix = off, "plain_"
-		}
-		cost, err := member.Cost(func() (float64, error) {
-			begin := time.Now()
-			some, err := p.run(member)
-			sample[prefix+"rate"] += float64(p.n) / time.Since(begin).Seconds() / backupPairs
-			times[prefix] = append(times[prefix], some...)
-			sleep(r.ctx, r.scaled(segmentInterval))
-			return float64(p.n), err
-		})
-		if err != nil {
-			return nil, err
-		}
-		sample[prefix+"cpu_ms"] += cost["cpu_ms"] / backupPairs
-		sample[prefix+"peak_mib"] = max(sample[prefix+"peak_mib"], cost["peak_mib"])
+	var samples [2]report.Sample
+	if _, err := together([]*Round{on, off}, func(member *Round) (err error) {
+		samples[member.position], err = l.cost(member, backupCostSecs, segmentInterval)
+		return err
+	}); err != nil {
+		return nil, err
 	}
-	for prefix, all := range times {
-		slices.Sort(all)
-		sample[prefix+"p99_ms"] = report.Percentile(all, 99)
+	sample := samples[0]
+	for _, metric := range []string{"cpu_ms", "p99_ms", "peak_mib"} {
+		sample["plain_"+metric] = samples[1][metric]
 	}
 	sample["extra_mib"] = sample["peak_mib"] - sample["plain_peak_mib"]
 	// A backup that has stopped would be cheap.
@@ -196,7 +132,7 @@ func (r *Round) loseMember(afterUpload time.Duration) (time.Duration, error) {
 	acked, ended := map[int64]time.Time{}, make(chan time.Time, 1)
 	go func() {
 		for i := 0; ; i++ {
-			response, err := client.Put(ctx, millionName(i), valueAt(i, valueSize))
+			response, err := client.Put(ctx, millionName(i), strings.Repeat("v", valueSize))
 			if err != nil {
 				ended <- time.Now()
 				return
@@ -246,7 +182,7 @@ func backupBase(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	keys := r.N(backupKeys, 10) / 10 * 10
-	if _, err := (puts{n: keys, clients: 32, batch: 10, keys: keys, size: backupValue}).run(r); err != nil {
+	if err := r.putMany(keys, 10, 32, itself, millionName, backupValue); err != nil {
 		return nil, err
 	}
 	restart := func(wait func() error) (peakMiB, seconds float64, err error) {
@@ -263,11 +199,7 @@ func backupBase(r *Round) (report.Sample, error) {
 		usage, err := r.cluster.Usage()
 		return mib(usage.PeakBytes), time.Since(begin).Seconds(), err
 	}
-	plain, _, err := restart(func() error {
-		ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
-		defer cancel()
-		return r.cluster.WaitIdle(ctx, r.scaled(2*time.Second))
-	})
+	plain, _, err := restart(func() error { return r.settle(2 * time.Second) })
 	if err != nil {
 		return nil, err
 	}
@@ -278,8 +210,8 @@ func backupBase(r *Round) (report.Sample, error) {
 
 func backupRestore(r *Round) (report.Sample, error) {
 	defer r.cleanUp()
-	changes := puts{n: r.N(backupChanges, 64), clients: 64, batch: 1, keys: r.N(backupKeys, 10) / 10 * 10, size: backupValue}
-	if _, err := changes.run(r); err != nil {
+	spread := func(i int) int { return i * (backupKeys / backupChanges) }
+	if err := r.putMany(r.N(backupChanges, 64), 1, 64, spread, millionName, backupValue); err != nil {
 		return nil, err
 	}
 	revision, keys, err := r.state()

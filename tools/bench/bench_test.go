@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -64,6 +65,7 @@ func TestScenarios(t *testing.T) {
 }
 
 // Workloads that the selected ones need run, too. If a needed one fails, the workload that needs it fails, and the other server goes on.
+// Only etcd gets a second attempt.
 func TestTurns(t *testing.T) {
 	var ran []string
 	run := func(id string, err error) func(*Round) (report.Sample, error) {
@@ -74,29 +76,50 @@ func TestTurns(t *testing.T) {
 	}
 	failing := errors.New("broken")
 	s := Scenario{ID: "s", Workloads: []Workload{
-		{ID: "a", Run: run("a", nil)}, {ID: "b", Run: run("b", failing)}, {ID: "c", Needs: "b", Run: run("c", nil)}, {ID: "d", Run: run("d", errNotBuilt)},
+		{ID: "a", Run: run("a", nil)}, {ID: "b", Run: run("b", failing)}, {ID: "c", Needs: "b", Run: run("c", nil)}, {ID: "d", Run: run("d", nil)},
 	}}
 	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 1, Only: []string{"c", "d"}, Quiet: true}
-	measured := env.Run(t.Context(), []Scenario{s})
-	if got := strings.Join(ran, " "); got != "etcd:b etcd:d rusd:b rusd:d etcd:b etcd:d" {
+	measured := env.Run(t.Context(), s)
+	if got := strings.Join(ran, " "); got != "etcd:b etcd:d etcd:b etcd:d rusd:b rusd:d" {
 		t.Error(got)
 	}
 	if len(measured) != 3 || measured[1].ID != "c" || !strings.Contains(measured[1].Failed["rusd"], "b did not succeed") {
 		t.Errorf("%+v", measured)
 	}
 	if err := failures(measured); err == nil || strings.Contains(err.Error(), "d on") {
-		t.Errorf("an unimplemented RPC is not a failure: %v", err)
+		t.Errorf("only b and c failed: %v", err)
+	}
+}
+
+// etcd fails once while rusd waits for it. The round is repeated, and leaves one sample for each.
+func TestPairedServersAlternate(t *testing.T) {
+	var ran []string
+	s := Scenario{Paired: true, Workloads: []Workload{{ID: "a", Run: func(r *Round) (_ report.Sample, err error) {
+		for i := 0; i < 2 && err == nil; i++ {
+			err = r.inTurn(func() error {
+				if ran = append(ran, r.server.Name); len(ran) == 1 {
+					return errors.New("timed out")
+				}
+				return nil
+			})
+		}
+		return report.Sample{}, err
+	}}}}
+	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 2, Quiet: true}
+	w := env.Run(t.Context(), s)[0]
+	if strings.Join(ran, " ") != "etcd etcd rusd etcd rusd rusd etcd rusd etcd" || len(w.Failed) != 0 || len(w.Samples["etcd"]) != 2 || len(w.Samples["rusd"]) != 2 {
+		t.Errorf("%v: %+v", ran, w)
 	}
 }
 
 func TestLongScenariosHaveOneRoundUnlessNamed(t *testing.T) {
 	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 3}
-	if long, short := len(env.turns(Scenario{Long: true})), len(env.turns(Scenario{})); long != 2 || short != 6 {
-		t.Errorf("%d and %d turns in a run of everything", long, short)
+	if long, short := env.rounds(Scenario{Long: true}), env.rounds(Scenario{}); long != 1 || short != 3 {
+		t.Errorf("%d and %d rounds in a run of everything", long, short)
 	}
 	env.Only = []string{"s"}
-	if named := len(env.turns(Scenario{ID: "s", Long: true})); named != 6 {
-		t.Errorf("%d turns of a long one that was named", named)
+	if named := env.rounds(Scenario{ID: "s", Long: true}); named != 3 {
+		t.Errorf("%d rounds of a long one that was named", named)
 	}
 }
 
@@ -106,17 +129,17 @@ func TestScaleRunsOnlyByName(t *testing.T) {
 		t.Error("it is in a run of everything")
 	}
 	env.Only = []string{"scale"}
-	if workloads, turns := len(env.selected(atScale())), len(env.turns(atScale())); workloads != 7 || turns != 2 {
+	if workloads, turns := len(env.selected(atScale())), len(env.groups(atScale(), 0)); workloads != 7 || turns != 3 {
 		t.Errorf("%d workloads in %d turns", workloads, turns)
 	}
 }
 
 func TestBackupRunsOnRusdAndNeedsMinIO(t *testing.T) {
 	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "before"}, {Name: "rusd"}}, Rounds: 1, Quiet: true, MinIO: t.TempDir() + "/minio"}
-	if turns := env.turns(backingUp()); len(turns) != 1 || turns[0].Name != "rusd" {
+	if turns := slices.Concat(env.groups(backingUp(), 0)...); len(turns) != 1 || turns[0].Name != "rusd" {
 		t.Errorf("%+v", turns)
 	}
-	if measured := env.Run(t.Context(), []Scenario{backingUp()}); len(measured) != 0 {
+	if measured := env.Run(t.Context(), backingUp()); len(measured) != 0 {
 		t.Errorf("%d workloads without MinIO", len(measured))
 	}
 }
@@ -125,7 +148,7 @@ func TestFlags(t *testing.T) {
 	if o, err := parse([]string{"-quick", "-rounds=3"}); err != nil || o.rounds != 3 || o.scale != 0.4 || o.only != quickWorkloads {
 		t.Errorf("%+v, %v", o, err)
 	}
-	for _, args := range []string{"-publish -rounds=2", "-publish -rusd-only", "-publish -quick -rounds=3", "-pods=5", "-encrypted=2"} {
+	for _, args := range []string{"-publish -rounds=1", "-publish -rusd-only", "-publish -quick -rounds=3", "-pods=5", "-encrypted=2"} {
 		if _, err := parse(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}
@@ -139,7 +162,7 @@ func TestInterrupted(t *testing.T) {
 		return nil, errors.New("killed midway")
 	}}}}
 	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Rounds: 3, Quiet: true}
-	measured := env.Run(ctx, []Scenario{s})
+	measured := env.Run(ctx, s)
 	if len(measured) != 1 || len(measured[0].Failed)+len(measured[0].Samples) != 0 {
 		t.Errorf("an interrupted round is neither a result nor a failure: %+v", measured[0])
 	}

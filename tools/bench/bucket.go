@@ -131,7 +131,7 @@ func (r *Round) waitMetric(name string, accepts func(float64) bool) (float64, er
 	return 0, fmt.Errorf("%s did not get its value; the member's log ends:\n%s", name, m.Proc.LogTail())
 }
 
-// metricsOf returns a member's metrics that have no labels.
+// metricsOf returns a member's metrics, each summed over its labels.
 func metricsOf(m *proc.Member) (map[string]float64, error) {
 	response, err := (&http.Client{Timeout: load.CallTimeout}).Get(m.ClientURL + "/metrics")
 	if err != nil {
@@ -143,7 +143,8 @@ func metricsOf(m *proc.Member) (map[string]float64, error) {
 	for line := range strings.Lines(string(page)) {
 		name, text, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if v, err := strconv.ParseFloat(text, 64); err == nil {
-			values[name] = v
+			name, _, _ = strings.Cut(name, "{")
+			values[name] += v
 		}
 	}
 	return values, err

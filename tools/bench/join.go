@@ -4,13 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"rusd/tools/bench/load"
 	"rusd/tools/bench/proc"
@@ -92,8 +89,6 @@ func addLearner(ctx context.Context, client *clientv3.Client, peerURL string) (u
 		switch {
 		case err == nil:
 			return added.Member.ID, nil
-		case status.Code(err) == codes.Unimplemented || strings.Contains(err.Error(), "Unimplemented"):
-			return 0, fmt.Errorf("%w: member add", errNotBuilt)
 		case !errors.Is(err, rpctypes.ErrUnhealthy) || ctx.Err() != nil:
 			return 0, fmt.Errorf("member add: %w", err)
 		}

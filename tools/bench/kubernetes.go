@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"runtime/debug"
+	"slices"
 	"time"
 
 	"rusd/tools/bench/kube"
@@ -17,27 +19,31 @@ const (
 	encryptedShare = 0.5
 	// phaseTimeout only ends a run that hangs. A phase with a million pods takes minutes.
 	phaseTimeout = time.Hour
+	// backgroundDelay is how long a server must be idle before its background work counts as done. rusd looks for some every two seconds.
+	backgroundDelay = 2500 * time.Millisecond
 	// largeQuota is 64 GiB.
 	largeQuota = "--quota-backend-bytes=68719476736"
 )
 
 // kubernetesVariant is one way of running the Kubernetes workload.
 type kubernetesVariant struct {
-	id, title string
-	members   int
-	divisor   int // of the number of pods
-	prevKV    bool
-	encrypted bool
+	id, title                string
+	members                  int
+	pods                     int
+	rate, burst              int
+	tls, noPrevKV, encrypted bool
 }
 
 // kubernetes returns the scenarios with the load of kube-apiserver.
 func kubernetes() []Scenario {
 	var all []Scenario
 	for _, v := range []kubernetesVariant{
-		{id: "k8s-1m", members: 1, divisor: 1, prevKV: true},
-		{id: "k8s-3m", title: ", 3 members", members: 3, divisor: 5, prevKV: true},
-		{id: "k8s-no-prev", title: ", without prev_kv", members: 1, divisor: 4},
-		{id: "k8s-encrypted", title: ", partly encrypted", members: 1, divisor: 4, prevKV: true, encrypted: true},
+		{id: "k8s-1m", members: 1, pods: kubernetesPods, rate: 1000, burst: 64},
+		{id: "k8s-steady", members: 1, pods: 256, rate: 300, burst: 1},
+		{id: "k8s-burst", title: ", TLS", members: 1, pods: 256, rate: 300, burst: 32, tls: true},
+		{id: "k8s-3m", title: ", 3 members, TLS", members: 3, pods: podsMin, rate: 100, burst: 1, tls: true},
+		{id: "k8s-no-prev", title: ", without prev_kv", members: 1, pods: 1024, rate: 1000, burst: 64, noPrevKV: true},
+		{id: "k8s-encrypted", title: ", partly encrypted", members: 1, pods: 1024, rate: 1000, burst: 64, encrypted: true},
 	} {
 		all = append(all, v.scenario())
 	}
@@ -47,42 +53,41 @@ func kubernetes() []Scenario {
 func (v kubernetesVariant) scenario() Scenario {
 	title := "Kubernetes" + v.title + ": "
 	return Scenario{
-		ID: v.id, Members: v.members, Long: true, Flags: []string{largeQuota},
+		ID: v.id, Members: v.members, Paired: true, TLS: v.tls, Long: v.pods == kubernetesPods, Flags: []string{largeQuota},
 		Setup: func(r *Round) error {
-			config := r.podConfig(kubernetesPods, v.divisor, podVersions)
-			if config.PrevKV = v.prevKV; v.encrypted {
+			config := r.podConfig(r.pods(kubernetesPods)*v.pods/kubernetesPods, podVersions)
+			if config.PrevKV = !v.noPrevKV; v.encrypted {
 				config.Encrypted = r.env.Encrypted
 			}
 			r.kube = kube.New(config)
 			return nil
 		},
 		Workloads: []Workload{
-			{ID: v.id + "-load", Title: title + "updates, watches and LISTs", Run: kubernetesLoad,
-				Note: "CPU and disk writes include the background work that follows the load."},
-			{ID: v.id + "-compact", Title: title + "last compaction", Needs: v.id + "-load", Run: compactPods,
-				Note: "A physical compaction of all history, and the background work that follows it. No defragmentation."},
-			{ID: v.id + "-list", Title: title + "first LIST after a restart, RangeStream", Needs: v.id + "-compact",
-				Run: firstList((*kube.Driver).ListStream)},
-			{ID: v.id + "-pages", Title: title + "first LIST after a restart, pages of 500", Needs: v.id + "-compact",
-				Run: firstList((*kube.Driver).ListPages)},
+			{ID: v.id + "-load", Title: title + "64 writers" + atRate(v.rate, v.burst), Run: v.load,
+				Note: "Costs include watches, LISTs, all compactions and the background work that follows."},
+			{ID: v.id + "-compact", Title: title + "last compaction", Needs: v.id + "-load",
+				Run:  func(r *Round) (report.Sample, error) { return r.compaction, nil },
+				Note: "The end of the load: a physical compaction of all history, and the background work that follows it. No defragmentation."},
+			{ID: v.id + "-list", Title: title + "first LIST after a restart, RangeStream", Needs: v.id + "-load",
+				Run: alone(firstList((*kube.Driver).ListStream))},
+			{ID: v.id + "-pages", Title: title + "first LIST after a restart, pages of 500", Needs: v.id + "-load",
+				Run: alone(firstList((*kube.Driver).ListPages))},
 		},
 	}
 }
 
-// podConfig applies the command line to a scenario's default number of pods.
-func (r *Round) podConfig(pods, divisor, versions int) kube.Config {
-	if pods = r.N(pods, 1); r.env.Pods > 0 {
-		pods = r.env.Pods
-	}
-	pods = max(pods/divisor, podsMin)
+// pods applies the command line to a scenario's default number of pods.
+func (r *Round) pods(standard int) int { return cmp.Or(r.env.Pods, r.N(standard, 1)) }
+
+func (r *Round) podConfig(pods, versions int) kube.Config {
+	pods = max(pods, podsMin)
 	// A smoke test needs several pages, too.
-	return kube.Config{Seed: r.env.Seed, Pods: pods, Versions: versions, PageSize: min(pageLimit, pods/4)}
+	return kube.Config{Seed: r.env.Seed, Pods: pods, Versions: versions, PageSize: min(pageLimit, pods/4), Who: r.who, Retries: &r.retries}
 }
 
 // podPhase runs f with the driver connected, and returns the members' costs. If calm is not zero, these include the work that the members
 // do until they have been idle for that long. The time is always that of f alone.
 func (r *Round) podPhase(calm time.Duration, f func(context.Context) error) (report.Sample, error) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // responses are large, and the collector shares the cores with the members
 	ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
 	defer cancel()
 	defer r.kube.Close()
@@ -95,7 +100,7 @@ func (r *Round) podPhase(calm time.Duration, f func(context.Context) error) (rep
 		begin := time.Now()
 		err := f(ctx)
 		if took = time.Since(begin); err == nil && calm > 0 {
-			err = r.cluster.WaitIdle(ctx, time.Duration(float64(calm)*min(r.env.Scale, 1)))
+			err = r.settle(calm)
 		}
 		return 1, err
 	})
@@ -109,38 +114,52 @@ func (r *Round) podPhase(calm time.Duration, f func(context.Context) error) (rep
 	}, nil
 }
 
-func kubernetesLoad(r *Round) (report.Sample, error) {
-	// The watches use a follower, so that the result doesn't depend on who won the election.
+func (v kubernetesVariant) load(r *Round) (report.Sample, error) {
 	leader, err := r.leader()
 	if err != nil {
 		return nil, err
 	}
-	watched := r.cluster.Members[0]
-	if watched == leader {
-		watched = r.cluster.Members[len(r.cluster.Members)-1]
-	}
+	// The watches use a follower, so that the result doesn't depend on who won the election.
+	watched := r.endpoints()[(slices.Index(r.cluster.Members, leader)+1)%v.members]
+	pacer := r.pacer(v.rate, v.burst)
 	var result *kube.Result
-	phase, err := r.podPhase(time.Second, func(ctx context.Context) (err error) {
-		result, err = r.kube.Run(ctx, watched.ClientURL)
+	phase, err := r.podPhase(0, func(ctx context.Context) (err error) {
+		if result, err = r.kube.Run(ctx, watched, pacer); err == nil {
+			r.awaitOthers()
+		}
 		return err
 	})
+	if err == nil {
+		r.compaction, err = compactPods(r)
+	}
 	if err != nil {
 		return nil, err
 	}
 	updates := float64(len(result.Writes))
-	return report.Sample{
-		"pods": phase["pods"], "rate": updates / result.Elapsed.Seconds(), "list_s": result.ListSecs,
+	perUpdate := func(metric string) float64 { return (phase[metric] + r.compaction[metric]) / updates }
+	peak := func(metric string) float64 { return max(phase[metric], r.compaction[metric]) }
+	sample := report.Sample{
+		"pods": phase["pods"], "paced_rate": updates / result.Elapsed.Seconds(), "list_s": result.ListSecs,
 		"p50_ms": report.Percentile(result.Writes, 50), "p99_ms": report.Percentile(result.Writes, 99),
 		"event_p50_ms": report.Percentile(result.Events, 50), "event_p99_ms": report.Percentile(result.Events, 99),
 		"progress_p50_ms": report.Percentile(result.Progress, 50), "progress_p99_ms": report.Percentile(result.Progress, 99),
-		"cpu_ms": phase["cpu_s"] * 1e6 / updates, "written_b": phase["written_mib"] * (1 << 20) / updates,
-		"anon_mib": phase["anon_mib"], "peak_disk_mib": phase["peak_disk_mib"],
-	}, nil
+		"cpu_ms": perUpdate("cpu_s") * 1e6, "written_b": perUpdate("written_mib") * (1 << 20),
+		"anon_mib": peak("anon_mib"), "peak_disk_mib": peak("peak_disk_mib"),
+	}
+	if v.members == 1 {
+		return sample, nil
+	}
+	metrics, err := metricsOf(leader)
+	if err == nil && metrics["etcd_server_is_leader"] != 1 {
+		err = errors.New("the leader changed during the load")
+	}
+	sample["replicated_b"] = metrics["etcd_network_peer_sent_bytes_total"] / updates
+	return sample, err
 }
 
 // compactPods compacts all history, and measures what remains on disk.
 func compactPods(r *Round) (report.Sample, error) {
-	sample, err := r.podPhase(5*time.Second, func(ctx context.Context) error {
+	sample, err := r.podPhase(backgroundDelay, func(ctx context.Context) error {
 		revision, err := r.kube.Revision(ctx)
 		if err != nil {
 			return err

@@ -3,10 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
-	"strconv"
-	"strings"
+	"maps"
+	"time"
 
-	"rusd/tools/bench/load"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
 	"rusd/tools/bench/report"
 )
 
@@ -14,130 +16,180 @@ const (
 	rangeKey  = "range-key"
 	keySpace  = 100000
 	valueSize = 256
+	// thinkTime is long enough for all server threads to go idle between two puts, as they do in most clusters.
+	thinkTime = time.Millisecond
+	// throughputTurns is how often the servers alternate in a round, so that a drift of the machine affects all.
+	throughputTurns = 10
+	costSecs        = 3
 )
 
-// connsFor returns how many connections this many clients share.
-func connsFor(clients int) int {
-	return min(clients, 16+clients/12) // 1: 1, 64: 21, 1000: 99
+// smallLoad is one kind of small request from a number of clients.
+type smallLoad struct {
+	id, title string
+	send      request
+	clients   int
+	total     int // requests for measuring throughput
+	rate      int // requests per second for measuring costs
 }
 
 // oneMember measures the most common RPCs on a single member.
 func oneMember() Scenario {
-	s := Scenario{ID: "one-member", Members: 1, Setup: warmUp, Workloads: []Workload{politeWorkload()}}
-	for clients, total := range ordered(1, 4000, 64, 40000, 1000, 50000) {
-		s.Workloads = append(s.Workloads, putWorkload("", clients, total))
-	}
-	for clients, total := range ordered(1, 8000, 64, 60000, 1000, 60000) {
-		s.Workloads = append(s.Workloads, rangeWorkload("", "l", clients, total))
-	}
-	for clients, total := range ordered(1, 10000, 64, 60000, 1000, 60000) {
-		s.Workloads = append(s.Workloads, rangeWorkload("", "s", clients, total))
-	}
-	s.Workloads = append(s.Workloads,
-		Workload{ID: "txn-put", Title: "txn with one put of 256 B, 64 clients", Run: func(r *Round) (report.Sample, error) {
-			sample, _, err := r.Benchmark("txn-put", "--clients=64", "--conns=16", total(r, 40000, 64),
-				"--val-size=256", "--key-space-size="+strconv.Itoa(keySpace))
-			return sample, err
-		}},
-		Workload{ID: "txn-mixed", Title: "txn, even mix of puts and ranges of up to 1,000 keys, 64 clients",
-			Note: "Throughput and latency are reported separately for puts and ranges. CPU is per operation of either kind.", Run: txnMixed},
-		Workload{ID: "stm", Title: "STM, 2 of 1,000 keys per transaction, 1 written, 64 clients", Run: func(r *Round) (report.Sample, error) {
-			sample, _, err := r.Benchmark("stm", "--clients=64", "--conns=16", total(r, 15000, 64),
-				"--keys=1000", "--keys-per-txn=2", "--txn-wr-percent=50", "--val-size=256", "--isolation=r")
-			return sample, err
-		}},
-	)
-	return s
+	lone := Workload{ID: "put-polite", Title: "a lone put of 256 B, 1 ms think time", Note: "The servers alternate request by request.", Run: lonePuts}
+	return Scenario{ID: "one-member", Members: 1, Paired: true, Setup: warmUp, Workloads: append(smallWorkloads("", "",
+		puts(1, 3000, 200), puts(64, 30000, 3000), puts(1000, 50000, 3000),
+		ranges("l", 1, 6000, 500), ranges("l", 64, 50000, 5000), ranges("l", 1000, 60000, 5000),
+		ranges("s", 1, 6000, 500), ranges("s", 64, 50000, 5000), ranges("s", 1000, 60000, 5000),
+		smallLoad{"txn-put", "txn with one put of 256 B", txnPut, 64, 30000, 3000},
+		smallLoad{"txn-mixed", "txn, even mix of puts and ranges of up to 1,000 keys", txnMixed, 64, 2500, 128},
+		smallLoad{"stm", "STM, 2 of 1,000 keys per transaction, 1 written", stm, 64, 15000, 1000},
+		keepAlives(64), keepAlives(1000),
+	), lone)}
 }
 
 // threeMembers measures clients that are spread over all endpoints.
 func threeMembers() Scenario {
-	return Scenario{ID: "three-members", Members: 3, Setup: warmUp, Workloads: []Workload{
-		putWorkload("3m-", 1, 2000), putWorkload("3m-", 64, 25000), putWorkload("3m-", 1000, 30000),
-		rangeWorkload("3m-", "l", 64, 40000), rangeWorkload("3m-", "l", 1000, 40000), rangeWorkload("3m-", "s", 64, 40000),
-	}}
+	return Scenario{ID: "three-members", Members: 3, Paired: true, Setup: warmUp, Workloads: smallWorkloads("3m-", ", 3 members",
+		puts(1, 2000, 100), puts(64, 15000, 1000), puts(1000, 30000, 1000),
+		ranges("l", 64, 20000, 2000), ranges("l", 1000, 40000, 2000), ranges("s", 64, 40000, 2000),
+	)}
 }
 
-func putWorkload(prefix string, clients, n int) Workload {
-	return Workload{
-		ID: fmt.Sprintf("%sput-%d", prefix, clients), Title: fmt.Sprintf("put 256 B, %s%s", clientsOf(clients), where(prefix)),
-		Run: func(r *Round) (report.Sample, error) {
-			sample, _, err := r.Benchmark("put", fmt.Sprintf("--clients=%d", clients), fmt.Sprintf("--conns=%d", r.conns(clients)),
-				total(r, n, clients), fmt.Sprintf("--val-size=%d", valueSize), fmt.Sprintf("--key-space-size=%d", keySpace))
-			return sample, err
-		},
+// smallWorkloads returns two workloads for each load: its costs and its throughput.
+func smallWorkloads(prefix, suffix string, loads ...smallLoad) (all []Workload) {
+	for _, l := range loads {
+		title := fmt.Sprintf("%s, %s in flight%s", l.title, report.Count(l.clients), suffix)
+		all = append(all,
+			Workload{ID: prefix + l.id + "-cost", Title: title + ": costs" + atRate(l.rate, l.clients), Run: func(r *Round) (report.Sample, error) {
+				return l.cost(r, costSecs, 300*time.Millisecond)
+			}},
+			Workload{ID: prefix + l.id, Title: title + ": throughput", Run: l.throughput})
+	}
+	return all
+}
+
+func atRate(rate, burst int) string {
+	if burst == 1 {
+		return fmt.Sprintf(" at %s/s", report.Count(rate))
+	}
+	return fmt.Sprintf(" at %s/s in bursts of %s", report.Count(rate), report.Count(burst))
+}
+
+// cost sends bursts of one request per client to all servers at the fixed rate.
+func (l smallLoad) cost(r *Round, seconds int, calm time.Duration) (report.Sample, error) {
+	return l.measure(r, "paced_rate", func(p *pool) error {
+		// One more request ends the interval of the last burst.
+		if err := p.run(r.N(seconds*l.rate, l.clients)/l.clients*l.clients+1, r.pacer(l.rate, l.clients), l.send); err != nil {
+			return err
+		}
+		return r.settle(calm)
+	})
+}
+
+// throughput saturates one server at a time.
+func (l smallLoad) throughput(r *Round) (report.Sample, error) {
+	sample, err := l.measure(r, "rate", func(p *pool) (err error) {
+		turn := r.N(l.total/throughputTurns, l.clients)
+		for sent := 0; sent < r.N(l.total, 1) && err == nil; sent += turn {
+			err = r.inTurn(func() error { return p.run(turn, nil, l.send) })
+		}
+		return err
+	})
+	// Costs depend on the rate, which differs between the servers.
+	delete(sample, "cpu_ms")
+	delete(sample, "written_b")
+	return sample, err
+}
+
+func lonePuts(r *Round) (report.Sample, error) {
+	return puts(1, 0, 0).measure(r, "paced_rate", func(p *pool) (err error) {
+		begin := time.Now()
+		for i := 0; i < r.N(1500, 1) && err == nil; i++ {
+			err = r.inTurn(func() error { return lonePut(p) })
+		}
+		p.elapsed = time.Since(begin)
+		return err
+	})
+}
+
+func lonePut(p *pool) error {
+	time.Sleep(thinkTime)
+	return p.run(1, nil, putAmong(1000))
+}
+
+// measure returns the costs, the latencies and the rate of the requests that f sends, after one request per client as a warm-up.
+func (l smallLoad) measure(r *Round, rateMetric string, f func(*pool) error) (report.Sample, error) {
+	return r.withPool(l.clients, func(p *pool) (report.Sample, error) {
+		if err := p.run(l.clients, nil, l.send); err != nil {
+			return nil, err
+		}
+		p.latencies, p.elapsed = nil, 0
+		r.awaitOthers()
+		sample, err := r.Cost(func() (float64, error) {
+			err := f(p)
+			return float64(len(p.latencies)), err
+		})
+		if err == nil {
+			maps.Copy(sample, percentiles(p.latencies))
+			sample[rateMetric] = p.rate()
+		}
+		return sample, err
+	})
+}
+
+func smallKey(i int) string { return fmt.Sprintf("k/%06d", i) }
+
+func puts(clients, total, rate int) smallLoad {
+	return smallLoad{fmt.Sprint("put-", clients), "put 256 B", putAmong(keySpace), clients, total, rate}
+}
+
+func putAmong(keys int) request {
+	return func(ctx context.Context, c *client, _ int) error {
+		_, err := c.Put(ctx, smallKey(c.choose(keys)), c.value(valueSize))
+		return err
 	}
 }
 
-func rangeWorkload(prefix, consistency string, clients, n int) Workload {
+func ranges(consistency string, clients, total, rate int) smallLoad {
 	kind := map[string]string{"l": "linearizable", "s": "serializable"}[consistency]
-	return Workload{
-		ID:    fmt.Sprintf("%srange-%s-%d", prefix, consistency, clients),
-		Title: fmt.Sprintf("%s range of one key, %s%s", kind, clientsOf(clients), where(prefix)),
-		Run: func(r *Round) (report.Sample, error) {
-			sample, _, err := r.Benchmark("range", rangeKey, "--consistency="+consistency, fmt.Sprintf("--clients=%d", clients),
-				fmt.Sprintf("--conns=%d", r.conns(clients)), total(r, n, clients))
-			return sample, err
-		},
+	options := map[string][]clientv3.OpOption{"s": {clientv3.WithSerializable()}}[consistency]
+	get := func(ctx context.Context, c *client, _ int) error {
+		response, err := c.Get(ctx, rangeKey, options...)
+		if err == nil && len(response.Kvs) != 1 {
+			return fmt.Errorf("a range of one key returned %d", len(response.Kvs))
+		}
+		return err
 	}
+	return smallLoad{fmt.Sprintf("range-%s-%d", consistency, clients), kind + " range of one key", get, clients, total, rate}
 }
 
-func txnMixed(r *Round) (report.Sample, error) {
-	sample, all, err := r.Benchmark("txn-mixed", "txn-mixed", "--clients=64", "--conns=16", total(r, 2500, 64),
-		"--val-size=256", "--key-space-size="+strconv.Itoa(keySpace))
-	if err != nil {
-		return nil, err
+func txnPut(ctx context.Context, c *client, _ int) error {
+	_, err := c.Txn(ctx).Then(clientv3.OpPut(smallKey(c.choose(keySpace)), c.value(valueSize))).Commit()
+	return err
+}
+
+func txnMixed(ctx context.Context, c *client, i int) error {
+	if c.choose(2) == 0 {
+		return txnPut(ctx, c, i)
 	}
-	if len(all) != 2 {
-		return nil, fmt.Errorf("txn-mixed: %d summaries instead of 2", len(all))
-	}
-	read, write := all[0], all[1]
-	sample["rate"], sample["read_rate"] = write.Rate, read.Rate
-	sample["p50_ms"], sample["p99_ms"], sample["max_ms"] = 1000*write.P50, 1000*write.P99, 1000*write.Max
-	sample["read_p50_ms"], sample["read_p99_ms"], sample["read_max_ms"] = 1000*read.P50, 1000*read.P99, 1000*read.Max
-	return sample, nil
+	_, err := c.Txn(ctx).Then(clientv3.OpGet("k/", clientv3.WithPrefix(), clientv3.WithLimit(1000))).Commit()
+	return err
+}
+
+func stm(ctx context.Context, c *client, _ int) error {
+	read, written, value := smallKey(c.choose(1000)), smallKey(c.choose(1000)), c.value(valueSize)
+	_, err := concurrency.NewSTM(c.Client, func(s concurrency.STM) error {
+		s.Get(read)
+		s.Get(written)
+		s.Put(written, value)
+		return nil
+	}, concurrency.WithAbortContext(ctx), concurrency.WithIsolation(concurrency.RepeatableReads))
+	return err
 }
 
 // warmUp puts the key that is read later, and makes sure that the server has served something.
 func warmUp(r *Round) error {
-	client, err := r.Client()
-	if err != nil {
+	if err := r.putMany(1, 1, 1, itself, func(int) string { return rangeKey }, valueSize); err != nil {
 		return err
 	}
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(r.ctx, load.CallTimeout)
-	defer cancel()
-	if _, err := client.Put(ctx, rangeKey, strings.Repeat("v", valueSize)); err != nil {
-		return err
-	}
-	_, _, err = r.Benchmark("put", "--clients=64", "--conns=16", total(r, 4000, 64),
-		fmt.Sprintf("--val-size=%d", valueSize), fmt.Sprintf("--key-space-size=%d", keySpace))
-	return err
-}
-
-func total(r *Round, n, clients int) string { return fmt.Sprintf("--total=%d", r.N(n, clients)) }
-
-func clientsOf(n int) string {
-	if n == 1 {
-		return "1 client"
-	}
-	return report.Count(n) + " clients"
-}
-
-func where(prefix string) string {
-	if prefix == "" {
-		return ""
-	}
-	return ", 3 members, all endpoints"
-}
-
-// ordered iterates over pairs in the given order, which a map wouldn't do.
-func ordered(pairs ...int) func(func(int, int) bool) {
-	return func(yield func(int, int) bool) {
-		for i := 0; i+1 < len(pairs); i += 2 {
-			if !yield(pairs[i], pairs[i+1]) {
-				return
-			}
-		}
-	}
+	return r.send(r.N(2000, 64), 64, putAmong(keySpace))
 }

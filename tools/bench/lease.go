@@ -3,9 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"rusd/tools/bench/report"
@@ -18,22 +18,36 @@ const (
 	leaseKeyPrefix = "leased/"
 )
 
-// leasing measures keep-alives, and a very large number of leases.
+// leasing measures a very large number of leases.
 func leasing() Scenario {
 	return Scenario{ID: "leasing", Long: true, Members: 1, Setup: warmUp, Workloads: []Workload{
-		keepAlive(64, 40000), keepAlive(1000, 50000),
 		{ID: "lease-grant", Title: "grant of 100,000 leases, one key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
 		{ID: "lease-restart", Title: "restart after kill -9 with 100,000 leases, until the first linearizable get", Needs: "lease-grant", Run: restartLeases},
 		{ID: "lease-expiry", Title: "simultaneous expiry of 100,000 leases", Needs: "lease-restart", Note: fmt.Sprintf("Leases revoked per second during the first %v. A concurrent probe sends a put and a get every 5 ms.", expiryWatched), Run: expireLeases},
 	}}
 }
 
-func keepAlive(clients, n int) Workload {
-	return Workload{ID: fmt.Sprintf("keep-alive-%d", clients), Title: "lease keep-alive, " + clientsOf(clients), Note: "`benchmark lease-keepalive`, with a stream for each client.",
-		Run: func(r *Round) (report.Sample, error) {
-			sample, _, err := r.Benchmark("lease-keepalive", fmt.Sprintf("--clients=%d", clients), fmt.Sprintf("--conns=%d", connsFor(clients)), total(r, n, clients))
-			return sample, err
-		}}
+func keepAlives(clients int) smallLoad {
+	return smallLoad{fmt.Sprint("keep-alive-", clients), "lease keep-alive", renew, clients, 60000, 5000}
+}
+
+// renew renews the client's lease over a stream that stays open. The first call creates both.
+func renew(ctx context.Context, c *client, _ int) error {
+	if c.renewals == nil {
+		lease, err := c.Grant(ctx, 3600)
+		if err != nil {
+			return err
+		}
+		c.lease = int64(lease.ID)
+		if c.renewals, err = pb.NewLeaseClient(c.ActiveConnection()).LeaseKeepAlive(c.Ctx()); err != nil {
+			return err
+		}
+	}
+	if err := c.renewals.Send(&pb.LeaseKeepAliveRequest{ID: c.lease}); err != nil {
+		return err
+	}
+	_, err := c.renewals.Recv()
+	return err
 }
 
 func (r *Round) leases() int { return r.N(manyLeases, 100) / 100 * 100 }
@@ -77,55 +91,19 @@ func ttlFor(n, trial int, took time.Duration) time.Duration {
 
 // grant creates leases by many callers, and stores their ids in ids.
 func (r *Round) grant(ids []clientv3.LeaseID, ttl int64) error {
-	const callers, conns = 64, 8
-	ctx, cancel := context.WithCancelCause(r.ctx)
-	defer cancel(nil)
-	var all sync.WaitGroup
-	var clients [conns]*clientv3.Client
-	for i := range clients {
-		client, err := r.Client()
-		if err != nil {
-			return err
+	return r.send(len(ids), 64, func(ctx context.Context, c *client, i int) error {
+		granted, err := c.Grant(ctx, ttl)
+		if err == nil {
+			ids[i] = granted.ID
 		}
-		defer client.Close()
-		clients[i] = client
-	}
-	for c := range callers {
-		all.Add(1)
-		go func() {
-			defer all.Done()
-			for i := c; i < len(ids) && ctx.Err() == nil; i += callers {
-				granted, err := clients[c%conns].Grant(ctx, ttl)
-				if err != nil {
-					cancel(err)
-					return
-				}
-				ids[i] = granted.ID
-			}
-		}()
-	}
-	all.Wait()
-	return context.Cause(ctx)
+		return err
+	})
 }
 
 func (r *Round) attach(ids []clientv3.LeaseID) error {
-	const batch = 100
-	client, err := r.Client()
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	order := scattered(len(ids))
-	for first := 0; first < len(ids); first += batch {
-		var ops []clientv3.Op
-		for _, i := range order[first:min(first+batch, len(ids))] {
-			ops = append(ops, clientv3.OpPut(fmt.Sprintf("%s%06d", leaseKeyPrefix, i), "x", clientv3.WithLease(ids[i])))
-		}
-		if _, err := client.Txn(r.ctx).Then(ops...).Commit(); err != nil {
-			return fmt.Errorf("keys for leases %d and following: %w", first, err)
-		}
-	}
-	return nil
+	return r.send(len(ids)/100, 1, inBatches(len(ids), 100, func(_ *client, i int) clientv3.Op {
+		return clientv3.OpPut(fmt.Sprintf("%s%06d", leaseKeyPrefix, i), "x", clientv3.WithLease(ids[i]))
+	}))
 }
 
 func restartLeases(r *Round) (report.Sample, error) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -59,21 +58,6 @@ func million() Scenario {
 
 func millionName(i int) string { return fmt.Sprintf("/registry/pods/%035d", i) }
 
-// randomBytes is the buffer that all values are cut from, each at a place that depends on its key.
-var randomBytes = func() string {
-	source := rand.New(rand.NewPCG(1, 2))
-	b := make([]byte, 1<<20)
-	for i := range b {
-		b[i] = byte(source.Uint32())
-	}
-	return string(b)
-}()
-
-func valueAt(i, size int) string {
-	at := (i * 7919) % (len(randomBytes) - size)
-	return randomBytes[at : at+size]
-}
-
 func (r *Round) million() int { return r.N(millionKeys, 1) / 20 * 20 }
 
 func fillMillion(r *Round) error {
@@ -116,67 +100,29 @@ func fillCost(r *Round) (report.Sample, error) {
 // fillers is the number of concurrent callers that fill a store.
 const fillers = 128
 
-// putMany puts n keys in transactions of `batch`, by this many concurrent callers. The keys come in random order, as users write them. Keys
-// that are written in key order are adjacent on disk and in memory, which would make all later workloads look faster than they are.
+// putMany puts n keys with incompressible values in transactions of `batch`, by this many concurrent callers.
 func (r *Round) putMany(n, batch, callers int, index func(int) int, name func(int) string, size int) error {
-	const conns = 8
-	order := scattered(n)
-	ctx, cancel := context.WithCancelCause(r.ctx)
-	defer cancel(nil)
-	work := make(chan int, callers)
-	go func() {
-		defer close(work)
-		for i := 0; i < n; i += batch {
-			select {
-			case work <- i:
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	var clients [conns]*clientv3.Client
-	for i := range clients {
-		client, err := r.Client()
-		if err != nil {
-			return err
-		}
-		defer client.Close()
-		clients[i] = client
-	}
-	var all sync.WaitGroup
-	for i := range callers {
-		all.Add(1)
-		go func(client *clientv3.Client) {
-			defer all.Done()
-			for first := range work {
-				var ops []clientv3.Op
-				for _, j := range order[first:min(first+batch, n)] {
-					ops = append(ops, clientv3.OpPut(name(index(j)), valueAt(index(j), size)))
-				}
-				if err := commit1(ctx, client, ops); err != nil {
-					cancel(err)
-					return
-				}
-			}
-		}(clients[i%conns])
-	}
-	all.Wait()
-	if err := context.Cause(ctx); err != nil {
-		return fmt.Errorf("filling: %w", err)
-	}
-	return nil
+	return r.send((n+batch-1)/batch, callers, inBatches(n, batch, func(c *client, i int) clientv3.Op {
+		return clientv3.OpPut(name(index(i)), c.value(size))
+	}))
 }
 
-// scattered returns the numbers below n in a random order that is always the same, so that both servers get the same.
-func scattered(n int) []int { return rand.New(rand.NewPCG(3, uint64(n))).Perm(n) }
-
-func commit1(ctx context.Context, client *clientv3.Client, ops []clientv3.Op) error {
-	if len(ops) == 1 {
-		_, err := client.Do(ctx, ops[0])
+// inBatches sends n operations in a fixed random order, as users write keys. Keys that are written in key order are adjacent on disk and
+// in memory, which would make all later workloads look faster than they are.
+func inBatches(n, batch int, op func(c *client, i int) clientv3.Op) request {
+	order := rand.New(rand.NewPCG(3, uint64(n))).Perm(n)
+	return func(ctx context.Context, c *client, i int) error {
+		var ops []clientv3.Op
+		for _, j := range order[i*batch : min((i+1)*batch, n)] {
+			ops = append(ops, op(c, j))
+		}
+		all := ops[0]
+		if len(ops) > 1 {
+			all = clientv3.OpTxn(nil, ops, nil)
+		}
+		_, err := c.Do(ctx, all)
 		return err
 	}
-	_, err := client.Txn(ctx).Then(ops...).Commit()
-	return err
 }
 
 // withProbes runs f while probes put and get, and adds their latency and the server's memory usage to the sample.

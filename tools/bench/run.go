@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -14,18 +14,18 @@ import (
 
 // Env holds the options of a run.
 type Env struct {
-	Servers   []proc.Server // etcd is first, because ratios refer to it
-	Benchmark string        // the load generator
-	Etcdutl   string        // restores etcd's snapshots
-	MinIO     string        // the object store for continuous backup
-	Self      string        // this binary, for helper processes
-	Dir       string        // data directories go below it
-	Rounds    int
-	Scale     float64
-	Only      []string          // empty: all workloads
-	Quiet     bool              // prints nothing
-	Stamp     report.Workload   // date, command, machine, versions: the same in every workload
-	Reasons   map[string]string // why targets are missed
+	Servers []proc.Server // etcd is first, because ratios refer to it
+	Etcdutl string        // restores etcd's snapshots
+	MinIO   string        // the object store for continuous backup
+	Self    string        // this binary, for helper processes
+	Dir     string        // data directories go below it
+	Rounds  int
+	Publish bool
+	Scale   float64
+	Only    []string          // empty: all workloads
+	Quiet   bool              // prints nothing
+	Stamp   report.Workload   // date, command, machine, versions: the same in every workload
+	Reasons map[string]string // why targets are missed
 
 	// These apply to the scenarios with pods.
 	Seed         uint64
@@ -34,32 +34,29 @@ type Env struct {
 	BumpRevision bool
 }
 
-// Run measures the selected scenarios, and returns their workloads. A failure is recorded in its workload, and doesn't end the run.
-func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workload {
-	var all []*report.Workload
-	for _, s := range scenarios {
-		selected := env.selected(s)
-		if len(selected) == 0 || ctx.Err() != nil {
-			continue
-		}
-		if _, err := os.Stat(env.MinIO); s.NeedsMinIO && err != nil {
-			env.logf("%s: SKIPPED: %s is missing; tools/minio.sh installs it", s.ID, env.MinIO)
-			continue
-		}
-		workloads := map[string]*report.Workload{}
-		for _, w := range selected {
-			record := env.Stamp
-			record.ID, record.Title, record.Note, record.Members = w.ID, w.Title, w.Note, s.Members
-			record.Samples, record.Failed = map[string][]report.Sample{}, map[string]string{}
-			workloads[w.ID] = &record
-		}
-		s.Workloads = selected
-		env.runScenario(ctx, s, workloads)
-		for _, w := range selected {
-			all = append(all, workloads[w.ID])
-			if !env.Quiet {
-				report.PrintTable(os.Stdout, workloads[w.ID], env.Reasons)
-			}
+// Run measures the selected workloads of a scenario. A failure is recorded in its workload, and doesn't end the run.
+func (env *Env) Run(ctx context.Context, s Scenario) (all []*report.Workload) {
+	selected := env.selected(s)
+	if len(selected) == 0 || ctx.Err() != nil {
+		return nil
+	}
+	if _, err := os.Stat(env.MinIO); s.NeedsMinIO && err != nil {
+		env.logf("%s: SKIPPED: %s is missing; tools/minio.sh installs it", s.ID, env.MinIO)
+		return nil
+	}
+	workloads := map[string]*report.Workload{}
+	for _, w := range selected {
+		record := env.Stamp
+		record.ID, record.Title, record.Note, record.Members = w.ID, w.Title, w.Note, s.Members
+		record.Samples, record.Failed = map[string][]report.Sample{}, map[string]string{}
+		workloads[w.ID] = &record
+	}
+	s.Workloads = selected
+	env.runScenario(ctx, s, workloads)
+	for _, w := range selected {
+		all = append(all, workloads[w.ID])
+		if !env.Quiet {
+			report.PrintTable(os.Stdout, workloads[w.ID], env.Reasons)
 		}
 	}
 	return all
@@ -67,7 +64,7 @@ func (env *Env) Run(ctx context.Context, scenarios []Scenario) []*report.Workloa
 
 // selected returns the requested workloads, and those that they need, which come earlier in the list.
 func (env *Env) selected(s Scenario) []Workload {
-	if s.Optional && len(env.Only) == 0 {
+	if s.Growth && len(env.Only) == 0 {
 		return nil
 	}
 	var some []Workload
@@ -82,42 +79,37 @@ func (env *Env) selected(s Scenario) []Workload {
 	return some
 }
 
-// rounds returns how often each server runs a scenario. A long scenario runs once unless it was
-// selected by name.
+// rounds returns how often a scenario runs. A long one runs once in a run of everything, and once less than the others for publishing.
 func (env *Env) rounds(s Scenario) int {
-	if s.Long && len(env.Only) == 0 {
+	switch {
+	case s.Long && env.Publish:
+		return max(env.Rounds-1, report.PublishedRoundsMin)
+	case s.Long && len(env.Only) == 0:
 		return 1
 	}
 	return env.Rounds
 }
 
-// servers returns the servers that run a scenario. rusd is the last one.
-func (env *Env) servers(s Scenario) []proc.Server {
+// groups returns the servers of a round. Those of a group run at the same time. Every other round reverses their order.
+func (env *Env) groups(s Scenario, round int) [][]proc.Server {
+	servers := slices.Clone(env.Servers)
+	rusd := servers[len(servers)-1]
 	if s.RusdOnly {
-		return env.Servers[len(env.Servers)-1:]
+		servers = []proc.Server{rusd}
 	}
-	return env.Servers
-}
-
-// turns returns which server runs when. They alternate, so that a slow drift of the machine affects both. If a single round was asked for,
-// etcd runs again at the end, to measure the noise floor.
-func (env *Env) turns(s Scenario) []proc.Server {
-	var turns []proc.Server
-	for range env.rounds(s) {
-		turns = append(turns, env.servers(s)...)
+	if s.Growth {
+		servers = append(servers, proc.Server{Name: report.Tenth, Bin: rusd.Bin})
 	}
-	if env.Rounds == 1 && env.servers(s)[0].Name == "etcd" && !s.Optional {
-		turns = append(turns, env.Servers[0])
+	if round%2 == 1 {
+		slices.Reverse(servers)
 	}
-	return turns
+	if s.Paired {
+		return [][]proc.Server{servers}
+	}
+	return slices.Collect(slices.Chunk(servers, 1))
 }
 
 func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[string]*report.Workload) {
-	failAll := func(server string, err error) {
-		for _, w := range workloads {
-			w.Failed[server] = err.Error()
-		}
-	}
 	seeds := map[string]*seed{}
 	defer func() {
 		for _, seed := range seeds {
@@ -135,22 +127,34 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 		}
 		if err != nil {
 			env.logf("%s: filling %s failed: %v", s.ID, server.Name, err)
-			failAll(server.Name, err)
-		}
-	}
-	for i, server := range env.turns(s) {
-		if ctx.Err() != nil {
+			for _, w := range workloads {
+				w.Failed[server.Name] = err.Error()
+			}
 			return
 		}
-		if s.Prepare != nil && seeds[server.Name] == nil {
-			continue // filling failed
-		}
-		env.listen(ctx, workloads)
-		env.logf("%s: round %d of %d, %s", s.ID, min(i/len(env.servers(s))+1, env.rounds(s)), env.rounds(s), server.Name)
-		round := &Round{ctx: ctx, env: env, server: server, turn: i / len(env.servers(s))}
-		if err := env.turn(round, s, seeds[server.Name], workloads); err != nil && ctx.Err() == nil {
-			env.logf("%s: %s: %v", s.ID, server.Name, err)
-			failAll(server.Name, err)
+	}
+	for round := range env.rounds(s) {
+		for _, group := range env.groups(s, round) {
+			if ctx.Err() != nil {
+				return
+			}
+			env.listen(ctx, workloads)
+			env.logf("%s: round %d of %d", s.ID, round+1, env.rounds(s))
+			outcomes := env.runGroup(ctx, s, group, round, seeds)
+			failed := func(servers ...string) bool {
+				return slices.ContainsFunc(outcomes, func(o outcome) bool { return o.err != nil && slices.Contains(servers, o.server) })
+			}
+			if failed("etcd", "before") && !failed("rusd") && ctx.Err() == nil {
+				env.logf("%s: repeating the round, since a server other than rusd failed", s.ID)
+				outcomes = env.runGroup(ctx, s, group, round, seeds)
+			}
+			for _, o := range outcomes {
+				if w := workloads[o.workload]; o.err != nil {
+					w.Failed[o.server] = o.err.Error()
+				} else {
+					w.Samples[o.server] = append(w.Samples[o.server], o.sample)
+				}
+			}
 		}
 	}
 }
@@ -193,64 +197,84 @@ func (env *Env) prepare(ctx context.Context, s Scenario, server proc.Server) (*s
 	return &seed{cluster, round.filled}, nil
 }
 
-func (env *Env) turn(round *Round, s Scenario, from *seed, workloads map[string]*report.Workload) (err error) {
-	ctx, server := round.ctx, round.server
-	defer round.cleanUp()
-	if s.Members > 0 {
-		if from != nil {
-			round.filled = from.filled
-			round.cluster, err = from.cluster.Copy(ctx, env.Dir)
-		} else {
-			round.cluster, err = proc.NewCluster(server, env.Dir, s.Members, s.Flags)
-		}
-		if round.cluster != nil {
-			defer round.cluster.Remove()
-		}
-		if err == nil && s.TLS {
-			err = round.secure()
-		}
-		if err != nil {
-			return err
-		}
-		if err := round.start(); err != nil {
-			return err
-		}
+// setUp starts the scenario's cluster, from a seed if there is one.
+func (r *Round) setUp(s Scenario, from *seed) (err error) {
+	if s.Members == 0 {
+		return nil
 	}
-	if s.Setup != nil {
-		if err := s.Setup(round); err != nil {
-			return err
-		}
+	if from != nil {
+		r.filled = from.filled
+		r.cluster, err = from.cluster.Copy(r.ctx, r.env.Dir)
+	} else {
+		r.cluster, err = proc.NewCluster(r.server, r.env.Dir, s.Members, s.Flags)
 	}
-	done := map[string]bool{"": true}
-	for _, w := range s.Workloads {
-		if ctx.Err() != nil {
-			return nil
-		}
-		begin := time.Now()
-		var sample report.Sample
-		err := fmt.Errorf("not run: %s did not succeed", w.Needs)
-		if done[w.Needs] {
-			sample, err = w.Run(round)
-		}
-		done[w.ID] = err == nil
-		switch {
-		case ctx.Err() != nil: // a workload that was interrupted has no result
-		case err == nil && sample == nil: // there is nothing to report in this round
-		case errors.Is(err, errNotBuilt):
-			workloads[w.ID].Failed[server.Name] = errNotBuilt.Error()
-		case err != nil:
-			env.logf("%s: %s: FAILED: %v", w.ID, server.Name, err)
-			workloads[w.ID].Failed[server.Name] = err.Error()
-		default:
-			workloads[w.ID].Samples[server.Name] = append(workloads[w.ID].Samples[server.Name], sample)
-			env.logf("  %-21s %-6s %5.1f s  %s", w.ID, server.Name, time.Since(begin).Seconds(), sample.Brief())
-		}
+	if r.cluster != nil {
+		r.cleanups = append(r.cleanups, r.cluster.Remove)
 	}
-	return nil
+	if err == nil && s.TLS {
+		err = r.secure()
+	}
+	if err == nil {
+		err = r.start()
+	}
+	if err == nil && s.Setup != nil {
+		err = s.Setup(r)
+	}
+	return err
 }
 
-// errNotBuilt marks RPCs for which a server returns Unimplemented. The table shows it, but the run does not fail.
-var errNotBuilt = errors.New("not built")
+// outcome is a sample or a failure.
+type outcome struct {
+	workload, server string
+	sample           report.Sample
+	err              error
+}
+
+// runGroup runs one round. If a server fails in a workload, no server of the group has a sample of it, so that samples stay paired.
+func (env *Env) runGroup(ctx context.Context, s Scenario, group []proc.Server, turn int, seeds map[string]*seed) (outcomes []outcome) {
+	var rounds []*Round
+	for _, server := range group {
+		r := &Round{ctx: ctx, env: env, server: server, turn: turn}
+		defer r.cleanUp()
+		rounds = append(rounds, r)
+	}
+	var setup outcome
+	setup.server, setup.err = together(rounds, func(r *Round) error { return r.setUp(s, seeds[r.server.Name]) })
+	results := map[string]outcome{"": setup}
+	for _, w := range s.Workloads {
+		begin := time.Now()
+		samples := make([]report.Sample, len(rounds))
+		result := results[w.Needs]
+		if result.workload = w.ID; result.err != nil {
+			result.err = fmt.Errorf("%s did not succeed: %w", cmp.Or(w.Needs, "the setup"), result.err)
+		} else {
+			result.server, result.err = together(rounds, func(r *Round) (err error) {
+				r.retries.Store(0)
+				samples[r.position], err = w.Run(r)
+				return err
+			})
+		}
+		if ctx.Err() != nil { // a workload that was interrupted has no result
+			break
+		}
+		if results[w.ID] = result; result.err != nil {
+			env.logf("%s: %s: FAILED: %v", w.ID, result.server, result.err)
+			outcomes = append(outcomes, result)
+			continue
+		}
+		for i, sample := range samples {
+			if sample == nil { // there is nothing to report in this round
+				continue
+			}
+			if n := rounds[i].retries.Load(); n > 0 {
+				sample["retries"] = float64(n)
+			}
+			outcomes = append(outcomes, outcome{w.ID, group[i].Name, sample, nil})
+			env.logf("  %-21s %-6s %5.1f s  %s", w.ID, group[i].Name, time.Since(begin).Seconds(), sample.Brief())
+		}
+	}
+	return outcomes
+}
 
 func (env *Env) logf(format string, args ...any) {
 	if env.Quiet {

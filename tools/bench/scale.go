@@ -27,9 +27,13 @@ func atScale() Scenario {
 		}
 	}
 	return Scenario{
-		ID: "scale", Members: 1, Optional: true, Flags: []string{largeQuota},
+		ID: "scale", Members: 1, Growth: true, Flags: []string{largeQuota},
 		Setup: func(r *Round) error {
-			r.kube = kube.New(r.podConfig(scalePods, 1, 2))
+			pods := max(r.pods(scalePods), 10*podsMin)
+			if r.server.Name == report.Tenth {
+				pods /= 10
+			}
+			r.kube = kube.New(r.podConfig(pods, 2))
 			if r.env.BumpRevision {
 				return r.bumpRevision()
 			}

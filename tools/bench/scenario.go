@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -20,9 +21,10 @@ type Scenario struct {
 	ID         string
 	Members    int
 	Flags      []string // in addition to names, ports and directories
-	TLS        bool     // adds a client port that requires certificates
-	Long       bool     // a round takes minutes, so a run of everything has only one
-	Optional   bool     // runs only if it is selected by name, and without an extra turn of etcd
+	Paired     bool     // all servers run at the same time; otherwise each has the machine to itself
+	TLS        bool     // clients and peers use certificates
+	Long       bool     // has fewer rounds: see Env.rounds
+	Growth     bool     // rusd also runs with a tenth of the data; runs only if it is selected by name
 	RusdOnly   bool     // etcd has no such feature; the workloads measure their own baseline
 	NeedsMinIO bool     // is skipped without it
 	Prepare    func(*Round) error
@@ -38,26 +40,28 @@ type Workload struct {
 	Run       func(*Round) (report.Sample, error)
 }
 
-// Round is the turn of one server in one scenario.
+// Round is the part of one server in one round of a scenario.
 type Round struct {
-	ctx       context.Context
-	env       *Env
-	server    proc.Server
-	cluster   *proc.Cluster    // none while a scenario without members runs
-	boot      report.Sample    // how the cluster started
-	filled    report.Sample    // cost of filling the seed
-	who       load.Credentials // client credentials; with a certificate they use TLS
-	certified load.Credentials // the certificate for that, if the scenario has TLS
-	users     bool             // users exist, and clients authenticate while auth is enabled
-	auth      bool             // auth is enabled
-	leaseTTL  time.Duration    // of the leases that an earlier workload has granted
-	kube      *kube.Driver     // the pods of a Kubernetes scenario
-	turn      int              // number of earlier rounds of this server
-	bucket    *bucket          // to which the cluster uploads
-	cleanups  []func()         // of what the workloads have started besides the scenario's cluster
+	ctx        context.Context
+	env        *Env
+	server     proc.Server
+	cluster    *proc.Cluster    // none while a scenario without members runs
+	boot       report.Sample    // how the cluster started
+	filled     report.Sample    // cost of filling the seed
+	who        load.Credentials // client credentials; with a certificate they use TLS
+	barrier    *barrier         // nil unless other servers run at the same time
+	position   int              // among those servers
+	retries    atomic.Int64     // of the current workload's requests
+	pools      int              // opened so far; each has other random values
+	compaction report.Sample    // of the last compaction of a Kubernetes load
+	leaseTTL   time.Duration    // of the leases that an earlier workload has granted
+	kube       *kube.Driver     // the pods of a Kubernetes scenario
+	turn       int              // number of earlier rounds of this server
+	bucket     *bucket          // to which the cluster uploads
+	cleanups   []func()         // of the clusters and object stores
 }
 
-// cleanUp removes what the workloads have started.
+// cleanUp removes what the round has started.
 func (r *Round) cleanUp() {
 	for _, remove := range slices.Backward(r.cleanups) {
 		remove()
@@ -70,12 +74,9 @@ func (r *Round) N(full, clients int) int {
 	return max(int(float64(full)*r.env.Scale), clients, 10)
 }
 
-// conns returns how many connections this many clients share. With auth there are few, because each of them logs in.
-func (r *Round) conns(clients int) int {
-	if r.users {
-		return min(clients, 8)
-	}
-	return connsFor(clients)
+// scaled shortens a time for quick runs and smoke tests.
+func (r *Round) scaled(d time.Duration) time.Duration {
+	return time.Duration(float64(d) * min(r.env.Scale, 1))
 }
 
 // Client connects to the given endpoints, or to all if there are none.
@@ -97,33 +98,6 @@ func (r *Round) endpoints() []string {
 // Watch opens watches on the first member.
 func (r *Round) Watch(conns, streams, each, window int, revision int64, name func(int) string) (*load.Watchers, error) {
 	return load.Watch(r.who, r.endpoints()[0], conns, streams, each, window, revision, name)
-}
-
-// Benchmark runs the load generator on all endpoints, and adds the servers' resource usage. The latencies are those of the first
-// summary, and the operations of all summaries count.
-func (r *Round) Benchmark(args ...string) (report.Sample, []load.Summary, error) {
-	var summaries []load.Summary
-	cost, err := r.Cost(func() (float64, error) {
-		var err error
-		summaries, err = load.Benchmark(r.ctx, r.env.Benchmark, r.who, r.endpoints(), args...)
-		var ops float64
-		for _, s := range summaries {
-			ops += s.Rate * s.Total
-		}
-		return ops, err
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	main := summaries[0]
-	cost["rate"], cost["p50_ms"], cost["p99_ms"], cost["max_ms"] = main.Rate, 1000*main.P50, 1000*main.P99, 1000*main.Max
-	for _, s := range summaries {
-		cost["errors"] += float64(s.Errors)
-	}
-	if main.P99 == 0 {
-		delete(cost, "p99_ms") // fewer than 100 operations
-	}
-	return cost, summaries, nil
 }
 
 // Cost runs f, which returns its number of operations, and returns the server cost per operation.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -27,6 +28,49 @@ func space() Scenario {
 				Note: "Equivalent to `etcdctl defrag`. A concurrent probe process sends a put and a get every 5 ms.", Run: defragmentChurned},
 		},
 	}
+}
+
+// incompressible measures the disk usage of values like those that kube-apiserver encrypts, which neither compression nor deltas shrink.
+func incompressible() Scenario {
+	const size, clients, fillRate, rate, compactions = 15000, 20, 1750, 630, 9
+	run := func(r *Round, p *pool) (report.Sample, error) {
+		keys := r.N(15000, clients)
+		put := func(ctx context.Context, c *client, i int) error {
+			_, err := c.Put(ctx, smallKey(i), c.value(size))
+			return err
+		}
+		if err := p.run(keys, r.pacer(fillRate, clients), put); err != nil {
+			return nil, err
+		}
+		period := r.N(4000, clients)
+		pacer := r.pacer(rate, clients)
+		begin := time.Now()
+		var took time.Duration
+		stop := r.cluster.SamplePeaks()
+		sample, err := r.Cost(func() (float64, error) {
+			for range compactions {
+				err := p.run(period, pacer, func(ctx context.Context, c *client, _ int) error { return put(ctx, c, c.choose(keys)) })
+				took = time.Since(begin)
+				if err := errors.Join(err, r.compactAll(p.clients[0].Client)); err != nil {
+					return 0, err
+				}
+			}
+			return float64(compactions * period), r.settle(backgroundDelay)
+		})
+		peak := mib(stop().DiskBytes)
+		live := mib(int64(keys * (len(smallKey(0)) + size)))
+		return report.Sample{
+			"paced_rate": float64(compactions*period) / took.Seconds(), "cpu_ms": sample["cpu_ms"], "written_b": sample["written_b"],
+			"peak_disk_mib": peak, "logical_mib": live, "peak_per_live": peak / live,
+		}, err
+	}
+	return Scenario{ID: "incompressible", Members: 1, Paired: true, Long: true, Flags: []string{largeQuota}, Workloads: []Workload{{
+		ID: "incompressible", Title: "15,000 incompressible values of 15 KB, overwritten" + atRate(rate, clients),
+		Note: "36,000 puts of random keys, with a physical compaction of all history after every 4,000.",
+		Run: func(r *Round) (report.Sample, error) {
+			return r.withPool(clients, func(p *pool) (report.Sample, error) { return run(r, p) })
+		},
+	}}}
 }
 
 func (r *Round) churned() int { return r.N(churnKeys, 100) / 100 * 100 }

@@ -60,14 +60,17 @@ func putsDuringLists(r *Round) (report.Sample, error) {
 		}
 		listed <- err
 	}()
-	puts, err := r.pacedPuts(func() bool { return !ended.Load() })
+	sample, err := r.withPool(1, func(p *pool) (_ report.Sample, err error) {
+		for err == nil && (len(p.latencies) == 0 || !ended.Load()) {
+			err = lonePut(p)
+		}
+		return percentiles(p.latencies), err
+	})
 	if err := errors.Join(err, <-listed); err != nil {
 		return nil, err
 	}
-	// CPU and written bytes are mostly those of the LISTs, so they are not reported per put.
-	return report.Sample{
-		"time_s": time.Since(begin).Seconds() / usualLists, "p50_ms": puts["p50_ms"], "p99_ms": puts["p99_ms"], "max_ms": puts["max_ms"],
-	}, nil
+	sample["time_s"] = time.Since(begin).Seconds() / usualLists
+	return sample, nil
 }
 
 // defragment does what `etcdctl defrag` does, while probes put and get.

@@ -1,7 +1,9 @@
 package kube
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
@@ -26,7 +29,7 @@ const (
 	periods      = 6
 	eventTTLSecs = 3600
 	writeTimeout = 2 * time.Minute
-	pollInterval = 5 * time.Millisecond
+	pollInterval = 20 * time.Millisecond
 )
 
 var anySize = grpc.MaxCallRecvMsgSize(math.MaxInt32)
@@ -39,6 +42,8 @@ type Config struct {
 	Encrypted float64 // share of the objects whose values are incompressible
 	PrevKV    bool    // watches request previous values
 	PageSize  int
+	Who       load.Credentials
+	Retries   *atomic.Int64 // counts the requests that were repeated after a timeout
 }
 
 // Driver writes to one cluster, and remembers what it wrote. Its methods must not be called concurrently.
@@ -51,6 +56,7 @@ type Driver struct {
 	clients [resources]*clientv3.Client
 	kv      [resources]pb.KVClient
 	lease   int64
+	pacer   *load.Pacer
 
 	liveBytes atomic.Int64
 	acked     [resources]atomic.Int64 // the highest revision of a write
@@ -70,11 +76,11 @@ func New(config Config) *Driver {
 // Connect opens one client for each resource, as kube-apiserver does. The caller must Close the Driver, even after an error.
 func (d *Driver) Connect(endpoints []string) error {
 	for r := range resources {
-		client, err := load.Client(load.Credentials{}, endpoints...)
+		client, err := load.Client(d.Who, endpoints...)
 		if err != nil {
 			return err
 		}
-		d.clients[r], d.kv[r] = client, pb.NewKVClient(client.ActiveConnection())
+		d.clients[r], d.kv[r] = client, load.RetryingKV(client, d.Retries)
 	}
 	return nil
 }
@@ -98,13 +104,14 @@ func (d *Driver) Revision(ctx context.Context) (int64, error) {
 }
 
 func currentRevision(ctx context.Context, kv pb.KVClient) (int64, error) {
-	response, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/health")}, grpc.WaitForReady(true))
+	response, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/health")})
 	return response.GetHeader().GetRevision(), err
 }
 
 // Compact compacts up to a revision. A physical compaction returns when the history is removed.
 func (d *Driver) Compact(ctx context.Context, revision int64, physical bool) error {
-	if _, err := d.kv[pods].Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: physical}); err != nil {
+	_, err := d.kv[pods].Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: physical})
+	if repeated := d.Retries.Load() > 0 && errors.Is(err, rpctypes.ErrGRPCCompacted); err != nil && !repeated {
 		return fmt.Errorf("compaction at revision %d: %w", revision, err)
 	}
 	return nil
@@ -137,6 +144,7 @@ func (w *writer) put(ctx context.Context, r resource, number, version int) error
 		txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}}
 		grown = len(w.buffer) - w.size(r, number, version-1)
 	}
+	w.pacer.Wait(ctx)
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	all[version].sum.Store(checksum(key, w.buffer))
@@ -146,11 +154,15 @@ func (w *writer) put(ctx context.Context, r resource, number, version int) error
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", key, err)
 	}
-	if !response.Succeeded {
-		return fmt.Errorf("compare-and-swap of %s failed at its current mod revision %d", key, expected.ModRevision)
+	revision := response.Header.Revision
+	if !response.Succeeded { // correct only if an attempt that timed out was applied
+		current, err := w.kv[r].Range(ctx, &pb.RangeRequest{Key: key})
+		if w.Retries.Load() == 0 || len(current.GetKvs()) != 1 || !bytes.Equal(current.Kvs[0].Value, w.buffer) {
+			return errors.Join(fmt.Errorf("compare-and-swap of %s failed at its current mod revision %d", key, expected.ModRevision), err)
+		}
+		revision = current.Kvs[0].ModRevision
 	}
 	w.latencies = append(w.latencies, milliseconds(time.Since(w.epoch)-sentAt))
-	revision := response.Header.Revision
 	all[version].revision = revision
 	for old := w.acked[r].Load(); old < revision && !w.acked[r].CompareAndSwap(old, revision); {
 		old = w.acked[r].Load()

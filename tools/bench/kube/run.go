@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	progressInterval = 50 * time.Millisecond
+	progressInterval = 250 * time.Millisecond
 	// progressRetry is kube-apiserver's interval. etcd ignores a progress request while a watch is behind.
 	progressRetry  = 100 * time.Millisecond
 	catchUpTimeout = 2 * time.Minute
@@ -34,7 +34,8 @@ type Result struct {
 
 // Run creates and updates all objects in an empty cluster, while it watches, compacts and lists. With several members, the watches
 // connect to watchEndpoint. Any failed request or wrong response is an error.
-func (d *Driver) Run(ctx context.Context, watchEndpoint string) (*Result, error) {
+func (d *Driver) Run(ctx context.Context, watchEndpoint string, pacer *load.Pacer) (*Result, error) {
+	d.pacer = pacer
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	first, err := d.Revision(ctx)
@@ -61,7 +62,7 @@ func (d *Driver) Run(ctx context.Context, watchEndpoint string) (*Result, error)
 	for r := range resources {
 		client := d.clients[r]
 		if len(client.Endpoints()) > 1 {
-			if client, err = load.Client(load.Credentials{}, watchEndpoint); err != nil {
+			if client, err = load.Client(d.Who, watchEndpoint); err != nil {
 				return nil, err
 			}
 			defer client.Close()
@@ -160,7 +161,7 @@ func (d *Driver) watch(ctx context.Context, client *clientv3.Client, r resource,
 	if response, err := stream.Recv(); err != nil || !response.Created || response.Canceled {
 		return nil, errors.Join(fmt.Errorf("watch of %s was not created: %s", prefixes[r], response.GetCancelReason()), err)
 	}
-	return &watcher{Driver: d, resource: r, member: pb.NewKVClient(conn), stream: stream, progress: make(chan int64, 16)}, nil
+	return &watcher{Driver: d, resource: r, member: load.RetryingKV(client, d.Retries), stream: stream, progress: make(chan int64, 16)}, nil
 }
 
 // receive verifies events until the stream ends.

@@ -1,8 +1,11 @@
+// Package load holds the clients that generate load, and the pacing of their requests.
 package load
 
 import (
 	"context"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,7 +13,9 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 )
 
 // CallTimeout is the limit for single calls that should take milliseconds.
@@ -21,6 +26,31 @@ func Client(who Credentials, endpoints ...string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{
 		Endpoints: endpoints, DialTimeout: CallTimeout, Logger: zap.NewNop(), TLS: who.tls, Username: who.User, Password: who.Password,
 	})
+}
+
+// RetryingKV returns a client that repeats a request that an overloaded server has timed out, and counts the retries.
+func RetryingKV(client *clientv3.Client, retries *atomic.Int64) etcdserverpb.KVClient {
+	return etcdserverpb.NewKVClient(retryingConn{client.ActiveConnection(), retries})
+}
+
+type retryingConn struct {
+	grpc.ClientConnInterface
+	retries *atomic.Int64
+}
+
+func (c retryingConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+	const attemptsMax = 10
+	options = append(slices.Clip(options), grpc.WaitForReady(false)) // a dead server must fail the workload
+	for attempt := 1; ; attempt++ {
+		err := c.ClientConnInterface.Invoke(ctx, method, request, response, options...)
+		// etcd reports some of its own timeouts as Unknown.
+		transient := slices.Contains([]codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Unknown}, status.Code(err))
+		if !transient || attempt == attemptsMax || ctx.Err() != nil {
+			return err
+		}
+		c.retries.Add(1)
+		time.Sleep(200 * time.Millisecond)
+	}
 }
 
 // EagerConn returns a connection that retries every few milliseconds instead of backing off.

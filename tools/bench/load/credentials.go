@@ -18,7 +18,7 @@ type Credentials struct {
 	tls *tls.Config // what the files hold, read once
 }
 
-// Flags returns the flags that etcd's tools and our probe have for them.
+// Flags returns the flags that pass them to a helper process.
 func (c Credentials) Flags() []string {
 	var all []string
 	if c.Cert != "" {

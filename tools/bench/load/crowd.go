@@ -2,11 +2,9 @@ package load
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -51,82 +49,6 @@ func arrive(who Credentials, endpoint string) (*Raw, error) {
 		return nil, err
 	}
 	return raw, nil
-}
-
-// KeepAlive is a number of leases, each with a stream of its own that stays open. etcd's `benchmark` opens a stream for each renewal, and its
-// client logs in for each stream.
-type KeepAlive struct {
-	raws    []*Raw
-	streams []*keepAliveStream
-}
-
-type keepAliveStream struct {
-	call     *RawStream
-	request  []byte
-	answered chan struct{}
-}
-
-// NewKeepAlive connects, and grants a lease for each stream.
-func NewKeepAlive(who Credentials, endpoint string, conns, streams int) (*KeepAlive, error) {
-	k := &KeepAlive{}
-	for i := range streams {
-		if i < conns {
-			raw, err := DialRaw(who, endpoint, DefaultWindow)
-			if err != nil {
-				k.Close()
-				return nil, err
-			}
-			k.raws = append(k.raws, raw)
-		}
-		stream, err := newKeepAliveStream(k.raws[i%conns])
-		if err != nil {
-			k.Close()
-			return nil, err
-		}
-		k.streams = append(k.streams, stream)
-	}
-	return k, nil
-}
-
-func newKeepAliveStream(raw *Raw) (*keepAliveStream, error) {
-	var lease etcdserverpb.LeaseGrantResponse
-	if err := raw.Call("/etcdserverpb.Lease/LeaseGrant", &etcdserverpb.LeaseGrantRequest{TTL: 100}, &lease); err != nil {
-		return nil, err
-	}
-	request, err := proto.Marshal(&etcdserverpb.LeaseKeepAliveRequest{ID: lease.ID})
-	if err != nil {
-		return nil, err
-	}
-	s := &keepAliveStream{request: request, answered: make(chan struct{}, 1)}
-	s.call, err = raw.Open("/etcdserverpb.Lease/LeaseKeepAlive", func(int, uint64, int) {}, func() { s.answered <- struct{}{} })
-	return s, err
-}
-
-// Renew renews this many times in all, one at a time on each stream.
-func (k *KeepAlive) Renew(ctx context.Context, total int) error {
-	return atOnce(len(k.streams), func(i int) error {
-		s := k.streams[i]
-		for n := i; n < total; n += len(k.streams) {
-			if err := s.call.Send(false, s.request); err != nil {
-				return err
-			}
-			select {
-			case <-s.answered:
-			case <-s.call.Done:
-				return fmt.Errorf("keep-alive: the stream ended: %s", s.call.status)
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
-		return nil
-	})
-}
-
-// Close ends all connections.
-func (k *KeepAlive) Close() {
-	for _, raw := range k.raws {
-		raw.Close()
-	}
 }
 
 // atOnce calls f for all numbers below n at the same time, and returns one of the errors.

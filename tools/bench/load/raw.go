@@ -68,7 +68,7 @@ func DialRaw(who Credentials, endpoint string, window int) (*Raw, error) {
 		conn: conn, window: window, scheme: scheme, streams: map[uint32]*RawStream{}, nextID: 1,
 		paused: make(chan struct{}), done: make(chan struct{}),
 	}
-	r.framer = http2.NewFramer(conn, bufio.NewReaderSize(conn, 256<<10))
+	r.framer = http2.NewFramer(conn, bufio.NewReaderSize(conn, min(window, 256<<10)))
 	r.framer.SetReuseFrames()
 	r.framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 	if _, err := io.WriteString(conn, http2.ClientPreface); err == nil {

@@ -157,21 +157,29 @@ func (w *Watchers) await(ctx context.Context, counter *atomic.Int64, want int64,
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	for counter.Load() < want {
-		if n := w.refused.Load(); n > 0 {
-			return fmt.Errorf("watch: %d were cancelled by the server", n)
-		}
-		for _, s := range w.streams {
-			select {
-			case <-s.call.Done:
-				return fmt.Errorf("watch: a stream ended: %s", s.call.status)
-			default:
-			}
+		if err := w.check(); err != nil {
+			return err
 		}
 		select {
 		case <-w.news:
 		case <-time.After(time.Second): // a stream that ends sends no news
 		case <-ctx.Done():
 			return fmt.Errorf("watch: %d instead of %d: %w", counter.Load(), want, ctx.Err())
+		}
+	}
+	return nil
+}
+
+// check fails if the server has ended a watch.
+func (w *Watchers) check() error {
+	if n := w.refused.Load(); n > 0 {
+		return fmt.Errorf("watch: %d were cancelled by the server", n)
+	}
+	for _, s := range w.streams {
+		select {
+		case <-s.call.Done:
+			return fmt.Errorf("watch: a stream ended: %s", s.call.status)
+		default:
 		}
 	}
 	return nil

@@ -12,13 +12,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
 
 // Server is the binary that is measured.
 type Server struct {
-	Name string // "etcd", "rusd", or "before" for an earlier build of rusd
+	Name string // "etcd", "rusd", "before" for an earlier build of rusd, or "tenth" for rusd with a tenth of the data
 	Bin  string
 }
 
@@ -91,16 +92,22 @@ func (c *Cluster) AddSeat() (*Member, error) {
 	return m, nil
 }
 
-// Secure adds a client port with TLS to each member, beside the plain one. The flags say which certificates it uses. To be called before the
-// start.
+// Secure enables TLS between the members, and adds a client port with TLS beside the plain one. The flags are those for the client port;
+// peers use the same certificates. To be called before the start.
 func (c *Cluster) Secure(flags []string) error {
 	ports, err := freePorts(len(c.Members))
 	if err != nil {
 		return err
 	}
 	c.flags = slices.Concat(c.flags, flags)
+	for _, flag := range flags {
+		c.flags = append(c.flags, strings.Replace(flag, "--", "--peer-", 1))
+	}
 	for i, m := range c.Members {
 		m.SecureURL = fmt.Sprintf("https://127.0.0.1:%d", ports[i])
+		m.PeerURL = strings.Replace(m.PeerURL, "http:", "https:", 1)
+	}
+	for _, m := range c.Members {
 		c.setArgs(m, "new")
 	}
 	return nil
@@ -294,16 +301,27 @@ func (c *Cluster) WaitDiskSettled(ctx context.Context, most time.Duration) (int6
 	return last, err
 }
 
+// Ports are tried in sequence, so that clusters that start at the same time never get the same one.
+var (
+	firstPort  = rand.IntN(20000)
+	portsTried atomic.Int64
+)
+
 // freePorts finds ports below the range that the kernel uses for outgoing connections, so that they stay free until a server binds them.
 func freePorts(n int) ([]int, error) {
 	var ports []int
 	for range 10000 {
-		port := 10000 + rand.IntN(20000)
+		port := 10000 + (firstPort+int(portsTried.Add(1)))%20000
+		// A child that is forked now would keep the port bound until its exec.
+		syscall.ForkLock.RLock()
 		listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
+		if err == nil {
+			listener.Close()
+		}
+		syscall.ForkLock.RUnlock()
 		if err != nil {
 			continue
 		}
-		defer listener.Close()
 		if ports = append(ports, port); len(ports) == n {
 			return ports, nil
 		}

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// diskBytes adds up the allocated blocks of all files below dir. Files may disappear meanwhile.
+// diskBytes adds up the allocated blocks of everything below dir. Files may disappear meanwhile.
 func diskBytes(dir string) (int64, error) {
 	var sum int64
-	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() {
+	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if err == nil {
 			var stat syscall.Stat_t
 			if err = syscall.Lstat(path, &stat); err == nil {
 				sum += stat.Blocks * 512

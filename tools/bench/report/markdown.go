@@ -7,158 +7,151 @@ import (
 )
 
 const (
-	// SpreadMax is how much etcd's own rounds may differ before a published row is marked as noisy.
-	SpreadMax = 0.2
-	// PublishedRoundsMin is the number of rounds from which the spread means something.
-	PublishedRoundsMin = 3
+	// SpreadMax is how far the highest round of a published figure may be above its lowest.
+	SpreadMax = 0.15
+	// PublishedRoundsMin is the number of rounds that show whether a figure repeats.
+	PublishedRoundsMin = 2
+	varies             = "varies"
 )
 
-// PublishedRow is one row of the page.
-type PublishedRow struct{ Workload, Metric, Title string }
-
-// Section is one table of the page.
-type Section struct {
-	Title, Text string
-	Rows        []PublishedRow
+// publishedRow is one row of the page. The README has the headline rows and every loss.
+type publishedRow struct {
+	workload, metric, title string
+	headline                bool
 }
 
-// Published is the content of the page. Rows are chosen for what users ask, not for their results.
-var Published = []Section{
-	{
-		Title: "Kubernetes",
-		Text: `64 writers create pods of 4 to 70 KB (median 12 KB) and write each ten times by compare-and-swap, along with two events and one
-node lease renewal per pod. Each prefix is watched with ` + "`prev_kv`" + `, history is compacted periodically, and pods are listed in pages of
-500. A physical compaction, a restart and a LIST with RangeStream follow. The values are synthetic, and each shrinks about three times
-with zstd. Every event and every LIST is verified. etcd is not defragmented. One member, unless a row names more.`,
-		Rows: []PublishedRow{
-			{"k8s-1m-load", "rate", "updates"},
-			{"k8s-1m-load", "cpu_ms", "server CPU per 1,000 updates"},
-			{"k8s-1m-load", "event_p50_ms", "watch event delay, p50"},
-			{"k8s-1m-load", "progress_p50_ms", "watch progress request, p50"},
-			{"k8s-1m-load", "list_s", "LIST under load"},
-			{"k8s-1m-load", "written_b", "disk writes per update"},
-			{"k8s-1m-load", "peak_disk_mib", "peak disk usage"},
-			{"k8s-1m-compact", "disk_mib", "disk usage after the last compaction"},
-			{"k8s-1m-compact", "cpu_s", "CPU of the last compaction"},
-			{"k8s-1m-list", "cpu_s", "CPU of the first LIST after a restart"},
-			{"k8s-1m-list", "anon_mib", "peak anonymous memory of that restart and LIST"},
-			{"k8s-3m-load", "rate", "updates, 3 members"},
-			{"k8s-3m-load", "cpu_ms", "server CPU per 1,000 updates, 3 members"},
-			{"k8s-encrypted-load", "cpu_ms", "server CPU per 1,000 updates, half of the objects encrypted"},
-			{"k8s-encrypted-load", "written_b", "disk writes per update, half of the objects encrypted"},
-		},
-	},
-	{
-		Title: "Small values",
-		Text: `Values have 256 bytes, and 512 in the snapshot. The puts come from etcd's own benchmark tool, which repeats one value, so rusd
-compresses them unusually well; the snapshot's values are random. The write outage is the longest interval between acknowledged puts.`,
-		Rows: []PublishedRow{
-			{"put-64", "rate", "puts, 64 clients"},
-			{"put-64", "peak_mib", "peak resident memory under those puts"},
-			{"3m-put-1", "rate", "puts, 3 members, 1 client"},
-			{"3m-put-64", "rate", "puts, 3 members, 64 clients"},
-			{"3m-range-l-64", "rate", "linearizable reads, 3 members, 64 clients"},
-			{"usual-snapshot", "time_s", "`snapshot save` of 200,000 keys written in random order"},
-			{"kill-leader", "gap_ms", "write outage after `kill -9` of the leader, 3 members"},
-		},
-	},
+// publishedRows are chosen for what users ask, not for their results.
+var publishedRows = []publishedRow{
+	{"k8s-steady-load", "cpu_ms", "CPU per 1,000 pod updates", true},
+	{"k8s-1m-load", "cpu_ms", "CPU per 1,000 pod updates, bursts of 64", false},
+	{"k8s-burst-load", "cpu_ms", "CPU per 1,000 pod updates, bursts of 32, TLS", false},
+	{"k8s-3m-load", "cpu_ms", "CPU per 1,000 pod updates, 3 members, TLS", true},
+	{"k8s-3m-load", "replicated_b", "bytes sent to followers per pod update", false},
+	{"k8s-steady-load", "event_p50_ms", "watch event delay, p50", false},
+	{"k8s-steady-load", "written_b", "disk writes per pod update", false},
+	{"k8s-1m-load", "written_b", "disk writes per pod update, bursts of 64", false},
+	{"k8s-1m-load", "peak_disk_mib", "peak disk usage under pod updates", true},
+	{"k8s-1m-load", "anon_mib", "peak anonymous memory under pod updates", false},
+	{"k8s-1m-list", "cpu_s", "CPU of the first LIST after a restart", false},
+	{"incompressible", "peak_per_live", "peak disk usage / live data, incompressible values", true},
+	{"incompressible", "cpu_ms", "CPU per 1,000 incompressible puts", false},
+	{"incompressible", "written_b", "disk writes per incompressible put", false},
+	{"idle-members", "idle_cpu_ms", "CPU of 3 idle members, TLS", false},
+	{"idle-connections", "idle_cpu_ms", "CPU with 10,000 idle connections", false},
+	{"put-polite", "p50_ms", "latency of a lone small put, p50", false},
+	{"put-polite", "p99_ms", "latency of a lone small put, p99", false},
+	{"put-64-cost", "cpu_ms", "CPU per 1,000 small puts, 64 clients", false},
+	{"put-64-cost", "peak_mib", "peak resident memory under small puts", false},
+	{"range-l-64-cost", "cpu_ms", "CPU per 1,000 linearizable reads, 64 clients", false},
+	{"3m-put-64", "rate", "throughput of small puts, 3 members, 64 clients", true},
+	{"3m-range-l-64", "rate", "throughput of linearizable reads, 3 members, 64 clients", true},
 }
 
 // PublishedWorkloads returns the ids of the workloads on the page.
-func PublishedWorkloads() []string {
-	var ids []string
-	for _, section := range Published {
-		for _, row := range section.Rows {
-			if !slices.Contains(ids, row.Workload) {
-				ids = append(ids, row.Workload)
-			}
-		}
+func PublishedWorkloads() (ids []string) {
+	for _, row := range publishedRows {
+		ids = append(ids, row.workload)
 	}
-	return ids
+	return distinct(ids)
 }
 
-const pageHead = `# Benchmarks
+func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
 
-rusd and etcd ran alternately on one machine, with the same flags and fresh data directories on a real disk. The load generator
-shared its cores with them. This page is generated; do not edit it. [benchmarks.json](benchmarks.json) has every round and more
-metrics, and [performance.md](performance.md#how-to-measure) explains how to run these and other workloads.
+const pageFormat = `# Benchmarks
 
-| rusd | etcd | machine | date | command |
-|---|---|---|---|---|
-`
+The servers ran at the same time on one machine, with the same flags and fresh data directories on a real disk. The load generator
+shared their cores. [Performance](performance.md#how-to-measure) describes the method and the workloads. This page is generated from
+[benchmarks.json](benchmarks.json), which has every round and more metrics; do not edit it.
 
-const legend = `
-- The figures are medians of at least %d rounds. **rusd / etcd** is rusd's figure divided by etcd's, in every row.
-- **Spread** is how far a server's highest round is above its lowest.
-- A **loss** is a row in which rusd is worse than etcd.
-- A row is **noisy** if etcd's spread exceeds %.0f %%. Do not rely on its ratio.
-`
+| rusd | earlier rusd | etcd | machine | date | command |
+|---|---|---|---|---|---|
+%s
+- Figures are medians. Ratios are taken within each round, and followed by their range. Lower is better, except for throughput.
+- A figure **varies**, and is withheld, if its highest round is more than %.0f %% above its lowest.
+- A **loss** is a row whose median ratio is worse than etcd, even if it varies.
+- The load names the rate that both servers reached. A target is a ratio to etcd, unless it names something else.
 
-const tableHead = `
-| measure | better | etcd | rusd | rusd / etcd | etcd's spread | rusd's spread | workload | note |
-|---|---|---:|---:|---:|---:|---:|---|---|
-`
+| measure | load | etcd | rusd | rusd / etcd | earlier rusd / etcd | target | workload | rounds |
+|---|---|---:|---:|---|---|---|---|---:|
+%s`
 
-// Markdown renders the page, and returns the rows that are marked as noisy. It fails unless every row has enough rounds.
-func Markdown(r *Results) (text string, noisy []PublishedRow, err error) {
-	var tables strings.Builder
-	for _, section := range Published {
-		fmt.Fprintf(&tables, "\n## %s\n\n%s\n%s", section.Title, section.Text, tableHead)
-		for _, row := range section.Rows {
-			line, isNoisy, err := row.render(r.Workloads[row.Workload])
-			if err != nil {
-				return "", nil, err
-			}
-			if tables.WriteString(line); isNoisy {
-				noisy = append(noisy, row)
-			}
+const summaryFormat = `Measured beside etcd %s on one machine (%s), which also ran the load generator.
+Lower is better, except for throughput.
+
+| measure | load | rusd / etcd (range of the rounds) |
+|---|---|---|
+%s`
+
+// markdown renders the page and the README's summary, and returns the workloads that are missing or have a ratio that varies.
+func markdown(r *Results) (page, summary string, again []string) {
+	var rows, headlines string
+	var runs []string
+	summary = "No figures are published for this version.\n"
+	for _, row := range publishedRows {
+		w, metric := r.Workloads[row.workload], MetricOf(row.metric)
+		if w == nil {
+			rows += fmt.Sprintf("| %s (%s) | | | | not measured | | | `%s` | 0 |\n", row.title, metric.Unit, row.workload)
+			again = append(again, row.workload)
+			continue
 		}
+		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
+		result := repeatedRatio(etcd, rusd)
+		if result == varies {
+			again = append(again, row.workload)
+		}
+		ratio, _ := Ratios(etcd, rusd)
+		loss := ratio.Median != 1 && ratio.Median < 1 == metric.Higher
+		if loss {
+			result += ", **loss**"
+		}
+		if loss || row.headline && result != varies {
+			headlines += fmt.Sprintf("| %s | %s | %s |\n", row.title, w.load(), result)
+			summary = fmt.Sprintf(summaryFormat, w.Etcd, w.Machine.Place(), headlines)
+		}
+		var targets []string
+		for _, j := range w.Judge(row.metric) {
+			targets = append(targets, j.Target.Limit()+" "+j.Verdict())
+		}
+		rows += fmt.Sprintf("| %s (%s) | %s | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
+			result, repeatedRatio(etcd, w.Values("before", row.metric)), strings.Join(targets, ", "), w.ID, len(rusd))
+		runs = append(runs, fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.Rusd, w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command))
 	}
-	var dates, commands []string
-	var from origin
-	for _, id := range PublishedWorkloads() {
-		w := r.Workloads[id]
-		from, dates, commands = w.origin(), append(dates, w.Date), append(commands, "`"+w.Command+"`")
-	}
-	distinct := func(all []string) string {
-		return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), ", ")
-	}
-	return pageHead + fmt.Sprintf("| %s | %s | %s | %s | %s |\n", from.rusd, from.etcd, from.machine, distinct(dates), distinct(commands)) +
-		fmt.Sprintf(legend, PublishedRoundsMin, 100*SpreadMax) + tables.String(), noisy, nil
+	return fmt.Sprintf(pageFormat, strings.Join(distinct(runs), ""), 100*SpreadMax, rows), summary, distinct(again)
 }
 
-func (row PublishedRow) render(w *Workload) (line string, noisy bool, err error) {
-	if w == nil {
-		return "", false, fmt.Errorf("%s was not measured", row.Workload)
+func repeated(values []float64) string {
+	if len(values) > 0 && slices.Max(values) > (1+SpreadMax)*slices.Min(values) {
+		return varies
 	}
-	if len(w.Failed) > 0 {
-		return "", false, fmt.Errorf("%s failed", row.Workload)
+	return median(values)
+}
+
+func repeatedRatio(etcd, other []float64) string {
+	r, ok := Ratios(etcd, other)
+	if !ok {
+		return "-"
 	}
-	etcd, rusd, metric := w.Values("etcd", row.Metric), w.Values("rusd", row.Metric), MetricOf(row.Metric)
-	if rounds := min(len(etcd), len(rusd)); rounds < PublishedRoundsMin {
-		return "", false, fmt.Errorf("%s has %d rounds of %s, but needs %d", row.Workload, rounds, row.Metric, PublishedRoundsMin)
+	if r.High > (1+SpreadMax)*r.Low {
+		return varies
 	}
-	etcdSpread, etcdOK := NoiseFloor(etcd)
-	rusdSpread, rusdOK := NoiseFloor(rusd)
-	if !etcdOK || !rusdOK {
-		return "", false, fmt.Errorf("%s has a round in which %s is not positive", row.Workload, row.Metric)
+	return r.String()
+}
+
+// load describes the size and the rate of a workload, and names the servers that failed requests or closed connections.
+func (w *Workload) load() string {
+	var parts []string
+	for _, part := range [][2]string{{"pods", " pods"}, {"paced_rate", "/s"}} {
+		if values := w.Values("rusd", part[0]); len(values) > 0 {
+			parts = append(parts, fmt.Sprint(Count(int(min(Median(values), Median(w.Values("etcd", part[0])))+0.5)), part[1]))
+		}
 	}
-	ratio := Median(rusd) / Median(etcd)
-	better, loss := "lower", ratio > 1
-	if metric.Higher {
-		better, loss = "higher", ratio < 1
+	for _, server := range []string{"etcd", "rusd"} {
+		if closed := slices.Max(append(w.Values(server, "closed"), 0)); closed > 0 {
+			parts = append(parts, fmt.Sprintf("%s closed up to %.0f", server, closed))
+		}
+		if len(w.Values(server, "retries")) > 0 {
+			parts = append(parts, "retries on "+server)
+		}
 	}
-	var notes []string
-	if loss {
-		notes = append(notes, "**loss**")
-	}
-	if noisy = etcdSpread > SpreadMax; noisy {
-		notes = append(notes, "**noisy**")
-	}
-	workload := "`" + w.ID + "`"
-	if pods := Median(w.Values("rusd", "pods")); pods > 0 {
-		workload += ", " + Count(int(pods)) + " pods"
-	}
-	return fmt.Sprintf("| %s (%s) | %s | %s | %s | %s | %.0f %% | %.0f %% | %s | %s |\n", row.Title, metric.Unit, better, Format(Median(etcd)),
-		Format(Median(rusd)), Format(ratio), 100*etcdSpread, 100*rusdSpread, workload, strings.Join(notes, ", ")), noisy, nil
+	return strings.Join(parts, ", ")
 }

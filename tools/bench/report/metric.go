@@ -11,10 +11,8 @@ type Metric struct {
 // Metrics are all metrics that a workload may report.
 var Metrics = []Metric{
 	{"rate", "throughput", "/s", true},
-	{"plain_rate", "throughput, baseline", "/s", true},
-	{"read_rate", "read throughput", "/s", true},
+	{"paced_rate", "rate reached", "/s", true},
 	{"events_rate", "events delivered", "/s", true},
-	{"plain_events_rate", "events delivered, baseline", "/s", true},
 	{"time_s", "time", "s", false},
 	{"plain_time_s", "time, baseline", "s", false},
 	{"lost_s", "acknowledged writes lost", "s", false},
@@ -29,9 +27,6 @@ var Metrics = []Metric{
 	{"event_p99_ms", "watch event delay p99", "ms", false},
 	{"progress_p50_ms", "progress request p50", "ms", false},
 	{"progress_p99_ms", "progress request p99", "ms", false},
-	{"read_p50_ms", "read p50", "ms", false},
-	{"read_p99_ms", "read p99", "ms", false},
-	{"read_max_ms", "read max", "ms", false},
 	{"idle_put_p99_ms", "idle put p99", "ms", false},
 	{"idle_put_max_ms", "idle put max", "ms", false},
 	{"put_p99_ms", "concurrent put p99", "ms", false},
@@ -41,6 +36,7 @@ var Metrics = []Metric{
 	{"cpu_ms", "server CPU per 1,000 operations", "ms", false},
 	{"plain_cpu_ms", "server CPU per 1,000 operations, baseline", "ms", false},
 	{"thread_us", "CPU per operation in the busiest serial stage", "us", false},
+	{"idle_cpu_ms", "idle server CPU", "ms/s", false},
 	{"cpu_s", "server CPU", "s", false},
 	{"rss_mib", "RSS", "MiB", false},
 	{"peak_mib", "peak RSS", "MiB", false},
@@ -53,9 +49,11 @@ var Metrics = []Metric{
 	{"disk_mib", "disk usage", "MiB", false},
 	{"logical_mib", "logical size", "MiB", false},
 	{"disk_per_live", "disk usage per member / logical size", "x", false},
+	{"peak_per_live", "peak disk usage / logical size", "times", false},
 	{"snapshot_mib", "snapshot size", "MiB", false},
 	{"written_mib", "disk writes", "MiB", false},
 	{"written_b", "disk writes per operation", "B", false},
+	{"replicated_b", "sent to followers per operation", "B", false},
 	{"engine_cpu_us", "CPU per put (log append and apply), batch size 16", "us", false},
 	{"engine_cpu64_us", "CPU per put (log append and apply), batch size 64", "us", false},
 	{"append_us", "durable log append per entry, batch size 16", "us", false},
@@ -66,6 +64,8 @@ var Metrics = []Metric{
 	{"encode_us", "encoding 500 keys", "us", false},
 	{"store_requests", "requests to the object store", "/min", false},
 	{"pods", "pods", "", false},
+	{"closed", "connections closed by the server", "", false},
+	{"retries", "retried requests", "", false},
 	{"errors", "failed operations", "", false},
 }
 
@@ -81,28 +81,6 @@ func MetricOf(id string) Metric {
 
 // Sample holds the measurements of one run of a workload on one server, by metric id.
 type Sample map[string]float64
-
-// Compared returns the mean of the samples (the maximum for maxima and peaks), plus the baseline's throughput and CPU as plain_*.
-func Compared(plain, with []Sample) Sample {
-	all := Sample{}
-	for _, sample := range with {
-		for metric, v := range sample {
-			if metric == "max_ms" || metric == "peak_mib" {
-				all[metric] = max(all[metric], v)
-			} else {
-				all[metric] += v / float64(len(with))
-			}
-		}
-	}
-	for _, sample := range plain {
-		for _, metric := range []string{"rate", "events_rate", "cpu_ms"} {
-			if v, ok := sample[metric]; ok {
-				all["plain_"+metric] += v / float64(len(plain))
-			}
-		}
-	}
-	return all
-}
 
 // Format returns a value with three or four significant digits, and with separated thousands.
 func Format(v float64) string {

@@ -43,13 +43,6 @@ func TestRatiosPairRounds(t *testing.T) {
 	if _, ok := Ratios(nil, []float64{1}); ok {
 		t.Error("ratio without etcd values")
 	}
-	floor, ok := NoiseFloor([]float64{100, 110, 105})
-	if !ok || floor < 0.099 || floor > 0.101 {
-		t.Errorf("floor %v", floor)
-	}
-	if _, ok := NoiseFloor([]float64{1}); ok {
-		t.Error("one run has no floor")
-	}
 }
 
 func TestFormat(t *testing.T) {
@@ -76,8 +69,8 @@ func TestTable(t *testing.T) {
 	w.Samples["before"] = []Sample{{"rate": 40000}, {"rate": 39900}}
 	PrintTable(&out, w, map[string]string{"put-64 p99_ms": "The disk is slow."})
 	for _, want := range []string{
-		"put 256 B, 64 clients", "other processes used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", " 5 %", "39,950", "0.50x",
-		"missed p99: The disk is slow.", ">= 1.80x met", "<= 0.70x missed", "<= 0.45x met",
+		"put 256 B, 64 clients", "other processes used up to 40 %", "10,250", "19,975", "1.95x (1.90-2.00)", "39,950", "0.50x",
+		"missed p99: The disk is slow.", ">= 1.80x met", "<= 0.70x missed",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())
@@ -107,25 +100,13 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// With TLS etcd keeps half of its throughput here, and rusd 60 %. So the ratio between the two gets better by a fifth.
-func TestRatioToBaseline(t *testing.T) {
-	sample := func(plain, first, second float64) Sample {
-		return Compared([]Sample{{"rate": plain - 10, "max_ms": 1}, {"rate": plain + 10}}, []Sample{{"rate": first, "max_ms": 4}, {"rate": second, "max_ms": 8}})
-	}
-	w := &Workload{Samples: map[string][]Sample{"etcd": {sample(100, 40, 60)}, "rusd": {sample(200, 120, 120)}}}
-	if got := w.Samples["etcd"][0]; got["rate"] != 50 || got["plain_rate"] != 100 || got["max_ms"] != 8 || len(got) != 3 {
-		t.Errorf("%+v", got)
-	}
-	for _, c := range []struct {
-		kind     Kind
-		measured string
-	}{{OverPlainRatio, "1.20x"}, {OverPlain, "0.60x"}} {
-		if got := (Target{"", "rate", true, 0.9, c.kind}).Judge(w); got.Measured != c.measured || !got.Known {
-			t.Errorf("%+v", got)
+func TestGrowthVerdict(t *testing.T) {
+	for seconds, want := range map[float64]string{24: "met", 25: "missed"} {
+		var out bytes.Buffer
+		err := PrintGrowth(&out, []*Workload{{Samples: map[string][]Sample{Tenth: {{"time_s": 2}}, "rusd": {{"time_s": seconds}}}}})
+		if (err == nil) != (want == "met") || !strings.Contains(out.String(), "the time: "+want) {
+			t.Error(err, out.String())
 		}
-	}
-	if (Target{"", "cpu_ms", true, 0.9, OverPlainRatio}).Judge(w).Known {
-		t.Error("CPU was not measured")
 	}
 }
 
@@ -139,76 +120,68 @@ func TestTargetsName(t *testing.T) {
 	}
 }
 
-// published returns three equal rounds of all published workloads, in which rusd's figures are half of etcd's.
-func published(build string) []*Workload {
-	var all []*Workload
-	for _, id := range PublishedWorkloads() {
-		w := &Workload{ID: id, Rusd: build, Date: "2026-01-01", Command: "make bench-publish", Samples: map[string][]Sample{}}
-		for server, value := range map[string]float64{"etcd": 100, "rusd": 50} {
-			for range PublishedRoundsMin {
-				sample := Sample{}
-				for _, m := range Metrics {
-					sample[m.ID] = value
-				}
-				w.Samples[server] = append(w.Samples[server], sample)
-			}
+// measured returns a workload whose rounds are pairs of etcd's and rusd's value.
+func measured(id, metric string, rounds ...[2]float64) *Workload {
+	w := &Workload{ID: id, Samples: map[string][]Sample{}}
+	for _, round := range rounds {
+		for i, server := range []string{"etcd", "rusd"} {
+			w.Samples[server] = append(w.Samples[server], Sample{metric: round[i]})
 		}
-		all = append(all, w)
 	}
-	return all
+	return w
 }
 
-func readPage(t *testing.T, dir string) string {
-	page, err := os.ReadFile(filepath.Join(dir, pageFile))
+func read(t *testing.T, dir, file string) string {
+	text, err := os.ReadFile(filepath.Join(dir, file))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return string(page)
+	return string(text)
 }
 
-// Every ratio is rusd / etcd, and losses and noise are marked. A later run replaces only the workloads that it has measured.
-func TestPage(t *testing.T) {
-	dir, first := t.TempDir(), published("a")
-	first[0].Samples["etcd"][0]["cpu_ms"] = 121
-	first[0].Samples["etcd"][0]["rate"] = 119
-	noisy, err := Render(dir, first)
-	if err != nil || len(noisy) != 1 || noisy[0].Metric != "cpu_ms" {
-		t.Fatal(noisy, err)
-	}
-	for _, want := range []string{
-		"| updates (/s) | higher | 100 | 50.0 | 0.50 | 19 % | 0 % | `k8s-1m-load`, 50 pods | **loss** |",
-		"| server CPU per 1,000 updates (ms) | lower | 100 | 50.0 | 0.50 | 21 % | 0 % | `k8s-1m-load`, 50 pods | **noisy** |",
-	} {
-		if page := readPage(t, dir); !strings.Contains(page, want) {
-			t.Errorf("no %q in\n%s", want, page)
-		}
-	}
-	again := published("a")[:1]
-	again[0].Date = "2026-01-02"
-	if noisy, err := Render(dir, again); err != nil || len(noisy) != 0 || !strings.Contains(readPage(t, dir), "| 2026-01-01, 2026-01-02 |") {
-		t.Error(noisy, err, readPage(t, dir))
-	}
-}
-
-// An incomplete run leaves the page as it is, and results of two builds never share it.
-func TestPublishingIsRefused(t *testing.T) {
-	dir := t.TempDir()
-	if _, err := Render(dir, published("a")); err != nil {
+func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
+	type round = [2]float64
+	dir := filepath.Join(t.TempDir(), "docs")
+	if err := os.WriteFile(filepath.Join(dir, readmeFile), []byte(summaryBegin+summaryEnd), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	page, short, failed := readPage(t, dir), published("b"), published("b")
-	short[1].Samples["etcd"] = short[1].Samples["etcd"][1:]
-	failed[1].Failed = map[string]string{"rusd": "wrong prev_kv"}
-	for name, run := range map[string][]*Workload{"two rounds": short, "failure": failed, "part of another build": published("b")[1:]} {
-		if _, err := Render(dir, run); err == nil || readPage(t, dir) != page {
-			t.Errorf("%s: %v", name, err)
+	failed := measured("put-64-cost", "cpu_ms", round{2, 1}, round{2, 1})
+	failed.Failed = map[string]string{"rusd": "wrong value"}
+	for _, c := range []struct {
+		w            *Workload
+		page, readme string
+	}{
+		{measured("3m-put-64", "rate", round{100, 200}, round{150, 300}), "| varies | varies | 2.00x |", "| 2.00x |"},
+		{measured("3m-put-64", "rate", round{100, 200}, round{100, 240}), "| 100 | varies | varies |", "No figures"},
+		{measured("idle-members", "idle_cpu_ms", round{1, 3}), "`idle-members` | 0", "No figures"},
+		{failed, "`put-64-cost` | 0", "No figures"},
+		{measured("idle-members", "idle_cpu_ms", round{1, 3}, round{1, 2}), "`3m-put-64` | 2", "varies, **loss**"},
+		{measured("3m-put-64", "rate", round{2, 1}, round{2, 1}), ">= 1.80x missed", "0.50x, **loss**"},
+	} {
+		_, err := Render(dir, []*Workload{c.w})
+		if page, readme := read(t, dir, pageFile), read(t, dir, readmeFile); err != nil || !strings.Contains(page, c.page) || !strings.Contains(readme, c.readme) {
+			t.Errorf("%+v: %v\n%s\n%s", c, err, page, readme)
 		}
 	}
-	if same, other := Fits(dir, published("a")[0]), Fits(dir, published("b")[0]); same != nil || other == nil {
-		t.Error(same, other)
+	other := measured("3m-put-64", "rate", round{1, 2}, round{1, 2})
+	other.Rusd = "another build"
+	if Fits(dir, failed) != nil || Fits(dir, other) == nil {
+		t.Error("only results of the same build fit")
 	}
-	if _, err := Render(dir, published("b")); err != nil || readPage(t, dir) == page {
-		t.Errorf("a complete run of another build: %v", err)
+	if again, err := Render(dir, []*Workload{other}); err != nil || len(again) != len(PublishedWorkloads())-1 || strings.Contains(read(t, dir, readmeFile), "loss") {
+		t.Error("two builds share the page", again, err)
+	}
+}
+
+func TestDocumentsMatchTheResults(t *testing.T) {
+	const dir = "../../../docs"
+	results, err := Load(filepath.Join(dir, resultsFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	page, summary, _ := markdown(results)
+	if read(t, dir, pageFile) != page || !strings.Contains(read(t, dir, readmeFile), summaryBegin+"\n"+summary+"\n"+summaryEnd) {
+		t.Error("the page or the README is out of date: run tools/bin/bench -render")
 	}
 }
 

@@ -20,6 +20,7 @@ type Workload struct {
 	Command string  `json:"command"`
 	Machine Machine `json:"machine"`
 	Rusd    string  `json:"rusd"` // version and commit
+	Before  string  `json:"before,omitempty"`
 	Etcd    string  `json:"etcd"`
 
 	// Disturbed is the highest share of the CPUs that other processes used just before a round.
@@ -77,11 +78,11 @@ func (r *Results) fits(w *Workload) error {
 	return nil
 }
 
-// Merge adds the new workloads, and drops results from another build or machine. A workload that failed on every server keeps its
-// previous results.
+// Merge adds the new workloads, and drops results from another build or machine. A workload that failed or has too few rounds
+// keeps its previous results.
 func (r *Results) Merge(now []*Workload) {
 	for _, w := range now {
-		if len(w.Samples) > 0 {
+		if len(w.Failed) == 0 && len(w.Samples["rusd"]) >= PublishedRoundsMin {
 			maps.DeleteFunc(r.Workloads, func(_ string, old *Workload) bool { return old.origin() != w.origin() })
 			r.Workloads[w.ID] = w
 		}

@@ -34,8 +34,7 @@ type Ratio struct {
 	Median, Low, High float64
 }
 
-// Ratios compares each round of rusd with etcd's round just before it. An additional run of etcd at the end only serves to measure the
-// noise floor.
+// Ratios divides the values of the same round.
 func Ratios(etcd, rusd []float64) (Ratio, bool) {
 	var all []float64
 	for i := range min(len(etcd), len(rusd)) {
@@ -47,16 +46,4 @@ func Ratios(etcd, rusd []float64) (Ratio, bool) {
 		return Ratio{}, false
 	}
 	return Ratio{Median(all), slices.Min(all), slices.Max(all)}, true
-}
-
-// NoiseFloor returns the largest difference between two runs of etcd as a fraction. With 0.05, a difference of 5 % means nothing.
-func NoiseFloor(etcd []float64) (float64, bool) {
-	if len(etcd) < 2 {
-		return 0, false
-	}
-	low, high := slices.Min(etcd), slices.Max(etcd)
-	if low <= 0 {
-		return 0, false
-	}
-	return high/low - 1, true
 }

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -15,7 +16,6 @@ type Row struct {
 	Metric         Metric
 	Etcd, Rusd     string   // medians of the rounds, or "-"
 	Ratio          string   // "1.52x (1.49-1.60)"
-	Floor          string   // "3 %": how much etcd's own runs differ
 	Before, Change string   // the median of an earlier build of rusd, and rusd's ratio to it
 	Targets        []string // ">= 1.5x met"
 	Missed         bool     // any of them
@@ -32,7 +32,7 @@ func Rows(w *Workload) []Row {
 		if Median(etcd) == 0 && Median(rusd) == 0 && (m.ID == "errors" || m.ID == "written_b") {
 			continue // there is nothing to report
 		}
-		row := Row{Metric: m, Etcd: median(etcd), Rusd: median(rusd), Ratio: "-", Floor: "-"}
+		row := Row{Metric: m, Etcd: median(etcd), Rusd: median(rusd), Ratio: "-"}
 		if ratio, ok := Ratios(etcd, rusd); ok {
 			row.Ratio = ratio.String()
 		}
@@ -41,18 +41,12 @@ func Rows(w *Workload) []Row {
 		if ratio, ok := Ratios(before, rusd); ok {
 			row.Change = ratio.String()
 		}
-		if floor, ok := NoiseFloor(etcd); ok {
-			row.Floor = fmt.Sprintf("%.0f %%", 100*floor)
-		}
-		for _, b := range Targets {
-			if b.Workload == w.ID && b.Metric == m.ID {
-				j := b.Judge(w)
-				text := b.Limit() + " " + j.Verdict()
-				if j.Known && b.Kind != RatioToEtcd && b.Kind != Own && b.Kind != OverSync {
-					text += " with " + j.Measured // no other column has this ratio
-				}
-				row.Targets, row.Missed = append(row.Targets, text), row.Missed || j.Known && !j.Met
+		for _, j := range w.Judge(m.ID) {
+			text := j.Target.Limit() + " " + j.Verdict()
+			if baselines[j.Target.Kind].server == "rusd" {
+				text += " with " + j.Measured // no other column has this ratio
 			}
+			row.Targets, row.Missed = append(row.Targets, text), row.Missed || !j.Met
 		}
 		rows = append(rows, row)
 	}
@@ -93,10 +87,10 @@ func PrintTable(out io.Writer, w *Workload, reasons map[string]string) {
 		}
 		fmt.Fprintln(t, strings.Join(append(cells, rest...), "\t")+"\t")
 	}
-	line("", "etcd", "before", "rusd", "rusd / before (range)", "rusd / etcd (range)", "etcd's spread", "target")
+	line("", "etcd", "before", "rusd", "rusd / before (range)", "rusd / etcd (range)", "target")
 	rows := Rows(w)
 	for _, row := range rows {
-		line(row.title(), row.Etcd, row.Before, row.Rusd, row.Change, row.Ratio, row.Floor, strings.Join(row.Targets, ", "))
+		line(row.title(), row.Etcd, row.Before, row.Rusd, row.Change, row.Ratio, strings.Join(row.Targets, ", "))
 	}
 	t.Flush()
 	for _, row := range rows {
@@ -104,6 +98,26 @@ func PrintTable(out io.Writer, w *Workload, reasons map[string]string) {
 			fmt.Fprintf(out, "  missed %s: %s\n", row.Metric.Title, reason)
 		}
 	}
+}
+
+// PrintGrowth compares the times of the workloads that also ran with a tenth of the data, and fails if one grew too much.
+func PrintGrowth(out io.Writer, measured []*Workload) (err error) {
+	var lines string
+	verdict := "met"
+	for _, w := range measured {
+		if j := (Target{w.ID, "time_s", false, growthMax, RatioToTenth}).Judge(w); j.Known {
+			lines += fmt.Sprintf("  %-15s %6s s for %s pods, %6s s for %s: %s %s\n", w.ID, median(w.Values(Tenth, "time_s")), median(w.Values(Tenth, "pods")),
+				median(w.Values("rusd", "time_s")), median(w.Values("rusd", "pods")), j.Measured, j.Verdict())
+			if !j.Met {
+				verdict = j.Verdict()
+				err = errors.Join(err, fmt.Errorf("%s takes %s as long with ten times the data", w.ID, j.Measured))
+			}
+		}
+	}
+	if lines != "" {
+		fmt.Fprintf(out, "\nTen times the data costs rusd at most %d times the time: %s\n%s", growthMax, verdict, lines)
+	}
+	return err
 }
 
 func (r Row) title() string {

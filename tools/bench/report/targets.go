@@ -1,6 +1,9 @@
 package report
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // Target is the value that a metric must reach. The limit is a ratio to etcd in the same run, or an absolute value for rusd.
 type Target struct {
@@ -24,11 +27,30 @@ const (
 	OverSync
 	// OverIdle is the ratio of rusd's own value to the same value on an idle server.
 	OverIdle
-	// OverPlain is the ratio of rusd's own value to the baseline, such as the same value without TLS, auth or backup.
+	// OverPlain is the ratio of rusd's own value to the baseline, such as the same value without backup.
 	OverPlain
-	// OverPlainRatio is the ratio to etcd's value, divided by the same ratio without TLS or auth.
-	OverPlainRatio
+	// RatioToBefore is the ratio to the earlier build of rusd.
+	RatioToBefore
+	// RatioToTenth is the ratio to rusd with a tenth of the data.
+	RatioToTenth
 )
+
+const (
+	// Tenth is the name of the server that is rusd with a tenth of the data.
+	Tenth = "tenth"
+	// growthMax is how many times as long an operation may take with ten times the data.
+	growthMax = 12
+)
+
+// baselines says what each kind of ratio divides by. An asterisk stands for the target's metric.
+var baselines = map[Kind]struct{ server, metric, label string }{
+	RatioToEtcd:   {"etcd", "*", ""},
+	RatioToBefore: {"before", "*", " earlier rusd"},
+	RatioToTenth:  {Tenth, "*", " a tenth of the data"},
+	OverLogical:   {"rusd", "logical_mib", " logical size"},
+	OverIdle:      {"rusd", "idle_*", " idle"},
+	OverPlain:     {"rusd", "plain_*", " baseline"},
+}
 
 // Targets are the project's performance targets.
 var Targets = targets()
@@ -50,49 +72,48 @@ func targets() []Target {
 			all = append(all, Target{w, metric, false, bound, Own})
 		}
 	}
-	for _, variant := range []string{"k8s-1m", "k8s-3m", "k8s-no-prev", "k8s-encrypted"} {
-		load, compact, list, pages := variant+"-load", variant+"-compact", variant+"-list", variant+"-pages"
-		atMost("cpu_ms", 0.5, load)
-		atLeast("rate", 1.5, load)
-		atMost("event_p50_ms", 0.6, load)
-		atMost("progress_p50_ms", 1.0, load)
-		atMost("list_s", 0.8, load)
-		atMost("cpu_s", 1.0, compact)
-		atMost("cpu_s", 0.8, list, pages)
-		atMost("anon_mib", 1.0, list, pages)
-		written, peakDisk := 0.5, 0.35
-		if variant == "k8s-encrypted" { // the targets for the disk depend on compression
-			written, peakDisk = 1.0, 1.0
-		}
-		atMost("written_b", written, load)
-		atMost("peak_disk_mib", peakDisk, load)
-		if variant == "k8s-1m" {
-			own("disk_per_live", 0.5, compact)
-		} else { // files of fixed size dominate the smaller stores
-			atMost("disk_mib", 1.0, compact)
-		}
+	for variant, cpu := range map[string]float64{"1m": 0.5, "steady": 0.5, "burst": 0.45, "3m": 0.6, "no-prev": 0.5, "encrypted": 0.5} {
+		id := "k8s-" + variant
+		atMost("cpu_ms", cpu, id+"-load")
+		atMost("event_p50_ms", 0.6, id+"-load")
+		atMost("progress_p50_ms", 1.0, id+"-load")
+		atMost("list_s", 0.8, id+"-load")
+		atMost("disk_mib", 1.0, id+"-compact")
+		atMost("anon_mib", 1.0, id+"-list", id+"-pages")
 	}
+	atMost("replicated_b", 0.2, "k8s-3m-load")
+	atMost("written_b", 0.3, "k8s-1m-load", "k8s-steady-load", "k8s-burst-load", "k8s-3m-load", "k8s-no-prev-load")
+	atMost("written_b", 1.0, "k8s-encrypted-load")
+	atMost("peak_disk_mib", 0.3, "k8s-1m-load") // files of fixed size dominate the smaller stores
+	atMost("peak_disk_mib", 1.0, "k8s-encrypted-load")
+	own("disk_per_live", 0.5, "k8s-1m-compact")
+	own("peak_per_live", 2.5, "incompressible")
+	atMost("idle_cpu_ms", 0.7, "idle-members")
+	atMost("idle_cpu_ms", 1.0, "idle-connections")
+	own("closed", 0, "idle-connections")
 
 	atMost("p50_ms", 0.8, "put-polite")
-	atMost("p99_ms", 0.9, "put-polite")
+	atMost("p99_ms", 0.8, "put-polite")
 	atMost("written_b", 0.8, "put-polite")
 	atLeast("rate", 1.8, "put-64", "put-1000", "3m-put-64")
 	atLeast("rate", 1.0, "put-1")
-	atMost("cpu_ms", 0.5, "put-1", "3m-put-64")
-	atMost("cpu_ms", 0.45, "put-64", "put-1000")
+	atMost("cpu_ms", 0.5, "put-1-cost", "3m-put-64-cost")
+	atMost("cpu_ms", 0.45, "put-1000-cost")
+	for w, cpu := range map[string]float64{"put-64-cost": 0.41, "range-l-64-cost": 0.3} {
+		all = append(all, Target{w, "cpu_ms", false, cpu, RatioToEtcd}, Target{w, "cpu_ms", false, 1, RatioToBefore})
+	}
 	atMost("peak_mib", 1.0, "put-64", "put-1000", "3m-put-64", "small-store")
 	own("thread_us", 5, "put-1000")
 	own("thread_us", 1, "range-l-1000")
 	atMost("p99_ms", 0.7, "put-1", "put-64", "put-1000")
 	atLeast("rate", 1.4, "range-l-64", "range-l-1000")
 	atLeast("rate", 1.25, "range-s-64", "range-s-1000")
-	atMost("cpu_ms", 0.6, "range-l-64", "range-l-1000", "range-s-64", "range-s-1000")
+	atMost("cpu_ms", 0.6, "range-l-1000-cost", "range-s-64-cost", "range-s-1000-cost")
 	atMost("p99_ms", 0.8, "range-l-64", "range-l-1000", "range-s-64", "range-s-1000")
 	atLeast("rate", 1.5, "3m-put-1000", "3m-range-l-64", "3m-range-l-1000")
-	atMost("cpu_ms", 0.6, "3m-put-1000", "3m-range-l-64", "3m-range-l-1000")
+	atMost("cpu_ms", 0.6, "3m-put-1000-cost", "3m-range-l-64-cost", "3m-range-l-1000-cost")
 	atLeast("rate", 1.5, "txn-put", "txn-mixed", "stm")
-	atLeast("read_rate", 1.5, "txn-mixed")
-	atMost("cpu_ms", 0.6, "txn-put", "txn-mixed", "stm")
+	atMost("cpu_ms", 0.6, "txn-put-cost", "txn-mixed-cost", "stm-cost")
 
 	atMost("p50_ms", 1.0, "usual-lists")
 	atMost("time_s", 1.0, "usual-snapshot", "usual-defrag")
@@ -125,19 +146,16 @@ func targets() []Target {
 	atLeast("events_rate", 1.5, "fanout-one-key", "fanout-own-keys", "fanout-streams")
 	atMost("p99_ms", 0.7, "watch-latency", "watch-delivery")
 	atLeast("rate", 1.4, "keep-alive-64", "keep-alive-1000")
-	atMost("cpu_ms", 0.6, "keep-alive-64", "keep-alive-1000")
+	atMost("cpu_ms", 0.6, "keep-alive-64-cost", "keep-alive-1000-cost")
 	all = append(all, Target{"watch-idle", "put_kept", true, 0.95, Own})
 	atMost("watcher_kib", 0.5, "watch-idle")
 
-	for _, w := range []string{"put-64", "put-1000", "range-l-64", "fanout", "keep-alive-64"} {
-		rate := "rate"
-		if w == "fanout" {
-			rate = "events_rate"
-		}
-		all = append(all,
-			Target{"tls-" + w, rate, true, 0.9, OverPlainRatio},
-			Target{"tls-" + w, "cpu_ms", false, 1.1, OverPlainRatio},
-			Target{"auth-" + w, "cpu_ms", false, 1.03, OverPlain})
+	for _, with := range []string{"tls-", "auth-"} {
+		atMost("cpu_ms", 0.45, with+"put-64-cost", with+"put-1000-cost")
+		atMost("cpu_ms", 0.6, with+"range-l-64-cost", with+"keep-alive-64-cost")
+		atLeast("rate", 1.8, with+"put-64", with+"put-1000")
+		atLeast("rate", 1.4, with+"range-l-64", with+"keep-alive-64")
+		atLeast("events_rate", 1.5, with+"fanout")
 	}
 	for _, w := range []string{"tls-reconnect", "auth-login"} {
 		atMost("time_s", 0.5, w)
@@ -161,20 +179,12 @@ func (b Target) Limit() string {
 		sign = ">="
 	}
 	switch b.Kind {
-	case RatioToEtcd:
-		return fmt.Sprintf("%s %sx", sign, Format(b.Bound))
-	case OverLogical:
-		return fmt.Sprintf("%s %sx logical size", sign, Format(b.Bound))
-	case OverIdle:
-		return fmt.Sprintf("%s %sx idle", sign, Format(b.Bound))
-	case OverPlain:
-		return fmt.Sprintf("%s %sx baseline", sign, Format(b.Bound))
-	case OverPlainRatio:
-		return fmt.Sprintf("%s %sx baseline ratio", sign, Format(b.Bound))
 	case OverSync:
 		return fmt.Sprintf("%s %s %s + one fdatasync", sign, Format(b.Bound), MetricOf(b.Metric).Unit)
-	default:
+	case Own:
 		return fmt.Sprintf("%s %s %s", sign, Format(b.Bound), MetricOf(b.Metric).Unit)
+	default:
+		return fmt.Sprintf("%s %sx%s", sign, Format(b.Bound), baselines[b.Kind].label)
 	}
 }
 
@@ -194,38 +204,13 @@ func (b Target) Judge(w *Workload) Judgement {
 	}
 	rusd := w.Values("rusd", b.Metric)
 	var value float64
-	switch b.Kind {
-	case RatioToEtcd:
-		r, ok := Ratios(w.Values("etcd", b.Metric), rusd)
+	if base, isRatio := baselines[b.Kind]; isRatio {
+		r, ok := Ratios(w.Values(base.server, strings.ReplaceAll(base.metric, "*", b.Metric)), rusd)
 		if !ok {
 			return j
 		}
 		value, j.Measured = r.Median, r.String()
-	case OverLogical:
-		r, ok := Ratios(w.Values("rusd", "logical_mib"), rusd)
-		if !ok {
-			return j
-		}
-		value, j.Measured = r.Median, r.String()
-	case OverIdle:
-		r, ok := Ratios(w.Values("rusd", "idle_"+b.Metric), rusd)
-		if !ok {
-			return j
-		}
-		value, j.Measured = r.Median, r.String()
-	case OverPlain:
-		r, ok := Ratios(w.Values("rusd", "plain_"+b.Metric), rusd)
-		if !ok {
-			return j
-		}
-		value, j.Measured = r.Median, r.String()
-	case OverPlainRatio:
-		r, ok := Ratios(w.relative("etcd", b.Metric), w.relative("rusd", b.Metric))
-		if !ok {
-			return j
-		}
-		value, j.Measured = r.Median, r.String()
-	default:
+	} else {
 		if len(rusd) == 0 {
 			return j
 		}
@@ -243,12 +228,11 @@ func (b Target) Judge(w *Workload) Judgement {
 	return j
 }
 
-// relative returns the values of a metric, each divided by what it is without TLS or auth.
-func (w *Workload) relative(server, metric string) []float64 {
-	var all []float64
-	for _, sample := range w.Samples[server] {
-		if plain := sample["plain_"+metric]; plain > 0 {
-			all = append(all, sample[metric]/plain)
+// Judge returns the results of a metric's targets, as far as they were measured.
+func (w *Workload) Judge(metric string) (all []Judgement) {
+	for _, b := range Targets {
+		if j := b.Judge(w); b.Workload == w.ID && b.Metric == metric && j.Known {
+			all = append(all, j)
 		}
 	}
 	return all
