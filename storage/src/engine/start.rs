@@ -59,6 +59,10 @@ impl VerifiedStore {
         }
         directory.format().begin_conversion(directory.path())?;
         writer.disk.make_writable(&shared.options)?;
+        if let Some(segments) = writer.disk.segments() {
+            // Its share of the headroom, before the Db takes all that a full disk has left.
+            segments.reserve(&[])?;
+        }
         for slots in wiped.chunks(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
             slots.iter().try_for_each(|(ring, slot)| writer.disk.mark(*ring, *slot))?;
             writer.disk.sync()?;

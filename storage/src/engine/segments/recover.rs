@@ -12,9 +12,12 @@ use crate::error::StorageError;
 use bytes::Buf;
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
+
+/// At most this much of a segment's blocks belongs to the file system's own structures.
+const EXTENT_TREE_BYTES: u64 = 128 << 10;
 
 type Visit<'a> = &'a mut dyn FnMut(&Record, Header, Vec<StoredPart>) -> Result<(), StorageError>;
 
@@ -77,6 +80,9 @@ impl Segments {
                 tracing::warn!(path = %last.path().display(), %error, "a disk write failed before this start; continuing with the data on disk");
             }
         }
+        // XFS and btrfs refuse to preallocate these blocks again on a full disk.
+        let blocks = last.file.metadata().map_or(0, |metadata| metadata.blocks());
+        self.table.lock().allocated = (blocks * 512).saturating_sub(EXTENT_TREE_BYTES);
         if was_closed {
             return Ok(());
         }
