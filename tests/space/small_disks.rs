@@ -7,6 +7,9 @@ use crate::harness::cluster::Cluster;
 use crate::harness::values::incompressible;
 use crate::harness::{eventually, skipped};
 use crate::space::disk::Disk;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use rusd::pb::etcdserverpb::DeleteRangeRequest;
 
 const DISK_MIB: u32 = 200;
@@ -119,4 +122,73 @@ async fn reads_work_on_a_disk_that_others_filled() {
     let status = cluster.terminate(0).await;
     println!("{status}");
     drop((cluster, disks));
+}
+
+/// Rewrites a sixth of the volume twice in random order, with regular compaction. Then it fills the
+/// volume and deletes two keys of three, so that every frame has survivors to be moved.
+async fn a_volume_with_a_past_recovers(flags: &[&str]) {
+    const KEYS: usize = 2000;
+    let mut cluster = Cluster::prepare(1, flags);
+    let disk = match Disk::new(cluster.root(), "aged", 280) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("a volume with a past", &error),
+    };
+    cluster.members[0].data_dir = disk.path().join("data");
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    let values: Vec<String> = (0..251).map(|seed| incompressible(seed, VALUE_BYTES)).collect();
+    let key = |number: usize| format!("{}{number}", ["k", "r", "r"][number % 3]);
+    // A write times out if it waits too long for a copy of the store.
+    let put = async |number: usize| {
+        let attempt = || async {
+            let result = client.put(key(number), values[number % 251].clone()).await;
+            Some(result).filter(|result| result.as_ref().err().is_none_or(is_refused))
+        };
+        eventually("a put or its refusal", attempt).await
+    };
+    let put_all = async |numbers: Vec<usize>| {
+        let puts = futures::stream::iter(numbers).map(|number| put(number).boxed_local());
+        puts.buffered(16).try_collect::<Vec<_>>().await.is_ok()
+    };
+    let recover = async || {
+        compact(&client).await;
+        defragment(&client).await;
+        let put = || async {
+            disarm(&client).await;
+            client.put("after", "v").await.ok()
+        };
+        eventually("a put after the alarm", put).await;
+    };
+    assert!(put_all((0..KEYS).collect()).await);
+    let mut random = StdRng::seed_from_u64(48);
+    for round in 0..8 {
+        if !put_all((0..KEYS / 4).map(|_| random.random_range(0..KEYS)).collect()).await {
+            assert!(!flags.is_empty(), "format 3 has refused a write in round {round}");
+            recover().await;
+        }
+        compact(&client).await;
+    }
+    assert!(!put_all((KEYS..PUTS_MAX).collect()).await, "the volume took all of it");
+    delete_all(&client).await;
+    recover().await;
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let client = cluster.client(0);
+    for number in (0..KEYS).step_by(7) {
+        let expected = (number % 3 == 0).then(|| values[number % 251].clone().into_bytes());
+        assert!(client.get(key(number)).await.expect("a read") == expected, "key {number}");
+    }
+    drop((cluster, disk));
+}
+
+#[tokio::test]
+async fn a_volume_with_a_past_recovers_with_segments() {
+    a_volume_with_a_past_recovers(&[]).await;
+}
+
+#[tokio::test]
+async fn a_volume_with_a_past_recovers_with_the_state_in_sled() {
+    a_volume_with_a_past_recovers(&["--rusd-compression=none"]).await;
 }
