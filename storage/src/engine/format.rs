@@ -53,6 +53,15 @@ impl Content {
     }
 }
 
+/// The format of a member directory, or the one that `options` convert it to if that is lower.
+///
+/// # Errors
+/// The file is unreadable, or names an unknown format.
+pub fn lowest_format(directory: &Path, options: &Options) -> Result<StorageFormat, StorageError> {
+    let Format { stored, target } = Format::read(directory, options)?;
+    Ok(stored.into_inner().map_or(target, |now| now.format.min(target)))
+}
+
 /// The format of a member directory, and the one that this process writes.
 pub struct Format {
     /// What the file holds; `None` if there is no file. Never locked during I/O.
