@@ -3,13 +3,15 @@
 use crate::server::Server;
 use crate::server::requests::quota;
 use rusd_storage::command::AlarmType;
-use rusd_storage::engine::{Space, format_mib};
+use rusd_storage::engine::{Engine, Space, format_mib};
 use std::time::{Duration, Instant};
 
 /// Interval between disk checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A member that has been unreachable for less than this may be restarting.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// A disk that stays low for this long raises the alarm, even if garbage is still being reclaimed.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Warn when free space falls below this multiple of the alarm threshold, and again each time it
 /// halves.
 const DISK_WARNING_FACTOR: u64 = 4;
@@ -22,22 +24,27 @@ const QUOTA_WARNING_TENTHS: u64 = 8;
 pub async fn watch(server: &Server) {
     let (mut free_at_warning, mut fullness, mut dependency) =
         (u64::MAX, 0, QuorumDependency::default());
+    let mut had_room_at = Instant::now();
     loop {
+        let is_collecting = server.state.store().can_compact();
         let engine = server.engine.clone();
         // The disk may hang.
-        let space = tokio::task::spawn_blocking(move || {
-            engine.check_space();
-            engine.space()
-        });
-        if let Ok(Some(space)) = space.await {
+        let checked = tokio::task::spawn_blocking(move || check_disk(&engine, is_collecting));
+        let Ok((space, state)) = checked.await else { return };
+        if let Some(space) = space {
             free_at_warning = warn(server, space, free_at_warning);
         }
+        if state == DiskState::HasRoom {
+            had_room_at = Instant::now();
+        }
+        let is_exhausted = state == DiskState::Exhausted || had_room_at.elapsed() > RECLAIM_TIMEOUT;
+        server.quota.set_disk_exhausted(is_exhausted);
         server.quota.measure(server);
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
         server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
-        if server.quota.is_disk_full(server)
+        if (is_exhausted && server.quota.is_disk_full(server))
             || (server.quota.is_exceeded(server).await
                 && !server.state.has_alarm(AlarmType::Nospace))
         {
@@ -45,6 +52,30 @@ pub async fn watch(server: &Server) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DiskState {
+    HasRoom,
+    /// It is low, but holds garbage that is about to be reclaimed.
+    Reclaiming,
+    Exhausted,
+}
+
+fn check_disk(engine: &Engine, is_collecting: bool) -> (Option<Space>, DiskState) {
+    // Asked before and after the check, because reclaiming may end or become due meanwhile.
+    let had_garbage = is_collecting || (engine.is_low() && engine.needs_reclaim());
+    engine.check_space();
+    let space = engine.space();
+    if !engine.is_low() {
+        return (space, DiskState::HasRoom);
+    }
+    // Other members may still admit writes. The alarm must stop those while reclaiming has room.
+    let has_margin = space
+        .zip(engine.eventual_free_bytes())
+        .is_some_and(|(space, free)| free + space.low() / 4 >= engine.low_bytes(space));
+    let is_reclaiming = has_margin && (had_garbage || engine.needs_reclaim());
+    (space, if is_reclaiming { DiskState::Reclaiming } else { DiskState::Exhausted })
 }
 
 /// Decides whether the quorum depends on this member's disk. If one disk of three is full, only

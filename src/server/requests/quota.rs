@@ -11,6 +11,8 @@
 //! | above the quota | apply slows down to the pace of GC |
 //! | twice the quota, the *ceiling* | if GC is held back, writes wait, and then raise the alarm |
 //!
+//! Writes also wait while garbage is reclaimed from a nearly full disk.
+//!
 //! A write's cost is etcd's estimate. A background task measures the size (`background/space.rs`);
 //! between measurements the costs of admitted writes are added to it.
 
@@ -33,7 +35,8 @@ pub const NEAR_QUOTA_PERCENT: u64 = 85;
 /// How long writes wait at the ceiling. Slow watchers and continuous backup give way sooner; a
 /// snapshot that is being sent does not.
 const CEILING_TIMEOUT: Duration = Duration::from_secs(4);
-const CEILING_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a write that waits for space checks again.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The estimated size of the store.
 #[derive(Debug, Default)]
@@ -46,6 +49,8 @@ pub struct Quota {
     alarmed: AtomicBool,
     /// Whether low disk space on this member must stop all writes.
     quorum_needs_disk: AtomicBool,
+    /// Whether the disk was low at its last check, and no garbage was about to be reclaimed.
+    is_disk_exhausted: AtomicBool,
     /// Number of puts applied at the last `is_exceeded` call.
     puts: AtomicU64,
 }
@@ -69,13 +74,18 @@ impl Quota {
         self.quorum_needs_disk.store(quorum_needs_disk, Relaxed);
     }
 
+    /// Sets whether the disk is low, and waiting will not change that.
+    pub fn set_disk_exhausted(&self, is_exhausted: bool) {
+        self.is_disk_exhausted.store(is_exhausted, Relaxed);
+    }
+
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
     /// larger quota may admit writes that exceed this one's.
     pub async fn is_exceeded(&self, server: &Server) -> bool {
         let puts = server.measures.keys.puts.get();
         self.puts.swap(puts, Relaxed) != puts
             && self.measured.load(Relaxed) >= quota_bytes(server)
-            && matches!(has_room(server, 0).await, Ok(false))
+            && matches!(fits_quota(server, 0).await, Ok(false))
     }
 
     /// Whether the disk is so full that writes must stop.
@@ -109,8 +119,10 @@ fn held_back_bytes(server: &Server) -> u64 {
 
 /// Decides whether a write of this cost fits, once the estimate says that it does not.
 async fn has_room(server: &Server, cost: u64) -> Result<bool, Error> {
-    let fits_quota = || server.state.store().needed_bytes() + cost < quota_bytes(server);
-    let fits_ceiling = || held_back_bytes(server) + cost < ceiling_bytes(server);
+    Ok(has_disk_room(server).await? && fits_quota(server, cost).await?)
+}
+
+async fn fits_quota(server: &Server, cost: u64) -> Result<bool, Error> {
     server.quota.measure(server);
     if server.quota.allows(quota_bytes(server), cost) {
         return Ok(true);
@@ -118,16 +130,32 @@ async fn has_room(server: &Server, cost: u64) -> Result<bool, Error> {
     // A member that is behind sees a size of the past, and may lack a compaction.
     server.read.linearizable().await?;
     let began = Instant::now();
-    while fits_quota() {
-        if fits_ceiling() {
+    while server.state.store().needed_bytes() + cost < quota_bytes(server) {
+        if held_back_bytes(server) + cost < ceiling_bytes(server) {
             return Ok(true);
         }
         if began.elapsed() > CEILING_TIMEOUT || server.state.has_alarm(AlarmType::Nospace) {
             break;
         }
-        tokio::time::sleep(CEILING_POLL_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(false)
+}
+
+/// Waits while the disk is full of garbage that is being reclaimed. Returns whether it has room.
+async fn has_disk_room(server: &Server) -> Result<bool, Error> {
+    let quota = &server.quota;
+    let began = Instant::now();
+    while quota.is_disk_full(server) {
+        if quota.is_disk_exhausted.load(Relaxed) || server.state.has_alarm(AlarmType::Nospace) {
+            return Ok(false);
+        }
+        if began.elapsed() > server.config.request_timeout() {
+            return Err(Error::Timeout);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
 }
 
 /// The cost of a command; 0 unless it puts keys or grants a lease.
@@ -166,10 +194,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
         return Ok(());
     }
     let quota = &server.quota;
+    let seems_to_fit = quota.allows(quota_bytes(server), cost) && !quota.is_disk_full(server);
     // Boxed, because it is rare and would enlarge the future of every write.
-    if quota.is_disk_full(server)
-        || !(quota.allows(quota_bytes(server), cost) || Box::pin(has_room(server, cost)).await?)
-    {
+    if !seems_to_fit && !Box::pin(has_room(server, cost)).await? {
         raise(server).await;
         return Err(Rejection::NoSpace.into());
     }
