@@ -7,7 +7,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use rusd_storage::command::state;
+use rusd_storage::command::{is_delta_txn, state};
 use rusd_storage::raft::can_share_log;
 use rusd_storage::raft::types::{
     Command, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
@@ -107,8 +107,12 @@ pub fn append_to(
 }
 
 fn entry_to(entry: Entry) -> pb::Entry {
+    let position = log_id_to(&entry.log_id);
+    let is_delta =
+        entry.payload.command.as_ref().is_some_and(|command| is_delta_txn(command.bytes()));
     pb::Entry {
-        position: Some(log_id_to(&entry.log_id)),
+        position: (!is_delta).then_some(position),
+        delta_position: is_delta.then_some(position),
         command: entry.payload.command.map(Command::into_bytes),
         membership: entry.payload.membership.as_ref().map(membership_to_state),
     }
@@ -149,7 +153,8 @@ pub fn append_from(
 }
 
 fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
-    let log_id = log_id_from(message.position.ok_or(Malformed("an entry without position"))?)?;
+    let position = message.position.or(message.delta_position);
+    let log_id = log_id_from(position.ok_or(Malformed("an entry without position"))?)?;
     let membership = match message.membership {
         Some(membership) => Some(
             membership_from_state(&membership).ok_or(Malformed("an inconsistent membership"))?,

@@ -38,6 +38,13 @@ pub struct Connection {
     acknowledged: Arc<Mutex<Acknowledged>>,
 }
 
+/// The highest log indexes that an append stream has carried.
+#[derive(Default)]
+struct Sent {
+    last: AtomicU64,
+    last_delta: AtomicU64,
+}
+
 fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
@@ -106,11 +113,27 @@ impl Connection {
         Ok(known)
     }
 
+    /// Follows the responses of an append stream. An older release rejects a delta by closing the
+    /// stream. Without an error, openraft would resend that entry forever and never purge it.
+    fn fail_if_delta_rejected(
+        &self,
+        term: u64,
+        sent: Arc<Sent>,
+    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+        let acknowledged = self.acknowledged.clone();
+        let verdict = future::lazy(move |_| {
+            let last = acknowledged.lock().in_term(term).map_or(0, |last| last.index);
+            let is_rejected = last < sent.last_delta.load(Relaxed);
+            is_rejected.then(|| Err(unreachable("the member has not accepted a delta")))
+        });
+        Box::pin(stream::once(verdict).filter_map(future::ready))
+    }
+
     /// The outgoing half of the append stream. Encodes requests until the route is `replaced`.
     fn outgoing<S>(
         replaced: CancellationToken,
         mut acknowledged: Option<LogPosition>,
-        sent: Arc<AtomicU64>,
+        sent: Arc<Sent>,
         input: S,
     ) -> impl Stream<Item = pb::AppendRequest> + Send + 'static
     where
@@ -119,10 +142,14 @@ impl Connection {
         // This closes the stream even while it is idle.
         input.take_until(Box::pin(replaced.cancelled_owned())).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            sent.fetch_max(last.map_or(0, |last| last.index), Relaxed);
+            sent.last.fetch_max(last.map_or(0, |last| last.index), Relaxed);
             // Only the first request carries the acknowledged position: the peer can lose that only
             // across a restart, which closes the stream.
-            codec::append_to(request, acknowledged.take())
+            let message = codec::append_to(request, acknowledged.take());
+            if let Some(at) = message.entries.iter().rev().find_map(|entry| entry.delta_position) {
+                sent.last_delta.fetch_max(at.index, Relaxed);
+            }
+            message
         })
     }
 }
@@ -196,7 +223,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 |mut client: Client, request| async move { client.append_entries(request).await };
             // The stream has no timeout, since even its headers may queue behind entries of an
             // earlier stream. It closes with the connection.
-            let sent = Arc::new(AtomicU64::new(0));
+            let sent = Arc::new(Sent::default());
             let acknowledged = self.acknowledged.lock().in_term(term);
             let outgoing = Self::outgoing(replaced.clone(), acknowledged, sent.clone(), input);
             let responses = tokio::select! {
@@ -205,12 +232,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             };
             let (links, target, metrics, acknowledged) =
                 (self.links.clone(), self.target, self.metrics.clone(), self.acknowledged.clone());
+            let end = self.fail_if_delta_rejected(term, sent.clone());
             let responses = responses.map(move |response| match response {
                 Ok(message) => {
                     let response = codec::stream_response_from(message)?;
                     match &response {
                         // Every acknowledgement counts towards the quorum.
-                        Ok(Some(last)) if last.index > sent.load(Relaxed) => {
+                        Ok(Some(last)) if last.index > sent.last.load(Relaxed) => {
                             return Err(
                                 Malformed("acknowledgement of entries that were not sent").into()
                             );
@@ -230,7 +258,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     Err(unreachable(status))
                 }
             });
-            Ok(Box::pin(responses) as BoxStream<'s, _>)
+            Ok(Box::pin(responses.chain(end)) as BoxStream<'s, _>)
         })
     }
 

@@ -22,8 +22,8 @@ use crate::metrics::recent;
 use crate::server::Server;
 use crate::server::background::compactor::{self, Compactor};
 use crate::server::background::{
-    backups, cluster_version, corruption, publish, reclaim, revision_times, self_check, slow_disk,
-    space,
+    backups, cluster_version, corruption, delta_purging, publish, reclaim, revision_times,
+    self_check, slow_disk, space,
 };
 use crate::server::consensus::log_purging::LogPurger;
 use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
@@ -112,6 +112,7 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         Box::pin(fencing::watch(&server.consensus, liveness, &server.state, &server.engine, read))
     });
     group.start("log purging", |_| LogPurger::of(server).run());
+    group.start_background("delta purging", server, |server| Box::pin(delta_purging::run(server)));
 }
 
 /// Starts the task that keeps the peer connections open. It serves peers too, in tunnels, which

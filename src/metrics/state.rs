@@ -50,6 +50,21 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
         store.compact_revision() as f64,
     );
     page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", store.key_count() as f64);
+    page.counter(
+        "rusd_delta_plain_bytes_total",
+        "Bytes of the values that the applied log entries held as deltas.",
+        &keys.delta_plain_bytes,
+    );
+    page.counter(
+        "rusd_delta_encoded_bytes_total",
+        "Bytes of the deltas in the applied log entries.",
+        &keys.delta_encoded_bytes,
+    );
+    page.gauge(
+        "rusd_log_has_deltas",
+        "Whether the Raft log holds deltas, which a release without storage format 3 cannot read.",
+        u8::from(sources.server.state.delta_entries().last().is_some()).into(),
+    );
     let reads = store.pin_count() as f64;
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",

@@ -40,6 +40,10 @@ pub struct Keys {
     pub txns: Counter,
     /// Bytes of keys and values that were put.
     pub put_bytes: Counter,
+    /// Bytes of the values that were logged as deltas.
+    pub delta_plain_bytes: Counter,
+    /// Bytes of those deltas.
+    pub delta_encoded_bytes: Counter,
 }
 
 impl Keys {

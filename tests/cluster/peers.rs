@@ -358,7 +358,7 @@ fn append(from: &Caller, entries: Vec<Entry>) -> AppendRequest {
 }
 
 fn entry(at: LogPosition) -> Entry {
-    Entry { position: Some(at), command: Some(Bytes::from_static(b"x")), membership: None }
+    Entry { position: Some(at), command: Some(Bytes::from_static(b"x")), ..Entry::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

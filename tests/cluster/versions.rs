@@ -19,7 +19,7 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     for member in 0..3 {
         cluster.terminate(member).await;
-        announce(&mut cluster, member, "1-5");
+        announce(&mut cluster, member, "1-6");
         cluster.start(member);
         cluster.wait_ready(member).await;
         for asked in 0..3 {
@@ -40,7 +40,7 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
 async fn peers_without_a_common_version_are_rejected() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.kill(2);
-    announce(&mut cluster, 2, "5-6");
+    announce(&mut cluster, 2, "6-7");
     cluster.start(2);
     let client = cluster.client(0);
     eventually("a refusal", || async {
@@ -53,7 +53,7 @@ async fn peers_without_a_common_version_are_rejected() {
 
     let joining = newcomer(&mut cluster, &QUICK);
     retry("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
-    announce(&mut cluster, joining, "5-6");
+    announce(&mut cluster, joining, "6-7");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     let status = cluster.members[joining].process().wait().await;
     assert_eq!(status.code(), Some(1));

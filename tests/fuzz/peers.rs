@@ -136,6 +136,7 @@ fn append() -> BoxedStrategy<pb::AppendRequest> {
                 position: Some(in_log(first.saturating_add(at))),
                 command,
                 membership,
+                delta_position: None,
             };
             let entries = (0..).zip(entries).map(at).collect();
             pb::AppendRequest {
@@ -219,8 +220,11 @@ pub fn play(lines: &[Line]) {
                 nodes: vec![node(ME), node(PEER)],
             };
             let first = Some(LogPosition { term: 1, index: 0 });
-            let entries =
-                vec![pb::Entry { position: first, membership: Some(membership), command: None }];
+            let entries = vec![pb::Entry {
+                position: first,
+                membership: Some(membership),
+                ..Default::default()
+            }];
             let vote = Some(pb::Vote { term: 1, voted_for: PEER, committed: true });
             let found = pb::AppendRequest {
                 vote,

@@ -16,6 +16,12 @@ pub struct Entry {
     pub command: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, optional, tag = "3")]
     pub membership: ::core::option::Option<::rusd_storage::command::state::Membership>,
+    /// Replaces `position` if the command is a DeltaTxn. An older release rejects an entry without a
+    /// position, so its log never holds one.
+    #[prost(message, optional, tag = "4")]
+    pub delta_position: ::core::option::Option<
+        ::rusd_storage::command::state::LogPosition,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendRequest {

@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
+pub mod delta_purging;
 pub mod publish;
 pub mod reclaim;
 pub mod revision_times;

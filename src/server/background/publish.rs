@@ -4,6 +4,7 @@
 
 use crate::identity::InitialMember;
 use crate::server::requests::principal::Principal;
+use crate::server::requests::version_gate::published_protocol;
 use crate::server::{Error, Server};
 use rusd_storage::Rejection;
 use rusd_storage::command::{self, proposal};
@@ -36,7 +37,7 @@ pub async fn publish(server: &Server, cancel: &CancellationToken) -> Result<(), 
         name: server.config.name.clone(),
         client_urls: server.config.advertise_client_urls.clone(),
         data_dir_id: server.identity.data_dir_id,
-        protocol_version: rusd_network::protocol().1,
+        protocol_version: published_protocol(&server.engine),
     };
     loop {
         let principal = Principal::member();

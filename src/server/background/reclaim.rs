@@ -1,8 +1,10 @@
 //! Decides when unused disk space is reclaimed, and when the storage format is converted.
 
 use crate::server::consensus::log_purging::{is_any_member_absent, retention_bytes};
+use crate::server::requests::version_gate::published_protocol;
 use crate::server::{Error, Server};
 use rusd_storage::StorageError;
+use rusd_storage::command::DELTAS_SINCE;
 use rusd_storage::engine::{Engine, Usage};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,7 +56,10 @@ pub async fn run(server: &Server) {
         };
         // The copy must be made while it still fits.
         last = last.filter(|last| !is_tight || last.failed || last.ineffective);
-        if !(is_due || server.engine.needs_conversion())
+        // An older release must not find deltas in a converted directory. They are being purged.
+        let awaits_purge = published_protocol(&server.engine) < DELTAS_SINCE
+            && server.state.delta_entries().last().is_some();
+        if !(is_due || (server.engine.needs_conversion() && !awaits_purge))
             || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before))
         {
             continue;

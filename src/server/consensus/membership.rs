@@ -195,6 +195,18 @@ impl Consensus {
         }
     }
 
+    /// Starts the next step towards purging the log through openraft's `index`, once that entry is
+    /// applied: a snapshot that covers it, then the purge.
+    pub async fn purge_through(&self, index: u64) -> Result<(), AppendFailure> {
+        if self.snapshot_index() > index {
+            self.raft().trigger().purge_log(index).await.map_err(|_| AppendFailure::Stopped)
+        } else if self.applied_index() > index {
+            self.make_snapshot().await
+        } else {
+            Ok(())
+        }
+    }
+
     /// Resets openraft's replication backoff whenever a member connects or reconnects. Runs until
     /// consensus stops.
     pub async fn reset_backoff_on_reconnect(self: Arc<Self>, presence: Arc<Liveness>) {

@@ -11,6 +11,9 @@
 //! only in that term. So once this member has applied an entry of a later term, it has applied
 //! every entry of the proposal's term that will ever commit. If the proposal was not among them, it
 //! is lost for good and is resubmitted to the next leader.
+//!
+//! A compare-and-swap is encoded as a delta last, so every check counts its plain size. If the
+//! leader cannot verify a forwarded delta, it appends nothing, and gets the whole value.
 
 use crate::server::Error;
 use crate::server::consensus::Consensus;
@@ -27,11 +30,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use rusd_network::{ForwardFailures, Forwarder, pb};
 use rusd_storage::command::{
-    ApplyResult, EncodedProposal, EntryPayloadKind, Proposal, Response, proposal,
+    AlarmType, ApplyResult, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal, Response,
+    is_delta_txn, proposal,
 };
 use rusd_storage::engine::Engine;
-use rusd_storage::raft::Responder;
 use rusd_storage::raft::types::{Command, CommittedLeaderId};
+use rusd_storage::raft::{Responder, run_blocking};
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,6 +49,8 @@ const MAX_PRIORITY_APPLY_BACKLOG: u64 = 10_000;
 const MAX_WAITERS: usize = 100_000;
 /// Delay before retrying a rejected proposal; a leader change cuts it short.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Deltas of values of this size take long enough to delay the other tasks of a thread.
+const BLOCKING_DELTA_BYTES: u64 = 256 << 10;
 
 /// Submits commands and waits until this member has applied them. Cheap to clone.
 #[derive(Clone)]
@@ -274,6 +280,11 @@ impl Proposer {
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
             match EncodedProposal::received(proposal.proposal, EntryPayloadKind::Command) {
+                Ok((_, Proposal { command: Some(proposal::Command::DeltaTxn(txn)), .. }))
+                    if !inner.may_append_deltas(&txn, term) =>
+                {
+                    refused.push(refuse(proposal.sequence, pb::Refusal::Unfit));
+                }
                 Ok((encoded, _)) => {
                     commands.push(Command::from(encoded));
                     accepted.push(proposal.sequence);
@@ -337,6 +348,11 @@ async fn load_prev_values(response: Response) -> Result<Response, Error> {
     }
 }
 
+/// Encodes or verifies the deltas of values of this size.
+fn run_sized<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
+    if bytes >= BLOCKING_DELTA_BYTES { run_blocking(work) } else { work() }
+}
+
 fn failed(failure: ProposalFailure) -> Error {
     match failure {
         ProposalFailure::NotLeader => Error::NotLeader,
@@ -384,6 +400,32 @@ impl ProposerInner {
         Ok((waiter, proposal, bytes))
     }
 
+    /// Whether deltas may enter the log in `term`. Until an entry of that term is applied, the
+    /// member records may be far out of date. Under the CORRUPT alarm the bases may differ.
+    fn allows_deltas(&self, term: u64) -> bool {
+        self.waiters.epoch().term == term
+            && self.version_gate.allows_deltas()
+            && !self.version_gate.state.has_alarm(AlarmType::Corrupt)
+    }
+
+    /// Whether this leader accepts deltas that another member has forwarded.
+    fn may_append_deltas(&self, txn: &DeltaTxn, term: u64) -> bool {
+        let verify = || self.version_gate.state.store().verify_deltas(txn);
+        self.allows_deltas(term) && run_sized(txn.plain_bytes(), verify)
+    }
+
+    /// The proposal with its values as deltas, if that is allowed and worthwhile.
+    fn with_deltas(&self, proposal: &Proposal) -> Option<Proposal> {
+        let Some(proposal::Command::Txn(txn)) = &proposal.command else { return None };
+        let bytes = txn.swapped_bytes() as u64;
+        if bytes == 0 || !self.allows_deltas(proposal.term) {
+            return None;
+        }
+        let txn = run_sized(bytes, || self.version_gate.state.store().encode_deltas(txn))?;
+        let command = Some(proposal::Command::DeltaTxn(txn));
+        Some(Proposal { user: proposal.user.clone(), command, ..*proposal })
+    }
+
     /// Retries until the proposal has an outcome, waiting for a leader if there is none.
     /// `maybe_appended` tracks whether a leader may have appended it.
     async fn drive(
@@ -403,9 +445,11 @@ impl ProposerInner {
             }
             let command = match &encoded {
                 Some(command) => command.clone(),
-                None => encoded
-                    .insert(EncodedProposal::of(proposal, EntryPayloadKind::Command)?)
-                    .clone(),
+                None => {
+                    let shrunk = self.with_deltas(proposal);
+                    let logged = shrunk.as_ref().unwrap_or(proposal);
+                    encoded.insert(EncodedProposal::of(logged, EntryPayloadKind::Command)?).clone()
+                }
             };
             let settled = tokio::select! {
                 biased;
@@ -437,6 +481,12 @@ impl ProposerInner {
                     maybe_appended.store(false, Ordering::Relaxed);
                     waiter.rearm();
                     self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
+                }
+                Err(ProposalFailure::Unfit)
+                    if encoded.as_ref().is_some_and(|sent| is_delta_txn(sent.bytes())) =>
+                {
+                    waiter.rearm();
+                    encoded = Some(EncodedProposal::of(proposal, EntryPayloadKind::Command)?);
                 }
                 Err(failure) => return Err(failed(failure)),
             }

@@ -67,6 +67,7 @@ fn authorize(
         Command::Put(put) => authorizer.put(put),
         Command::DeleteRange(delete) => authorizer.delete(delete),
         Command::Txn(txn) => authorizer.txn(txn),
+        Command::DeltaTxn(delta) => delta.txn.iter().try_for_each(|txn| authorizer.txn(txn)),
         // At any auth revision: an expired lease must be revoked, and the leader can't
         // reauthenticate.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) if auth.is_root(user) => Ok(()),

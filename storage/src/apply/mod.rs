@@ -9,6 +9,7 @@ mod auth;
 mod authorize;
 mod cluster;
 mod compare;
+mod delta_entries;
 mod describe;
 mod feed;
 mod kv;
@@ -21,6 +22,7 @@ mod txn;
 
 pub use authorize::AuthPrecheck;
 pub use compare::holds;
+pub use delta_entries::DeltaEntries;
 pub use describe::quoted;
 pub use read_txn::{may_read_txn, ranges, read_txn};
 pub(crate) use recover::StateRecovery;
@@ -116,6 +118,7 @@ pub struct State {
     /// Publication times of the revisions that the watch dispatcher hasn't read yet.
     unread: PublishTimer,
     members: watch::Sender<u64>,
+    delta_entries: DeltaEntries,
     /// Entries that take longer than this to apply are logged.
     slow_threshold: Option<Duration>,
 }
@@ -131,6 +134,7 @@ impl State {
             revision,
             unread,
             members: watch::channel(0).0,
+            delta_entries: DeltaEntries::default(),
             slow_threshold,
         }
     }
@@ -191,6 +195,14 @@ impl State {
     /// Members sorted by id.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.parts().cluster.read().members()
+    }
+    /// Whether all members pass `test`, which must not use the state. It copies no record.
+    pub fn all_members(&self, test: impl FnMut(&MemberRecord) -> bool) -> bool {
+        self.parts().cluster.read().records().all(test)
+    }
+    /// Where this member's Raft log holds value deltas.
+    pub fn delta_entries(&self) -> &DeltaEntries {
+        &self.delta_entries
     }
     /// Whether the id was permanently removed.
     pub fn is_removed(&self, id: u64) -> bool {
@@ -451,6 +463,7 @@ fn command(
         Command::Put(put) => kv::put(parts, put),
         Command::DeleteRange(delete) => kv::delete_range(parts, delete),
         Command::Txn(txn) => txn::txn(parts, position, txn),
+        Command::DeltaTxn(_) => Err(StorageError::Assertion("a delta was not expanded".into())),
         Command::Compact(compact) => Ok(kv::compact(parts, compact.revision)),
         Command::LeaseGrant(grant) => Ok(lease::grant(parts, position, grant)),
         Command::LeaseRevoke(revoke) => lease::revoke(parts, revoke.id),

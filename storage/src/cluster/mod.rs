@@ -185,6 +185,10 @@ impl Cluster {
     pub fn members(&self) -> Vec<MemberRecord> {
         self.members.values().cloned().collect()
     }
+    /// Like [`Self::members`], without copies.
+    pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.values()
+    }
     /// Ids of all removed members, sorted.
     pub fn removed(&self) -> Vec<u64> {
         self.removed.iter().copied().collect()

@@ -5,6 +5,7 @@
 //! | consumer | what it cannot handle |
 //! |---|---|
 //! | apply | undecodable or unknown commands; txns nested deeper than [`NESTED_MAX`] |
+//! | expansion of deltas | a delta without a guarded put; more than a proposal holds |
 //! | openraft | a voter change without a member record change, or vice versa |
 //! | forwarding, replication | more than one message holds ([`PROPOSAL_BYTES_MAX`]) |
 //! | engine, snapshot, restart | no further limits: they split large data |
@@ -12,7 +13,9 @@
 //! Apply handles any other command, if necessary with a rejection that is identical on every
 //! member.
 
-use super::{ChangeMember, NESTED_MAX, Proposal, Txn, change_member, operation, proposal};
+use super::{
+    ChangeMember, DeltaTxn, NESTED_MAX, Proposal, Txn, change_member, operation, proposal,
+};
 use bytes::Bytes;
 use prost::Message;
 
@@ -99,6 +102,7 @@ fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidPr
     match &proposal.command {
         None => Err(InvalidProposal::Unknown("no command")),
         Some(Command::Txn(txn)) => check_txn(txn, 0),
+        Some(Command::DeltaTxn(delta)) => delta.check(),
         Some(Command::ChangeMember(change)) => check_change(change, proposal.term),
         Some(Command::ChangeLimits(change)) if !change.is_known() => {
             Err(InvalidProposal::Unknown("unknown kind of limit"))
@@ -130,6 +134,17 @@ fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidPr
             | Command::RoleAddPermission(_)
             | Command::ChangeLimits(_),
         ) => Ok(()),
+    }
+}
+
+impl DeltaTxn {
+    /// Checks everything that does not depend on the bases.
+    pub(crate) fn check(&self) -> Result<(), InvalidProposal> {
+        check_txn(self.txn.as_ref().ok_or(InvalidProposal::Unknown("deltas without a txn"))?, 0)?;
+        if self.deltas.iter().any(|delta| self.base_of(delta).is_none()) {
+            return Err(InvalidProposal::Unknown("a delta without a guarded put"));
+        }
+        check_size(usize::try_from(self.plain_bytes()).unwrap_or(usize::MAX))
     }
 }
 

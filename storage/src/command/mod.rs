@@ -2,6 +2,7 @@
 //! the responses from applying them.
 
 mod deferred;
+mod dictionary;
 mod encoded;
 mod limits;
 mod nested;
@@ -9,6 +10,7 @@ mod range;
 mod redacted;
 mod since;
 mod tokens;
+mod value_delta;
 
 use crate::error::Rejection;
 use crate::types::{KeyValue, RangeResult};
@@ -24,9 +26,11 @@ pub use generated::*;
 pub use nested::{NESTED_MAX, Nested};
 pub use redacted::Hidden;
 pub use since::{
-    DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE, since,
+    DELTAS_SINCE, DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE,
+    since,
 };
 pub use tokens::TokenChange;
+pub use value_delta::is_delta_txn;
 
 /// Messages stored in the state ring besides key-value records.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

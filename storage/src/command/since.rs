@@ -26,6 +26,9 @@ pub const LEASE_GRANTS_SINCE: u32 = 3;
 pub const GRANTS_SINCE: u32 = 3;
 /// The version that introduced [`super::ChangeLimits`].
 pub const LIMITS_SINCE: u32 = 4;
+/// The version that introduced [`super::DeltaTxn`]. It is applied as a plain txn and leaves no
+/// trace in the state, so it does not raise `State::oldest_reader`.
+pub const DELTAS_SINCE: u32 = 5;
 
 /// The oldest peer protocol whose members can read a command.
 pub fn since(command: &Command) -> u32 {
@@ -38,6 +41,7 @@ pub fn since(command: &Command) -> u32 {
             change.set.iter().chain(&change.removed).map(limit_since).fold(LIMITS_SINCE, u32::max)
         }
         Command::Txn(txn) => txn_since(txn),
+        Command::DeltaTxn(delta) => delta.txn.iter().map(txn_since).fold(DELTAS_SINCE, u32::max),
         Command::Alarm(alarm) => alarm_since(alarm),
         Command::ChangeMember(change) => match change.change {
             Some(

@@ -39,7 +39,7 @@ impl CommandKind {
         Some(match command {
             Command::Put(_) => Self::Put,
             Command::DeleteRange(_) => Self::DeleteRange,
-            Command::Txn(_) => Self::Txn,
+            Command::Txn(_) | Command::DeltaTxn(_) => Self::Txn,
             Command::Compact(_) => Self::Compaction,
             Command::LeaseGrant(_) => Self::LeaseGrant,
             Command::LeaseRevoke(_) | Command::LeaseExpire(_) => Self::LeaseRevoke,

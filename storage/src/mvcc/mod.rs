@@ -22,6 +22,7 @@ mod compaction_hash;
 mod count_deltas;
 mod crc;
 mod crc_segments;
+mod delta_base;
 mod entry;
 pub mod etcd_encoding;
 mod hash;

@@ -78,6 +78,16 @@ impl Store {
         }
     }
 
+    /// The key and value of an item. The value is read from disk if it isn't cached.
+    pub(super) fn load_item(&self, item: &PackedKv) -> Result<KeyValue, StorageError> {
+        if item.resident().is_some() {
+            return Ok(item.kv());
+        }
+        let revision = item.revision();
+        let mut loaded = self.log.read(&[revision])?;
+        loaded.pop().flatten().map(|record| record.kv).ok_or_else(|| missing(revision))
+    }
+
     // ---- any thread
 
     /// Like [`WriteTxn::all`], but at a past revision.
@@ -151,22 +161,12 @@ impl WriteTxn<'_> {
             .get(key)
             .filter(|entry| entry.live())
             .map(|entry| entry.item.clone());
-        item.map(|item| self.load(&item)).transpose()
+        item.map(|item| self.store.load_item(&item)).transpose()
     }
 
     /// Whether a key exists, including the changes of this entry.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.store.index.read().tree.get(key).is_some_and(IndexEntry::live)
-    }
-
-    /// The key and value of an item. The value is read from disk if it isn't cached.
-    fn load(&self, item: &PackedKv) -> Result<KeyValue, StorageError> {
-        if item.resident().is_some() {
-            return Ok(item.kv());
-        }
-        let revision = item.revision();
-        let mut loaded = self.store.log.read(&[revision])?;
-        loaded.pop().flatten().map(|record| record.kv).ok_or_else(|| missing(revision))
     }
 
     /// Reads a range inside the entry. It sees the earlier changes of this entry and no later ones,

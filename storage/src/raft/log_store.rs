@@ -364,6 +364,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let entries: Vec<LogEntry> =
             entries.into_iter().inspect(note_membership).map(|entry| encode(&entry)).collect();
+        self.state.delta_entries().appended(&entries);
         self.engine.append(
             entries,
             Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))),
@@ -395,11 +396,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .into());
         }
         tracing::debug!(from, newest = newest.index, "truncating the log");
-        Ok(durable(|done| self.engine.truncate(from, done)).await?)
+        durable(|done| self.engine.truncate(from, done)).await?;
+        self.state.delta_entries().shrunk(&self.engine);
+        Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         durable(|done| self.engine.purge(position(&upto), done)).await?;
+        self.state.delta_entries().shrunk(&self.engine);
         tracing::info!(compact_index = upto.index, "compacted Raft logs");
         Ok(())
     }

@@ -113,6 +113,7 @@ pub fn open(
     }
     let (verified, state, vote) = found;
     let (engine, recovered) = verified.start()?;
+    state.delta_entries().recover(&engine)?;
     let log_store = LogStore::new(
         engine.clone(),
         Arc::clone(&state),

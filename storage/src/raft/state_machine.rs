@@ -11,7 +11,7 @@ use super::{ResultSink, damaged, durable};
 use crate::apply::State;
 use crate::command::operation::Operation;
 use crate::command::proposal::Command;
-use crate::command::{Proposal, TokenChange, Txn};
+use crate::command::{DeltaTxn, Proposal, TokenChange, Txn};
 use crate::engine::Engine;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
@@ -141,13 +141,19 @@ impl StateMachine {
         };
         // A proposal is valid only in the term that it names. In another term it was meant for
         // another leader and is a no-op; its proposer has had no response.
-        let proposal = proposal.filter(|proposal| proposal.term == 0 || proposal.term == at.term);
+        let mut proposal =
+            proposal.filter(|proposal| proposal.term == 0 || proposal.term == at.term);
         let membership = payload.membership.as_ref().map(membership_to_state);
-        let result = if proposal.as_ref().is_some_and(is_expensive) {
-            run_blocking(|| self.state.apply(at, proposal.as_ref(), membership))?
-        } else {
-            self.state.apply(at, proposal.as_ref(), membership)?
+        let may_block = proposal.as_ref().is_some_and(|proposal| self.is_expensive(proposal));
+        let apply = || {
+            if let Some(Proposal { command: Some(command), .. }) = &mut proposal
+                && let Command::DeltaTxn(encoded) = command
+            {
+                *command = Command::Txn(self.expand(at, std::mem::take(encoded))?);
+            }
+            self.state.apply(at, proposal.as_ref(), membership)
         };
+        let result = if may_block { run_blocking(apply)? } else { apply()? };
         if let (Some(proposal), Some(result)) = (proposal, result) {
             if result.is_ok()
                 && let Some(change) = proposal.command.as_ref().and_then(TokenChange::of)
@@ -157,6 +163,49 @@ impl StateMachine {
             self.sink.applied(proposal.origin, proposal.sequence, at, result);
         }
         Ok(())
+    }
+
+    /// Expands and verifies the value deltas of the entry at `at`.
+    fn expand(&self, at: LogPosition, encoded: DeltaTxn) -> Result<Txn, StorageError> {
+        encoded.check().map_err(|error| StorageError::UnknownCommand {
+            index: at.index,
+            detail: error.to_string(),
+        })?;
+        let store = self.state.store();
+        let keys = &store.measures().keys;
+        keys.delta_plain_bytes.add(encoded.plain_bytes());
+        keys.delta_encoded_bytes
+            .add(encoded.deltas.iter().map(|delta| delta.encoded_len() as u64).sum());
+        store.expand_deltas(encoded)?.ok_or_else(|| {
+            let what = format!("base of the delta in log entry {}", at.index);
+            let detail = "checksum mismatch: the stored value differs from the leader's";
+            damaged(&self.engine.directory(), &what, detail)
+        })
+    }
+
+    /// Whether a command may be slow to apply. It must not block Raft's tasks on the same thread.
+    fn is_expensive(&self, proposal: &Proposal) -> bool {
+        fn is_wide(txn: &Txn) -> bool {
+            txn.success.len() + txn.failure.len() > 32
+                || txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+                || txn.success.iter().chain(&txn.failure).any(|op| match &op.operation {
+                    Some(Operation::Range(range)) => !range.range_end.is_empty(),
+                    Some(Operation::DeleteRange(delete)) => !delete.range_end.is_empty(),
+                    Some(Operation::Txn(nested)) => is_wide(&nested.0),
+                    _ => false,
+                })
+        }
+        match &proposal.command {
+            Some(Command::DeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Command::Txn(txn)) => is_wide(txn),
+            Some(Command::DeltaTxn(encoded)) => {
+                encoded.plain_bytes() >= LARGE_COMMAND_BYTES as u64
+                    || encoded.txn.as_ref().is_some_and(is_wide)
+                    || self.state.store().lacks_cached_base(encoded)
+            }
+            Some(Command::LeaseRevoke(_) | Command::LeaseExpire(_)) => true,
+            _ => false,
+        }
     }
 
     fn transfer(&self, mut outgoing: Outgoing) -> Result<Box<Received>, StorageError> {
@@ -242,26 +291,6 @@ impl StateMachine {
         });
         let outgoing = Outgoing::new(store, pin, image, position, size, is_pruned, interruptions);
         Snapshot { meta, snapshot: SnapshotPayload::Outgoing(outgoing) }
-    }
-}
-
-/// Whether a command may be slow to apply. It must not block Raft's tasks on the same thread.
-fn is_expensive(proposal: &Proposal) -> bool {
-    fn is_wide(txn: &Txn) -> bool {
-        txn.success.len() + txn.failure.len() > 32
-            || txn.compare.iter().any(|compare| !compare.range_end.is_empty())
-            || txn.success.iter().chain(&txn.failure).any(|op| match &op.operation {
-                Some(Operation::Range(range)) => !range.range_end.is_empty(),
-                Some(Operation::DeleteRange(delete)) => !delete.range_end.is_empty(),
-                Some(Operation::Txn(nested)) => is_wide(&nested.0),
-                _ => false,
-            })
-    }
-    match &proposal.command {
-        Some(Command::DeleteRange(delete)) => !delete.range_end.is_empty(),
-        Some(Command::Txn(txn)) => is_wide(txn),
-        Some(Command::LeaseRevoke(_) | Command::LeaseExpire(_)) => true,
-        _ => false,
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Proposal {
     pub term: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45, 46"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -86,6 +86,8 @@ pub mod proposal {
         RoleAddPermission(super::RoleGrantPermission),
         #[prost(message, tag = "45")]
         ChangeLimits(super::ChangeLimits),
+        #[prost(message, tag = "46")]
+        DeltaTxn(super::DeltaTxn),
     }
 }
 /// `range_end` always has etcd's meaning: empty for the single key, and a single zero byte for all
@@ -242,6 +244,33 @@ pub struct Txn {
     #[prost(message, repeated, tag = "3")]
     pub failure: ::prost::alloc::vec::Vec<Operation>,
 }
+/// A compare-and-swap whose values are encoded against the ones that they replace:
+/// storage/src/command/value_delta.rs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeltaTxn {
+    /// without those values
+    #[prost(message, optional, tag = "1")]
+    pub txn: ::core::option::Option<Txn>,
+    #[prost(message, repeated, tag = "2")]
+    pub deltas: ::prost::alloc::vec::Vec<ValueDelta>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueDelta {
+    /// the index of a put in the success branch
+    #[prost(uint32, tag = "1")]
+    pub operation: u32,
+    /// the index of the compare that fixes its key's mod revision
+    #[prost(uint32, tag = "2")]
+    pub compare: u32,
+    /// of the value
+    #[prost(uint32, tag = "3")]
+    pub length: u32,
+    /// of the value
+    #[prost(fixed32, tag = "4")]
+    pub crc32: u32,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub blocks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Compact {
     #[prost(int64, tag = "1")]
@@ -354,7 +383,8 @@ pub struct MemberRecord {
     /// A random id of the member's data dir, set permanently by its first publish.
     #[prost(fixed64, tag = "7")]
     pub data_dir_id: u64,
-    /// The member's highest peer protocol version, as of its last publish; 0 = never started.
+    /// The highest peer protocol version whose commands the member accepts in the log, as of its last
+    /// publish; 0 = never started.
     #[prost(uint32, tag = "8")]
     pub protocol_version: u32,
 }

@@ -1,0 +1,66 @@
+//! The bases of value deltas (`command/value_delta.rs`): current values, by key and mod revision.
+//!
+//! Only apply reads a base from disk. A proposer without a cached one sends the whole value.
+
+use super::Store;
+use super::item::PackedKv;
+use crate::command::{DeltaTxn, Txn};
+use crate::error::StorageError;
+use bytes::Bytes;
+
+impl Store {
+    /// Encodes a compare-and-swap against the cached values; `None` if that saves little.
+    pub fn encode_deltas(&self, txn: &Txn) -> Option<DeltaTxn> {
+        // The entry that is being applied may change a key again.
+        let published = self.revision();
+        DeltaTxn::of(txn, |key, revision| {
+            cached_value(&self.base(key, revision).filter(|_| revision <= published)?)
+        })
+    }
+
+    /// Whether another member's deltas are sure to apply: each expands against a cached base, or
+    /// its compare can never hold again. So a member whose state has diverged stops no other.
+    pub fn verify_deltas(&self, txn: &DeltaTxn) -> bool {
+        let published = self.revision();
+        txn.deltas.iter().all(|delta| {
+            let Some((key, revision)) = txn.base_of(delta) else { return false };
+            revision <= published
+                && self.base(key, revision).is_none_or(|item| {
+                    cached_value(&item).is_some_and(|base| delta.expand(&base).is_some())
+                })
+        })
+    }
+
+    /// Whether [`Self::expand_deltas`] would read the disk.
+    pub(crate) fn lacks_cached_base(&self, txn: &DeltaTxn) -> bool {
+        let bases = txn.deltas.iter().filter_map(|delta| txn.base_of(delta));
+        bases.filter_map(|(key, at)| self.base(key, at)).any(|item| item.resident().is_none())
+    }
+
+    /// The plain txn; `None` if a value fails its verification. Only for apply, before the entry.
+    pub(crate) fn expand_deltas(&self, txn: DeltaTxn) -> Result<Option<Txn>, StorageError> {
+        let mut values = Vec::with_capacity(txn.deltas.len());
+        for delta in &txn.deltas {
+            let Some((key, revision)) = txn.base_of(delta) else { return Ok(None) };
+            let value = match self.base(key, revision) {
+                Some(item) => delta.expand(&self.load_item(&item)?.value),
+                // The compare fails, so the put does not run.
+                None => Some(Bytes::new()),
+            };
+            let Some(value) = value else { return Ok(None) };
+            values.push(value);
+        }
+        Ok(Some(txn.into_txn(values)))
+    }
+
+    /// The item of a key that exists and has this mod revision.
+    fn base(&self, key: &[u8], revision: i64) -> Option<PackedKv> {
+        let index = self.index.read();
+        let entry = index.tree.get(key)?;
+        (entry.live() && entry.item.main() == revision).then(|| entry.item.clone())
+    }
+}
+
+fn cached_value(item: &PackedKv) -> Option<Bytes> {
+    item.resident().map(|_| item.kv().value)
+}
