@@ -6,8 +6,8 @@
 #
 # k8s-test.sh [--members 1|3 | --restore] [--server rusd|etcd] [--keep]
 # --members and --restore run only that stage. KUBE names a directory with Kubernetes' binaries.
-# RUSD_BIN chooses the binary. --server etcd runs the same tests, except the restore, on the real
-# etcd, which must pass them, too.
+# RUSD_BIN chooses the binary. --server etcd runs the same tests, except the restore and the
+# deltas, on the real etcd, which must pass them, too.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 sizes="1 3" restore=1 server=rusd keep=0
@@ -225,6 +225,44 @@ has_large() { # the apiserver and every member have their newest values
     done
 }
 
+metric() { # metric NAME: its value on the first member, once that has applied all writes
+    tools/bin/etcdctl --endpoints="$(url 1)" get none >/dev/null
+    curl -s --max-time 10 "http://127.0.0.1:${probes[0]}/metrics" | awk -v name="$1" '$1 == name { value = $2 } END { printf "%.0f\n", value }'
+}
+create_pod() { # a pod with two containers and their usual settings
+    local name i env containers=""
+    for name in app proxy; do
+        env=""
+        for i in $(seq 12); do env+=", {name: ${name^^}_SETTING_$i, value: v$(openssl rand -hex 12)}"; done
+        containers+=", {name: $name, image: registry.invalid/$name, env: [${env#, }], \
+resources: {requests: {cpu: 100m, memory: 128Mi}}, readinessProbe: {httpGet: {path: /ready, port: 8080}}}"
+    done
+    k -n default apply -f - <<<"{apiVersion: v1, kind: Pod, metadata: {name: updated}, spec: {containers: [${containers#, }]}}"
+}
+update_pod() { # update_pod ROUNDS: its status as a kubelet would, and a label
+    local i states=(False True)
+    for i in $(seq "$1"); do
+        k -n default patch pod updated --subresource=status --field-manager=kubelet -p "{\"status\": {\"phase\": \"Running\", \
+\"conditions\": [{\"type\": \"Ready\", \"status\": \"${states[i % 2]}\", \"lastTransitionTime\": \"$(date -u +%FT%TZ)\"}]}}" || return 1
+        k -n default label pod updated --overwrite "round=$i" || return 1
+    done
+}
+deltas() { # the Raft log holds the apiserver's updates as small deltas
+    local rounds=10 stored plain encoded
+    check "a pod is created" eventually 60 create_pod
+    stored=$(tools/bin/etcdctl --endpoints="$(url 1)" get /registry/pods/default/updated --print-value-only | wc -c)
+    plain=$(metric rusd_delta_plain_bytes_total)
+    encoded=$(metric rusd_delta_encoded_bytes_total)
+    echo "  all updates so far: $plain bytes were logged as $encoded"
+    check "its status and a label are updated" update_pod $rounds
+    plain=$(($(metric rusd_delta_plain_bytes_total) - plain))
+    encoded=$(($(metric rusd_delta_encoded_bytes_total) - encoded))
+    echo "  $((2 * rounds)) updates of a pod of $stored bytes: $plain bytes were logged as $encoded"
+    check "most of the updates were logged as deltas" test "$plain" -gt $((rounds * stored))
+    check "of less than a fifth of their size" test $((5 * encoded)) -lt "$plain"
+    check "the pod is deleted" k -n default delete pod updated --timeout=60s
+}
+
 mark() { echo "$(date +%s.%N) $*" >>"$run/marks"; }
 storm() { # writers and watchers go on while members are killed
     local i old=0 status
@@ -263,6 +301,7 @@ for wanted in $sizes; do
     start_manager
     say "$server, $wanted member(s): a person"
     person
+    [ "$server" != rusd ] || deltas
     check "large objects are created" write_large create
     check "and replaced" write_large replace
     check "and read back" eventually 30 has_large
