@@ -6,21 +6,10 @@ use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use futures::StreamExt;
 use rusd::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, watch_request};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The value of one series; `None` if there is no such series.
 pub async fn value(cluster: &Cluster, member: usize, series: &str) -> Option<f64> {
-    let mut stream =
-        tokio::net::TcpStream::connect(("127.0.0.1", cluster.members[member].client_port))
-            .await
-            .ok()?;
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-        .await
-        .ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.ok()?;
-    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+    cluster.metric(member, series).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,12 +2,17 @@
 //! they support.
 
 use crate::cluster::corruption::alter;
-use crate::cluster::operator::{QUICK, grow, newcomer, retry, start_joining, wait_equal};
+use crate::cluster::operator::{CALM, QUICK, grow, newcomer, retry, start_joining, wait_equal};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
+use crate::harness::swaps::{
+    KEY, delta_bytes, pod, swap, uses_deltas, wait_for_delta, wait_for_purge,
+};
 use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
+use prost::Message;
 use rusd::pb::etcdserverpb as pb;
+use rusd_storage::command::{Proposal, Put, proposal::Command};
 
 /// Sets which versions of the peer protocol a member announces, from the oldest to the newest.
 fn announce(cluster: &mut Cluster, member: usize, versions: &str) {
@@ -187,4 +192,52 @@ async fn an_unknown_kind_of_entry_stops_the_member() {
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("holds a command unknown to this version"), "{log}");
     retry("a write of the other two", || async { client.put("k", "v").await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deltas_are_used_only_while_every_member_has_chosen_format_3() {
+    let mut cluster = Cluster::running(3, &QUICK).await;
+    for member in 0..3 {
+        wait_for_delta(&cluster, member).await;
+    }
+    let encoded = cluster.metric(2, "rusd_delta_encoded_bytes_total").await.expect("a counter");
+    assert!(encoded > 0.0 && encoded * 20.0 < delta_bytes(&cluster, 2).await, "{encoded} bytes");
+    cluster.kill(2);
+    wait_for_delta(&cluster, 0).await;
+    assert_eq!(cluster.metric(0, "rusd_log_has_deltas").await, Some(1.0));
+
+    // It returns with deltas in its log, and more to catch up on.
+    cluster.members[2].flags.push("--rusd-storage-format=2".into());
+    cluster.start(2);
+    cluster.wait_ready(2).await;
+    for member in 0..3 {
+        assert!(!uses_deltas(&cluster, member).await, "through member {member}");
+        wait_for_purge(&cluster, member).await;
+    }
+    wait_equal(&cluster, &[0, 1, 2]).await;
+}
+
+/// Its delta would fail on every healthy member, and stop them all.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_another_base_sends_the_whole_value() {
+    let mut cluster = Cluster::running(3, &CALM).await;
+    let leader = cluster.wait_leader().await;
+    let follower = (leader + 1) % 3;
+    let client = Client::long_timeout(&cluster.members[leader].client_url());
+    client.put(KEY, "right").await.expect("a put");
+    // The alteration needs the put in the follower's log on disk, so the quorum depends on it.
+    cluster.kill((leader + 2) % 3);
+    client.put("later", "v").await.expect("a put");
+    cluster.kill(follower);
+    alter(&cluster.members[follower].data_dir, |put| {
+        let put = Put { value: pod(0).into(), ..put };
+        Proposal { command: Some(Command::Put(put)), ..Proposal::default() }.encode_to_vec()
+    });
+    cluster.start(follower);
+    cluster.wait_ready(follower).await;
+    cluster.make_leader(leader).await;
+    let diverged = cluster.client(follower);
+    assert_eq!(retry("a read", || diverged.get(KEY)).await, Some(pod(0)));
+    let value = swap(&cluster, follower).await;
+    assert_eq!(retry("a read", || client.get(KEY)).await, Some(value));
 }

@@ -6,6 +6,7 @@ use crate::etcd_files::load::Load;
 use crate::etcd_files::round::{Kind, restored, save};
 use crate::harness::client::{Client, channel};
 use crate::harness::cluster::Cluster;
+use crate::harness::swaps::{KEY, swap, uses_deltas, wait_for_delta, wait_for_purge};
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rand::RngExt;
 use rand::seq::SliceRandom;
@@ -13,17 +14,21 @@ use rusd::pb::authpb::Permission;
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
 use rusd::pb::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, DefragmentRequest,
-    DowngradeRequest,
+    DowngradeRequest, HashKvRequest, MemberAddRequest, MemberRemoveRequest,
 };
 use rusd::pb::inspect::OverviewRequest;
 use rusd::pb::inspect::inspect_client::InspectClient;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tonic::Code;
 
 /// A release that can't read the command that starts a downgrade.
 const BEFORE_DOWNGRADES: &str = "bf07ae6b62113dbf1770381966466796a2ed82f7";
 /// The last release that has only storage format 1.
 const BEFORE_COMPRESSION: &str = "2e5de2a075b1ae01edbf2a733753fcf30c61cba9";
+/// The last release without storage format 3 and deltas.
+const BEFORE_DELTAS: &str = "6cf505d7d32e688278f05341262b6dc175a18a81";
+/// A membership change need not wait until all links have been up for five seconds.
+const UNCHECKED: &str = "--strict-reconfig-check=false";
 
 /// The rusd binary of `commit`, or else of the last release; `None` if there is no git history to
 /// build it from.
@@ -201,6 +206,137 @@ async fn a_compressed_store_goes_back_after_its_conversion() {
     cluster.start(0);
     assert!(cluster.wait_ready_or_exit(0).await, "{}", cluster.log(0));
     assert_eq!(read_contents(&Client::long_timeout(&url)).await, expected);
+}
+
+/// Stops a member, and starts it with this binary and, for this run, a storage format.
+async fn restart(cluster: &mut Cluster, member: usize, binary: &Path, format: Option<u32>) {
+    assert!(cluster.terminate(member).await.success());
+    cluster.members[member].binary = binary.into();
+    let flags = &mut cluster.members[member].flags;
+    flags.retain(|flag| !flag.starts_with("--rusd-storage-format"));
+    flags.extend(format.map(|format| format!("--rusd-storage-format={format}")));
+    cluster.start(member);
+    cluster.wait_ready(member).await;
+}
+
+/// Converts members as docs/upgrade.md says.
+async fn convert(cluster: &mut Cluster, members: &[usize], format: u32) {
+    for member in members {
+        restart(cluster, *member, &rusd(), Some(format)).await;
+    }
+    for member in members {
+        cluster.members[*member].process().wait_line("storage format converted").await;
+        wait_for_purge(cluster, *member).await;
+    }
+}
+
+/// Adds a member that runs `binary` to `others`, and waits until it serves.
+async fn join(cluster: &mut Cluster, others: &[usize], binary: &Path) -> usize {
+    let member = cluster.add(&[UNCHECKED, "--initial-cluster-state=existing"]);
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![cluster.members[member].peer_url()],
+        is_learner: false,
+    };
+    let mut client = Client::long_timeout(&cluster.members[others[0]].client_url());
+    client.cluster.member_add(add).await.expect("added");
+    // The new member may ask any of them for the member list.
+    assert_all_have(cluster, others, &swap(cluster, others[0]).await).await;
+    let named =
+        |at: &usize| format!("{}={}", cluster.members[*at].name, cluster.members[*at].peer_url());
+    cluster.initial_cluster =
+        others.iter().chain([&member]).map(named).collect::<Vec<_>>().join(",");
+    cluster.members[member].binary = binary.into();
+    cluster.start(member);
+    cluster.wait_ready(member).await;
+    member
+}
+
+/// Checks the swapped value, and that the members agree on its whole history.
+async fn assert_all_have(cluster: &Cluster, members: &[usize], value: &[u8]) {
+    let mut hashes = Vec::new();
+    for member in members {
+        let client = Client::long_timeout(&cluster.members[*member].client_url());
+        let read = eventually("a read", || async { client.get(KEY).await.ok() }).await;
+        assert!(read.as_deref() == Some(value), "member {member} has another value");
+        let hashed = client.maintenance.clone().hash_kv(HashKvRequest { revision: 0 }).await;
+        hashes.push(hashed.expect("a hash").into_inner().hash);
+    }
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+}
+
+/// The new member has format 3, but the operator has not chosen that for the cluster.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn a_replaced_member_does_not_prevent_a_rollback() {
+    let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
+    let mut cluster = Cluster::prepare(3, &[UNCHECKED]);
+    cluster.members.iter_mut().for_each(|member| member.binary.clone_from(&old));
+    cluster.start_all();
+    cluster.wait_all().await;
+    for member in 0..2 {
+        restart(&mut cluster, member, &rusd(), None).await;
+    }
+    let status = eventually("a status", || async { cluster.client(2).status().await.ok() }).await;
+    let id = status.header.expect("a header").member_id;
+    cluster.terminate(2).await;
+    swap(&cluster, 0).await;
+    let mut client = Client::long_timeout(&cluster.members[0].client_url());
+    client.cluster.member_remove(MemberRemoveRequest { id }).await.expect("removed");
+    let fresh = join(&mut cluster, &[0, 1], &rusd()).await;
+    assert_eq!(cluster.metric(fresh, "rusd_storage_format").await, Some(3.0));
+    for member in [0, 1, fresh] {
+        assert!(!uses_deltas(&cluster, member).await, "through member {member}");
+    }
+    for member in 0..2 {
+        restart(&mut cluster, member, &old, None).await;
+    }
+    let value = swap(&cluster, fresh).await;
+    convert(&mut cluster, &[fresh], 2).await;
+    restart(&mut cluster, fresh, &old, None).await;
+    assert_all_have(&cluster, &[0, 1, fresh], &value).await;
+}
+
+/// The last member to join would stop at any delta that was left in the old leader's log.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn a_cluster_that_has_used_deltas_goes_back_after_its_conversion() {
+    let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
+    for members in [&[0][..], &[0, 1, 2]] {
+        let mut cluster = Cluster::prepare(members.len(), &[UNCHECKED]);
+        cluster.members.iter_mut().for_each(|member| member.binary.clone_from(&old));
+        cluster.start_all();
+        cluster.wait_all().await;
+        swap(&cluster, 0).await;
+        convert(&mut cluster, members, 3).await;
+        for member in members {
+            wait_for_delta(&cluster, *member).await;
+        }
+        let value = swap(&cluster, 0).await;
+        convert(&mut cluster, members, 2).await;
+        for member in members {
+            restart(&mut cluster, *member, &old, None).await;
+        }
+        assert_all_have(&cluster, members, &value).await;
+        let added = join(&mut cluster, members, &old).await;
+        assert_all_have(&cluster, &[0, added], &swap(&cluster, added).await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn an_older_member_joins_a_cluster_with_deltas_by_snapshot() {
+    let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
+    for members in [&[0][..], &[0, 1]] {
+        let mut cluster = Cluster::running(members.len(), &[UNCHECKED]).await;
+        wait_for_delta(&cluster, 0).await;
+        let added = join(&mut cluster, members, &old).await;
+        assert!(cluster.log(added).contains("snapshot installed"), "{}", cluster.log(added));
+        assert!(!uses_deltas(&cluster, 0).await);
+        assert_all_have(&cluster, &[0, added], &swap(&cluster, 0).await).await;
+        restart(&mut cluster, added, &rusd(), Some(3)).await;
+        wait_for_delta(&cluster, added).await;
+        assert_all_have(&cluster, &[0, added], &swap(&cluster, 0).await).await;
+    }
 }
 
 /// Nothing that old members can't read is written until all are upgraded. After that there is no

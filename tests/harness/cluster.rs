@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The log message after which a member serves.
 pub const READY: &str = "ready to serve client requests";
@@ -280,6 +281,21 @@ impl Cluster {
         it.process
             .as_ref()
             .map_or_else(|| std::fs::read_to_string(&it.log).unwrap_or_default(), Process::log)
+    }
+
+    /// The value of one series of a member's metrics; `None` if there is no such series.
+    pub async fn metric(&self, member: usize, series: &str) -> Option<f64> {
+        let mut stream =
+            tokio::net::TcpStream::connect(("127.0.0.1", self.members[member].client_port))
+                .await
+                .ok()?;
+        stream
+            .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            .await
+            .ok()?;
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.ok()?;
+        text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// A client of this member only.

@@ -5,6 +5,7 @@
 //! process    one child with its log file; killed when dropped, also when the test panics
 //! client     every etcd service over one channel, from the crate's own stubs
 //! ports      ports reserved against both other tests and the kernel's ephemeral range
+//! swaps      compare-and-swaps, and whether they were logged as deltas
 //! values     values that compress, and values that do not
 //! ```
 //!
@@ -19,6 +20,7 @@ pub mod cluster;
 pub mod ports;
 pub mod process;
 mod skipped;
+pub mod swaps;
 pub mod values;
 
 #[allow(unused_imports)] // Not every test binary has tests that can be skipped.

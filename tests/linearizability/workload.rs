@@ -1,6 +1,6 @@
 //! Workload generator for the KV clients. A client's seed determines all its choices.
 
-use crate::harness::values::mixed;
+use crate::harness::values::{incompressible, mixed};
 use crate::linearizability::checker::PREFIX;
 use crate::linearizability::history::{Call, Compare, Op, OpResult, Response, Version};
 use crate::linearizability::search::{SLOTS, key};
@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 pub const GROUPS: usize = 3;
 /// Larger values are made rarer, to bound the size of the history and of the data on small disks.
 const MEAN_PADDING_BYTES_MAX: usize = 1500;
+/// Sizes of the text that many values of one key share, so that a compare-and-swap is logged as a
+/// delta. They lie on both sides of the size from which the cache treats a value as large.
+const SHARED_PADDING_BYTES: std::ops::Range<usize> = 1400..2400;
 
 /// Chooses the operations of one client.
 pub struct Chooser {
@@ -36,7 +39,7 @@ impl Chooser {
     }
 
     /// A unique value.
-    fn value(&mut self) -> String {
+    fn value(&mut self, key: &str) -> String {
         self.sequence += 1;
         let mut value = format!("{}-{}", self.client, self.sequence);
         let one_in = (self.value_bytes_max / (2 * MEAN_PADDING_BYTES_MAX)).max(10);
@@ -44,12 +47,16 @@ impl Chooser {
             let padding = self.below(self.value_bytes_max);
             value.push('.');
             value.push_str(&mixed((self.client, self.sequence), padding));
+        } else if self.value_bytes_max > 0 && self.below(2) == 0 {
+            let padding = self.random.random_range(SHARED_PADDING_BYTES).min(self.value_bytes_max);
+            value.push('.');
+            value.push_str(&incompressible(key, padding));
         }
         value
     }
 
     fn put(&mut self, key: String) -> Op {
-        let value = self.value();
+        let value = self.value(&key);
         Op::Put { key, value }
     }
 

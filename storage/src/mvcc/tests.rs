@@ -1,5 +1,6 @@
 //! Model-based tests of the store on in-memory frames. The model keeps every record ever written.
 
+mod cache;
 mod compaction;
 
 use super::*;

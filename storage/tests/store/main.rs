@@ -12,6 +12,7 @@
 //! | `raft` | openraft's own suite for log stores and state machines |
 //! | `apply`, `auth`, `leases`, `large` | applying entries, also with thousands of keys and users |
 //! | `garbage` | how much garbage is left, and what counts against the quota |
+//! | `deltas` | a compare-and-swap as a delta has the outcome of the plain one |
 //! | `limits` | size limits on keys |
 //! | `grants` | role permissions, compared with etcd's |
 //! | `revision_exhaustion` | running out of revisions |
@@ -26,6 +27,7 @@ mod auth;
 #[path = "../common/mod.rs"]
 mod common;
 mod defragment;
+mod deltas;
 mod divergence;
 mod engine;
 mod engine_scale;

@@ -4,13 +4,15 @@
 use super::both::PairDriver;
 use super::keys::keys;
 use super::reply::Reply;
-use super::steps::{OPS, after, all_of, create_again, lists, packed, puts, thin_out};
+use super::steps::{OPS, after, all_of, create_again, lists, packed, puts, swap, thin_out};
 use crate::conformance::build::grant;
 use crate::conformance::call::Call;
 use crate::conformance::generate::Generator;
 use crate::conformance::pair::Pair;
 use crate::conformance::watching::{Seen, Streams};
 use crate::harness::cluster::Cluster;
+use crate::harness::swaps::delta_bytes;
+use crate::harness::values::mixed;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -54,6 +56,8 @@ pub struct Scenario {
     /// The compactions whose hash both servers remember.
     hashed: Vec<i64>,
     lease: i64,
+    /// Whether rusd's memory budget is sure to hold the base of a delta.
+    caches_bases: bool,
 }
 
 impl Scenario {
@@ -64,6 +68,7 @@ impl Scenario {
             .choose(&mut random)
             .expect("some");
         println!("{plan:?}, --rusd-memory-budget={budget}");
+        let caches_bases = !matches!(budget, "0" | "1000000");
         let budget = format!("--rusd-memory-budget={budget}");
         let pair = Pair::with_flags_each(
             1,
@@ -83,6 +88,7 @@ impl Scenario {
             compacting: false,
             hashed,
             lease: 1000,
+            caches_bases,
         }
     }
 
@@ -90,13 +96,15 @@ impl Scenario {
     pub async fn run(mut self) -> bool {
         let ops = puts(&mut self.random, &self.keys, 0, self.plan.bytes_max);
         self.txns("load all", ops).await;
+        self.swaps().await;
         self.thin_out_and_create_again().await;
         for _ in 0..self.plan.steps {
             if self.both.over || Instant::now() > self.plan.until {
                 break;
             }
             match self.random.random_range(0..100) {
-                0..40 => self.thin_out_and_create_again().await,
+                0..34 => self.thin_out_and_create_again().await,
+                34..40 => self.swaps().await,
                 40..48 => self.restart().await,
                 48..62 => self.mixture().await,
                 62..74 => self.watch().await,
@@ -208,6 +216,32 @@ impl Scenario {
         self.txns(&format!("overwrite {region:?}"), ops).await;
     }
 
+    /// Updates large values as kube-apiserver does, which rusd logs as deltas.
+    async fn swaps(&mut self) {
+        if self.both.over {
+            return;
+        }
+        self.both.note("compare-and-swaps".into());
+        let before = delta_bytes(&self.both.pair.rusd, 0).await;
+        for bytes in [1500, 4000, 12_000, 40_000, self.plan.bytes_max] {
+            let key = self.keys.choose(&mut self.random).expect("some").clone();
+            let value = mixed(self.random.random::<u64>(), bytes).into();
+            let mut write: Call =
+                PutRequest { key: key.clone(), value, ..Default::default() }.into();
+            for _ in 0..8 {
+                let get = RangeRequest { key: key.clone(), ..Default::default() };
+                if self.both.one(write).await.is_none() {
+                    return;
+                }
+                let Some(Reply::Range(read)) = self.both.one(get.into()).await else { return };
+                write = swap(&mut self.random, &key, &read.kvs[0].value, read.kvs[0].mod_revision);
+            }
+        }
+        let bytes = delta_bytes(&self.both.pair.rusd, 0).await - before;
+        println!("  {bytes} bytes were logged as deltas");
+        assert!(bytes > 0.0 || !self.caches_bases, "no swap was logged as a delta");
+    }
+
     async fn delete_many(&mut self) {
         let region = self.region(usize::MAX);
         let prev_kv = self.random.random_bool(0.5);
@@ -300,9 +334,10 @@ impl Scenario {
                 seen.take(stream).await;
             }
         }
-        match self.random.random_range(0..3) {
+        match self.random.random_range(0..4) {
             0 => self.mixture().await,
             1 => self.overwrite().await,
+            2 => self.swaps().await,
             _ => {}
         }
         if self.both.over {

@@ -3,6 +3,7 @@
 use super::keys::value;
 use crate::conformance::build::{Op, then, txn};
 use crate::conformance::call::Call;
+use crate::harness::values::incompressible;
 use bytes::Bytes;
 use prost::Message;
 use rand::rngs::StdRng;
@@ -110,6 +111,33 @@ pub fn create_again(random: &mut StdRng, keys: &[Bytes], largest: usize) -> Vec<
         );
     }
     packed(random, NESTED, creates)
+}
+
+/// A compare-and-swap that replaces a part of `value`, which the key has at `revision`. Some fail,
+/// and some do more than the put.
+pub fn swap(random: &mut StdRng, key: &Bytes, value: &[u8], revision: i64) -> Call {
+    let from = random.random_range(0..=value.len());
+    let to = value.len().min(from + random.random_range(0..100));
+    let edit = incompressible(random.random::<u64>(), random.random_range(0..100));
+    let value = [&value[..from], edit.as_bytes(), &value[to..]].concat().into();
+    let put =
+        PutRequest { key: key.clone(), value, prev_kv: random.random(), ..Default::default() };
+    let get = RangeRequest { key: key.clone(), ..Default::default() }.op();
+    let at = |revision| Compare {
+        key: key.clone(),
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    match random.random_range(0..10) {
+        0 => txn(vec![at(revision - 1)], vec![put.op()], vec![get]),
+        1 => txn(vec![at(revision), at(1)], vec![put.clone().op()], vec![put.op()]),
+        2 => txn(vec![at(revision)], vec![then(vec![put.op()]).op()], vec![get]),
+        3 => txn(vec![at(revision)], vec![PutRequest { lease: -7, ..put }.op()], vec![get]),
+        4 => txn(vec![at(revision)], vec![get.clone(), put.op(), get], Vec::new()),
+        _ => txn(vec![at(revision)], vec![put.op()], vec![get]),
+    }
+    .into()
 }
 
 /// Reads many keys in different ways.

@@ -228,7 +228,7 @@ fn write_unmodelled(fixture: &mut Fixture, change: impl FnOnce(&mut WriteTxn<'_>
     fixture.log.end();
 }
 
-fn put_unmodelled(fixture: &mut Fixture, key: usize, value: &str) {
+pub(super) fn put_unmodelled(fixture: &mut Fixture, key: usize, value: &str) {
     write_unmodelled(fixture, |txn| {
         txn.put(&put(&format!("k{key}"), value)).expect("storage").expect("accepted");
     });
@@ -260,7 +260,8 @@ fn tombstones_of_a_recreated_key_do_not_accumulate() {
 
 #[test]
 fn only_a_point_read_caches_a_large_value() {
-    let mut fixture = Fixture::new(64 << 20);
+    // Most values, `k7` among them, have left the cache of recent writes.
+    let mut fixture = Fixture::new(16 << 20);
     let value = "v".repeat(12_000);
     (0..300).for_each(|key| put_unmodelled(&mut fixture, key, &value));
     for is_restarted in [false, true] {
