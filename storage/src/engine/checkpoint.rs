@@ -11,11 +11,21 @@ use crate::measure::Stopwatch;
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
-/// Minimum interval between writes of the commit position. They are not synced, so they are cheap,
-/// and a killed process leaves a nearly current position.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// Minimum interval between syncs, equal to etcd's backend commit interval.
+/// Minimum interval between writes of the commit position. They are not synced, and a killed
+/// process leaves a nearly current position.
+const MIN_COMMIT_INTERVAL: Duration = Duration::from_millis(10);
+/// The interval under sustained writes, whose journal records carry the position too. It is equal
+/// to etcd's backend commit interval.
+const MAX_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum interval between syncs.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval under sustained writes, unless the journal is elsewhere: only then can a disk be
+/// rolled back without `SYNCED`.
+const SUSTAINED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Writes are sustained once they have lasted this long without a pause.
+const SUSTAINED_AFTER: Duration = Duration::from_secs(2);
+/// The time without a request that counts as a pause.
+const PAUSE: Duration = Duration::from_millis(100);
 /// On a slow disk the delay is this multiple of the last sync's latency, which leaves nearly all
 /// disk time to writes.
 const BACKOFF_FACTOR: u32 = 20;
@@ -33,14 +43,22 @@ struct PendingWork {
 #[derive(Default)]
 struct WorkSignal {
     due: Mutex<PendingWork>,
-    changed: Condvar,
+    requested: Condvar,
+    /// A separate one, so that a request does not wake the thread during its delay.
+    stopped: Condvar,
 }
 
 impl WorkSignal {
-    fn request(&self, flag: impl FnOnce(&mut PendingWork) -> &mut bool) {
-        if !std::mem::replace(flag(&mut self.due.lock()), true) {
-            self.changed.notify_one();
+    fn request(&self) {
+        if !std::mem::replace(&mut self.due.lock().work, true) {
+            self.requested.notify_one();
         }
+    }
+
+    fn stop(&self) {
+        self.due.lock().stop = true;
+        self.requested.notify_one();
+        self.stopped.notify_one();
     }
 
     /// Waits for a request, and for at least `delay` unless the thread must stop.
@@ -48,25 +66,31 @@ impl WorkSignal {
         let (mut due, waited) = (self.due.lock(), Stopwatch::start());
         while !due.stop {
             match delay.checked_sub(waited.elapsed()) {
-                Some(left) => drop(self.changed.wait_for(&mut due, left)),
-                None if *due == PendingWork::default() => self.changed.wait(&mut due),
+                Some(left) => drop(self.stopped.wait_for(&mut due, left)),
+                None if *due == PendingWork::default() => self.requested.wait(&mut due),
                 None => break,
             }
         }
         std::mem::take(&mut due)
     }
 
-    /// Runs `work` on each request until stopped. `work` returns the delay before the next run.
-    fn serve(&self, shared: &Shared, work: impl Fn(SyncedFile) -> Duration) {
+    /// Runs `work` on each request until stopped. `work` is told whether the requests are
+    /// sustained, and returns the delay before the next run.
+    fn serve(&self, shared: &Shared, work: impl Fn(SyncedFile, bool) -> Duration) {
         let mut delay = Duration::ZERO;
+        let mut busy = Stopwatch::start();
         loop {
+            let waited = Stopwatch::start();
             let due = self.next(delay);
+            if waited.elapsed() > delay + PAUSE {
+                busy = Stopwatch::start();
+            }
             if shared.failure.borrow().is_some() {
                 return;
             }
             if due.work {
                 let file = shared.disk.read().synced_file();
-                delay = work(file);
+                delay = work(file, busy.elapsed() >= SUSTAINED_AFTER);
             }
             if due.stop {
                 return;
@@ -85,19 +109,18 @@ pub struct Checkpoints {
 impl Checkpoints {
     /// The commit position has advanced.
     pub fn committed(&self) {
-        self.commits.request(|due| &mut due.work);
+        self.commits.request();
     }
 
     /// `SYNCED` was written.
     pub fn written(&self) {
-        self.syncs.request(|due| &mut due.work);
+        self.syncs.request();
     }
 
     /// Stops the threads after a final checkpoint.
     pub fn stop(&self) {
-        [&self.commits, &self.syncs]
-            .into_iter()
-            .for_each(|requests| requests.request(|due| &mut due.stop));
+        self.commits.stop();
+        self.syncs.stop();
     }
 }
 
@@ -105,10 +128,15 @@ impl Checkpoints {
 /// it doesn't wait for a sync.
 pub fn run(shared: &Shared) {
     let record_commits = || {
-        shared.checkpoints.commits.serve(shared, |file| {
+        shared.checkpoints.commits.serve(shared, |file, is_sustained| {
             let committed = *shared.committed.lock();
             committed.into_iter().for_each(|committed| file.note_committed(committed));
-            COMMIT_INTERVAL
+            if !is_sustained {
+                return MIN_COMMIT_INTERVAL;
+            }
+            // The sync for the last write may have come first.
+            shared.checkpoints.written();
+            MAX_COMMIT_INTERVAL
         });
     };
     std::thread::scope(|scope| {
@@ -118,12 +146,14 @@ pub fn run(shared: &Shared) {
             tracing::warn!(%error, "cannot spawn the commit checkpoint thread; the commit position is recorded \
                  only with the next write");
         }
-        shared.checkpoints.syncs.serve(shared, |file| {
+        shared.checkpoints.syncs.serve(shared, |file, is_sustained| {
             let took = Stopwatch::start();
             if !shared.options.without_sync {
                 file.sync();
             }
-            (took.elapsed() * BACKOFF_FACTOR).clamp(MIN_SYNC_INTERVAL, MAX_SYNC_INTERVAL)
+            let may_wait = is_sustained && shared.options.journal_dir.is_none();
+            let shortest = if may_wait { SUSTAINED_SYNC_INTERVAL } else { MIN_SYNC_INTERVAL };
+            (took.elapsed() * BACKOFF_FACTOR).clamp(shortest, MAX_SYNC_INTERVAL)
         });
     });
 }
