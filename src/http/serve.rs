@@ -28,6 +28,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio_util::sync::CancellationToken;
@@ -257,12 +258,15 @@ async fn serve_one<S, B>(
     ));
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
     let detection_timeout = async {
-        tokio::time::sleep(HEADER_TIMEOUT).await;
-        if client.is_protocol_known() {
+        // This needs no waker, because it is polled after the connection.
+        let detected =
+            poll_fn(|_| if client.is_protocol_known() { Poll::Ready(()) } else { Poll::Pending });
+        if tokio::time::timeout(HEADER_TIMEOUT, detected).await.is_ok() {
             std::future::pending().await
         }
     };
     let ended = tokio::select! {
+        biased;
         ended = drive(connection.as_mut(), &client, &conn.disconnected) => ended,
         () = detection_timeout => return,
         () = shutdown.cancelled() => {
