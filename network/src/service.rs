@@ -416,9 +416,15 @@ impl RaftInternal for Service {
                     future::ready(request.ok())
                 }
             });
-        let responses = self.0.raft.stream_append(input).map(move |response| {
+        let mut acknowledged = None;
+        let responses = self.0.raft.stream_append(input).filter_map(move |response| {
             window.answered();
-            response.map(codec::stream_response_to).map_err(fatal)
+            // A request that only advances the commit position needs no acknowledgement.
+            let is_news = match &response {
+                Ok(Ok(last)) => acknowledged.replace(*last) != Some(*last),
+                _ => true,
+            };
+            future::ready(is_news.then(|| response.map(codec::stream_response_to).map_err(fatal)))
         });
         Ok(Response::new(Box::pin(responses)))
     }
