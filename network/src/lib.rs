@@ -27,6 +27,7 @@ pub mod prober;
 mod route;
 pub mod routing;
 pub mod service;
+pub mod tick;
 pub mod timeouts;
 mod traffic;
 mod transfer;

@@ -6,17 +6,22 @@
 //! And a removed or wiped member must be able to learn that from any peer, since the leader has
 //! stopped contacting it. Peer admission (`membership`) rejects its pings like any other RPC, with
 //! the reason.
+//!
+//! A ping is due at every tick. Most are skipped while heartbeats cover the member, and its tunnel
+//! stays open. The tunnel closes when the member exits, or removes this one.
 
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::channel::{Client, PeerLinks, TrafficClass};
 use crate::pb::{PingRequest, PingResponse};
 use crate::prober::{Probe, Prober};
-use crate::timeouts::{PING_INTERVAL, PING_RETRY_DELAY};
+use crate::tick;
+use crate::timeouts::{MAX_PING_INTERVAL, PING_RETRY_DELAY};
 use parking_lot::Mutex;
 use rusd_storage::cluster::Origin;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -101,8 +106,12 @@ impl Liveness {
     }
 
     /// Pings all known members until `stop`. Each has its own task, which exits when the member
-    /// leaves the peer table.
-    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+    /// leaves the peer table. A member that `is_covered` by heartbeats gets fewer pings.
+    pub async fn run(
+        self: Arc<Self>,
+        is_covered: impl Fn(u64) -> bool + Clone + Send + Sync + 'static,
+        stop: CancellationToken,
+    ) {
         let me = self.links.roster.caller().member_id;
         let mut table = self.links.table.watch();
         loop {
@@ -117,9 +126,8 @@ impl Liveness {
             };
             for id in new {
                 let ping_now = self.peers.lock().entry(id).or_default().ping_now.clone();
-                tokio::spawn(
-                    stop.clone().run_until_cancelled_owned(self.clone().ping_loop(id, ping_now)),
-                );
+                let pings = self.clone().ping_loop(id, ping_now, is_covered.clone());
+                tokio::spawn(stop.clone().run_until_cancelled_owned(pings));
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
@@ -128,11 +136,17 @@ impl Liveness {
         }
     }
 
-    async fn ping_loop(self: Arc<Self>, id: u64, ping_now: Arc<Notify>) {
+    async fn ping_loop(
+        self: Arc<Self>,
+        id: u64,
+        ping_now: Arc<Notify>,
+        is_covered: impl Fn(u64) -> bool,
+    ) {
         let mut prober = Prober::default();
         loop {
             let (sent, begin) = (SystemTime::now(), Instant::now());
             let route = self.links.route(id, TrafficClass::Heartbeat);
+            let tunnel_closed = route.as_ref().ok().and_then(|route| route.tunnel_closed());
             let replaced = route.map(|route| route.current().1).unwrap_or_default();
             // A timeout on the old route must not close the new one.
             let Some(answer) = replaced.run_until_cancelled(self.ping(id)).await else { continue };
@@ -147,8 +161,19 @@ impl Liveness {
             {
                 self.links.disconnect(id);
             }
-            let delay = if probe.answer.is_ok() { PING_INTERVAL } else { PING_RETRY_DELAY };
-            let _ = tokio::time::timeout(delay, ping_now.notified()).await;
+            if probe.answer.is_err() {
+                let _ = tokio::time::timeout(PING_RETRY_DELAY, ping_now.notified()).await;
+                continue;
+            }
+            let may_skip = || {
+                tunnel_closed.as_ref().is_some_and(|closed| !closed.is_cancelled())
+                    && self.links.metrics(id).active.load(Relaxed)
+                    && is_covered(id)
+            };
+            tokio::select! {
+                () = next_ping(self.links.timeouts.election, may_skip) => {}
+                () = ping_now.notified() => {}
+            }
         }
     }
 
@@ -229,5 +254,16 @@ impl Liveness {
             self.changed.send_modify(|count| *count += 1);
         }
         true
+    }
+}
+
+/// Waits for the first tick whose ping may not be skipped.
+async fn next_ping(election: Duration, may_skip: impl Fn() -> bool) {
+    tick::next().await;
+    for _ in 1..election.min(MAX_PING_INTERVAL).as_millis() / tick::INTERVAL.as_millis() {
+        if !may_skip() {
+            return;
+        }
+        tick::next().await;
     }
 }

@@ -118,8 +118,13 @@ impl Route {
         self.offered.lock().take().filter(|tunnel| !tunnel.closed.is_cancelled())
     }
 
+    /// A token that is cancelled when the peer's newest tunnel closes.
+    pub fn tunnel_closed(&self) -> Option<CancellationToken> {
+        self.tunnel_closed.borrow().clone()
+    }
+
     pub fn has_open_tunnel(&self) -> bool {
-        self.tunnel_closed.borrow().as_ref().is_some_and(|closed| !closed.is_cancelled())
+        self.tunnel_closed().is_some_and(|closed| !closed.is_cancelled())
     }
 }
 
@@ -175,10 +180,11 @@ pub(crate) fn connect_through(
 }
 
 fn endpoint(class: TrafficClass, timeouts: Timeouts) -> Endpoint {
-    let ping_timeout = match class {
-        TrafficClass::Heartbeat | TrafficClass::Read => timeouts.stall,
+    let (ping_interval, ping_timeout) = match class {
+        TrafficClass::Heartbeat | TrafficClass::Read => (timeouts.round_trip, timeouts.stall),
+        // These pings only keep an idle connection ready. In use, TCP's timeout detects a failure.
         TrafficClass::Append | TrafficClass::Snapshot | TrafficClass::Forward => {
-            timeouts.stall.max(BACKLOG_TIMEOUT)
+            (timeouts.stall, timeouts.stall.max(BACKLOG_TIMEOUT))
         }
     };
     Endpoint::from_static("http://peer")
@@ -187,7 +193,7 @@ fn endpoint(class: TrafficClass, timeouts: Timeouts) -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
         .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
-        .http2_keep_alive_interval(timeouts.round_trip)
+        .http2_keep_alive_interval(ping_interval)
         .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
 }

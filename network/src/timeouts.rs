@@ -26,6 +26,7 @@
 //! | 5 E | | how long a new leader need not respond to pings (`election.rs`) |
 //! | E | | a dial, before the peer's tunnel is used instead (`routing.rs`) |
 //! | `round_trip` | | the interval between further dials then |
+//! | E, at most 1 s | | the interval between pings that heartbeats cover (`liveness.rs`) |
 //! | 60 s, 600 s | | a member's hash of its history, at startup and later (`corruption.rs`) |
 //! | request timeout | 5 s + 2 E, as in etcd | a forwarded client request |
 //!
@@ -64,10 +65,10 @@ pub const BACKLOG_TIMEOUT: Duration =
 /// compactions.
 pub const RESUME_WINDOW: Duration = Duration::from_secs(60);
 
-/// The interval between pings to a member that responds.
-pub const PING_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest interval between pings. They also report a member's disk and clock.
+pub const MAX_PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval between pings to a member that doesn't.
+/// The interval between pings to a member that doesn't respond.
 pub const PING_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a new single-member cluster waits before it elects itself. If the member has lost its

@@ -100,7 +100,10 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     );
     group.start_cancellable("forwarding", forwarding);
     group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
-    group.start("pings", |end| liveness.clone().run(end));
+    let member = server.clone();
+    // On a nearly full disk, the peers' reports decide whether writes must stop.
+    let is_covered = move |id| !member.engine.is_low() && member.consensus.heartbeats_cover(id);
+    group.start("pings", |end| liveness.clone().run(is_covered, end));
     group.start("dead leaders", |_| fast_failover::watch(consensus.clone(), liveness.clone()));
     group.start("returning members", |_| {
         consensus.clone().reset_backoff_on_reconnect(liveness.clone())

@@ -245,7 +245,7 @@ pub async fn watch(server: &Server) {
             }
             full.done();
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        rusd_network::tick::next().await;
     }
 }
 
@@ -368,7 +368,7 @@ pub async fn verify_alarm(server: &Server) {
             }
             server.local_corruption.is_corrupt.store(false, Ordering::Relaxed);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        rusd_network::tick::next().await;
     }
 }
 

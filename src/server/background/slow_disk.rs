@@ -8,11 +8,10 @@
 //! apart.
 
 use crate::server::Server;
+use rusd_network::tick;
 use rusd_storage::engine::Engine;
 use std::time::{Duration, Instant};
 
-/// Interval between disk checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a leader transfer, successful or not.
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
 
@@ -45,6 +44,6 @@ pub async fn watch(server: &Server) {
                 tracing::warn!(%error, "leader transfer failed");
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tick::next().await;
     }
 }

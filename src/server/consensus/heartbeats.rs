@@ -6,13 +6,18 @@
 //! follower thus hears from its leader every one or two intervals, whatever the disk and network
 //! latency.
 //!
+//! A probe is also cheaper. So while all members respond, openraft sends only two heartbeats per
+//! election timeout, which carry the commit position and verify the logs. The other rounds are
+//! probes, and omit a member that has just acknowledged an append.
+//!
 //! A leader without a quorum stops sending heartbeats, so that the members it still reaches can
 //! elect another leader. It keeps sending non-heartbeat probes to detect when the quorum returns.
 
 use crate::server::consensus::Consensus;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rusd_network::{Client, PeerMetrics, TrafficClass, pb};
+use openraft::async_runtime::WatchReceiver;
+use rusd_network::{Client, PeerMetrics, TrafficClass, pb, tick};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -20,32 +25,51 @@ use std::time::{Duration, Instant};
 /// Sends heartbeats while this member is the leader. Must be cancelled when consensus stops.
 pub async fn run(consensus: Arc<Consensus>) {
     let interval = consensus.timeouts().heartbeat;
-    let (mut leader, mut probes) = (consensus.watch_leader(), FuturesUnordered::new());
+    let links = consensus.links();
+    let mut leader = consensus.watch_leader();
+    let mut vote = consensus.vote.watch();
+    let mut table = links.table.watch();
+    let mut probes = FuturesUnordered::new();
     let mut last_round: Option<(u64, Instant)> = None;
+    let mut was_triggered = true;
     loop {
-        if let Some(term) = consensus.won_term() {
+        let mut peers = links.table.ids();
+        peers.retain(|id| *id != consensus.member_id());
+        if let Some(term) = consensus.won_term().filter(|_| !peers.is_empty()) {
             match last_round.replace((term, Instant::now())) {
                 Some((before, at)) if before == term => warn_if_late(&consensus, at.elapsed()),
-                _ => consensus.elected.touch(),
+                _ => {
+                    consensus.elected.touch();
+                    was_triggered = true;
+                }
             }
+            let holds_quorum = consensus.holds_quorum();
+            let triggers = !peers.iter().all(|id| consensus.probe_suffices(*id));
             // An error means that openraft has stopped, which `track_metrics` reports.
-            if consensus.holds_quorum() && consensus.raft().trigger().heartbeat().await.is_err() {
+            if triggers && holds_quorum && consensus.raft().trigger().heartbeat().await.is_err() {
                 return;
             }
-            let heartbeat = consensus.holds_quorum() && !consensus.is_stuck();
-            let peers =
-                consensus.links().table.ids().into_iter().filter(|id| *id != consensus.member_id());
-            let due = peers.filter(|id| {
-                !consensus.links().metrics(*id).heartbeat_sent.is_within(interval * 3 / 2)
+            peers.retain(|id| {
+                if triggers {
+                    was_triggered && !links.metrics(*id).heartbeat_sent.is_within(interval * 3 / 2)
+                } else {
+                    !consensus.has_acknowledged(*id, interval / 2)
+                }
             });
-            probes.extend(due.map(|id| probe(&consensus, id, term, heartbeat)));
+            was_triggered = triggers;
+            let heartbeat = holds_quorum && !consensus.is_stuck();
+            probes.extend(peers.into_iter().map(|id| probe(&consensus, id, term, heartbeat)));
+        } else {
+            last_round = None;
         }
-        let mut next_round = std::pin::pin!(tokio::time::sleep(interval));
+        let mut next_round = std::pin::pin!(tick::every(interval));
         loop {
             tokio::select! {
                 Some(()) = probes.next() => {}
                 Ok(()) = leader.changed() => break,
-                () = &mut next_round => break,
+                Ok(()) = vote.changed() => break,
+                Ok(()) = table.changed() => break,
+                () = &mut next_round, if last_round.is_some() => break,
             }
         }
     }
@@ -97,6 +121,33 @@ impl Consensus {
             .filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
         Some(vote.leader_id.term)
             .filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
+    }
+
+    /// Whether a peer follows this leader, and has had a recent heartbeat from openraft.
+    fn probe_suffices(&self, id: u64) -> bool {
+        let timeouts = self.timeouts();
+        let peer = self.links.metrics(id);
+        !self.elected.is_within(timeouts.election)
+            && peer.followed.is_within(timeouts.heartbeat * 3 / 2)
+            && peer.heartbeat_sent.is_within(timeouts.election / 2)
+    }
+
+    /// Whether a peer has acknowledged a message that openraft sent within `period`.
+    fn has_acknowledged(&self, id: u64, period: Duration) -> bool {
+        let data = self.data.borrow_watched();
+        let sent = data.heartbeat.as_ref().and_then(|sent| *sent.get(&id)?);
+        sent.is_some_and(|sent| openraft::Instant::elapsed(&*sent) < period)
+    }
+
+    /// Whether heartbeats make frequent pings to a peer needless: it responds to this member's, or
+    /// a third member's arrive here. Pings to the leader decide elections, and are always needed.
+    pub fn heartbeats_cover(&self, id: u64) -> bool {
+        let period = self.timeouts().heartbeat * 2;
+        match self.believed_leader() {
+            leader if leader == self.member_id => self.links.metrics(id).followed.is_within(period),
+            leader if leader == 0 || leader == id => false,
+            _ => self.links.contact.reachable_leader.is_within(period),
+        }
     }
 
     /// Whether a quorum has acknowledged this leader within `period`.

@@ -11,11 +11,10 @@
 
 use super::peer_diagnosis;
 use crate::server::Server;
+use rusd_network::tick;
 use rusd_storage::progress::{LogBackoff, format_duration};
 use std::time::{Duration, Instant};
 
-/// Interval between checks. A change in a member's liveness triggers one earlier.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum duration of a loss. A briefly paused process sees all peers as lost when it resumes.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
@@ -75,7 +74,10 @@ pub async fn watch(server: &Server) {
                 log_until_restored(server, reach).await;
             }
         }
-        let _ = tokio::time::timeout(POLL_INTERVAL, seen.changed()).await;
+        tokio::select! {
+            () = tick::next() => {}
+            Ok(()) = seen.changed() => {}
+        }
     }
 }
 
@@ -89,7 +91,7 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
     log_loss(server, &first);
     let mut reminder = LogBackoff::default();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tick::next().await;
         let reach = reachability(server);
         if reach.has_quorum() && server.consensus.status().leader != 0 {
             let (reachable, voters) = (reach.reachable(), reach.voters);

@@ -5,6 +5,7 @@ use crate::server::consensus::leader_log::LeaderLogger;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use rusd_network::tick;
 use rusd_storage::raft::types::TypeConfig;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -105,10 +106,25 @@ impl Consensus {
                     // Another leader was elected meanwhile.
                     self.leader_cache.live_leader.store(0, Ordering::Release);
                 }
-                let _ = tokio::time::timeout(self.timeouts().heartbeat, changed.changed()).await;
+                tokio::select! {
+                    () = tick::every(self.refresh_interval(leader)) => {}
+                    Ok(()) = changed.changed() => {}
+                }
             }
         };
         self.stop.run_until_cancelled(refresh).await;
+    }
+
+    /// A heartbeat interval, or the shared tick if `leader` cannot time out before that.
+    fn refresh_interval(&self, leader: u64) -> Duration {
+        let timeouts = self.timeouts();
+        let lasts = if leader == self.member_id {
+            self.view.borrow().single_voter
+        } else {
+            let period = timeouts.election.saturating_sub(tick::INTERVAL);
+            leader != 0 && self.links.contact.leader.is_within(period)
+        };
+        if lasts { tick::INTERVAL } else { timeouts.heartbeat }
     }
 
     /// Returns the current view. This takes a few locks.

@@ -26,6 +26,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Maximum bytes of entries in one replication request, unless a single entry is larger.
 pub const REPLICATION_BYTES_MAX: usize = 1 << 20;
@@ -36,12 +37,16 @@ const HAS_MEMBERSHIP: u8 = 2;
 /// The newest vote that this member has started to save. `save_vote` sets it first, before the vote
 /// can be granted. The ConfirmLeader RPC checks against it.
 #[derive(Debug, Default)]
-pub struct VoteCell(Mutex<Option<Vote>>);
+pub struct VoteCell(watch::Sender<Option<Vote>>);
 
 impl VoteCell {
     /// The newest vote, which may not be durable yet.
     pub fn get(&self) -> Option<Vote> {
-        *self.0.lock()
+        *self.0.borrow()
+    }
+    /// Subscribes to the vote's changes.
+    pub fn watch(&self) -> watch::Receiver<Option<Vote>> {
+        self.0.subscribe()
     }
     /// Whether `leader` may still be the leader of `term`, as far as this member knows: its own
     /// vote has a lower term, or this term and this leader.
@@ -54,7 +59,7 @@ impl VoteCell {
             || (vote.leader_id.term == term && vote.leader_id.voted_for == leader)
     }
     fn set(&self, vote: Vote) {
-        *self.0.lock() = Some(vote);
+        self.0.send_replace(Some(vote));
     }
 }
 
@@ -83,7 +88,7 @@ impl LogStore {
         vote: Option<Vote>,
         committed: Option<LogId>,
     ) -> Self {
-        let cell = VoteCell(Mutex::new(vote));
+        let cell = VoteCell(watch::Sender::new(vote));
         let sole = Arc::new(SingleMemberTracker::new(engine.log_bounds().0.map(|(_, last)| last)));
         Self {
             engine,
