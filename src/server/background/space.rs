@@ -2,12 +2,11 @@
 
 use crate::server::Server;
 use crate::server::requests::quota;
+use rusd_network::tick;
 use rusd_storage::command::AlarmType;
 use rusd_storage::engine::{Engine, Space, format_mib};
 use std::time::{Duration, Instant};
 
-/// Interval between disk checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A member that has been unreachable for less than this may be restarting.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// A disk that stays low for this long raises the alarm, even if garbage is still being reclaimed.
@@ -50,7 +49,7 @@ pub async fn watch(server: &Server) {
         {
             quota::raise(server).await;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tick::next().await;
     }
 }
 

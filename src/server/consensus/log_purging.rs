@@ -11,16 +11,13 @@
 
 use crate::server::Server;
 use crate::server::consensus::Consensus;
-use rusd_network::Liveness;
+use rusd_network::{Liveness, tick};
 use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::MissedTickBehavior;
 
-/// Interval between checks of the log.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A snapshot is due after this many bytes of log, regardless of `--snapshot-count`.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 /// Log beyond both this size and an eighth of the state is not retained for absent members:
@@ -93,13 +90,11 @@ impl LogPurger {
 
     /// Runs until consensus stops.
     pub async fn run(self) {
-        let mut tick = tokio::time::interval(POLL_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // openraft starts with a snapshot of the applied state but reports it slightly later. Until
         // then its index is 0, and a log that starts at 2^32 would appear that long.
         let mut last = self.consensus.applied_index();
         let mut bytes = self.engine.usage().frame_bytes;
-        while self.consensus.stopping().run_until_cancelled(tick.tick()).await.is_some() {
+        while self.consensus.stopping().run_until_cancelled(tick::next()).await.is_some() {
             let applied = self.consensus.applied_index();
             // The leader may have sent a snapshot.
             last = last.max(self.consensus.snapshot_index());
