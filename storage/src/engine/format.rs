@@ -123,6 +123,22 @@ impl Format {
         self.stored.lock().is_some_and(|now| now.is_converting || now.format != self.target)
     }
 
+    /// Checks the file against the current Db. It has no checksum, and one bit turns 2 into 3.
+    pub fn verify(&self, directory: &Path, has_segments: bool) -> Result<(), StorageError> {
+        let allows_db = |now: Content| match now.format {
+            StorageFormat::Segmented => has_segments || now.is_converting,
+            StorageFormat::Plain | StorageFormat::Compressed => !has_segments,
+        };
+        if self.stored.lock().is_none_or(allows_db) {
+            return Ok(());
+        }
+        Err(StorageError::Damaged {
+            path: directory.join(FILE_NAME),
+            what: "storage format".into(),
+            detail: format!("the data does not have format {}", self.number()),
+        })
+    }
+
     fn new_content(&self, is_creating: bool) -> Content {
         Content { format: self.target, is_converting: false, is_creating, has_journal: false }
     }

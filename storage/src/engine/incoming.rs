@@ -208,7 +208,7 @@ impl DbWriter for IncomingDb {
     }
 
     fn make_room(&mut self, segments: &Segments, parts: &[StoredPart]) -> Result<(), StorageError> {
-        let full = StorageError::DiskFull("no space left on the disk for the new state");
+        let full = StorageError::DiskFull("no space left on device for the new state");
         segments.reserve(parts)?.then_some(()).ok_or(full)
     }
 }

@@ -415,10 +415,10 @@ impl Engine {
     pub fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
         if let Some((_, location)) = self.locate(id.0)
             && let FrameLocation::Segment { record, .. } = &location
-            && record.is_unlinked()
+            && record.is_misplaced()
             && self.shared().state.lock().get(&id.0) == Some(&location)
         {
-            return Err(record.damaged("its segment is missing"));
+            return Err(record.damaged("its segment is missing or was replaced"));
         }
         self.read_state(id)
     }

@@ -157,6 +157,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     })?;
     let deferred = runs.deferred;
     disk.check_watermark()?;
+    directory.format().verify(path, segments.is_some())?;
     let synced = disk.synced();
     progress.begin("checking the data", 0, 0);
     let (wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;

@@ -95,8 +95,11 @@ impl Record {
     }
 
     /// Whether its file has lost its name, so that a restart would not find it.
-    pub fn is_unlinked(&self) -> bool {
-        self.file.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    pub fn is_misplaced(&self) -> bool {
+        match std::fs::metadata(self.file.path()) {
+            Ok(named) => self.file.file.metadata().is_ok_and(|open| open.ino() != named.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     /// An error that names the file and the record.
