@@ -9,7 +9,7 @@ mod values;
 
 use bytes::Bytes;
 use rusd_storage::engine::{
-    Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+    Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
 };
 use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
@@ -59,11 +59,13 @@ fn open(
 }
 
 const ENTRIES: u64 = 60;
+const LAYOUTS: [StorageFormat; 2] = [StorageFormat::Compressed, StorageFormat::Segmented];
 
 /// Makes and closes a store of 60 entries, one state frame, one run, and a vote that
 /// was saved twice.
-fn small_store(path: &Path) -> PathBuf {
-    let (engine, ..) = open(path, Options::default()).expect("a new store");
+fn small_store(path: &Path, format: StorageFormat) -> PathBuf {
+    let options = Options { format: Some(format), ..Options::default() };
+    let (engine, ..) = open(path, options).expect("a new store");
     for index in 0..ENTRIES {
         wait(|done| engine.append(vec![entry(1, index, 300)], done)).expect("appended");
         if index % 30 == 5 {
@@ -134,34 +136,52 @@ impl Image {
 
 #[test]
 fn a_file_cut_short_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join("member");
-    let db = small_store(&path).join("db");
-    let image = Image::take(&path);
-    let content = std::fs::read(&db).expect("readable");
-    let used = content.iter().rposition(|byte| *byte != 0).expect("not empty");
-    for part in 0..16 {
-        image.restore(&path);
-        std::fs::write(&db, &content[..used * part / 16]).expect("writable");
-        assert!(
-            !intact_or_rejected(&path, &format!("cut to {part}/16")),
-            "cut to {part}/16: opened as if nothing were missing"
-        );
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("member");
+        let db = small_store(&path, format).join("db");
+        let image = Image::take(&path);
+        let content = std::fs::read(&db).expect("readable");
+        let used = content.iter().rposition(|byte| *byte != 0).expect("not empty");
+        for part in 0..16 {
+            image.restore(&path);
+            std::fs::write(&db, &content[..used * part / 16]).expect("writable");
+            assert!(
+                !intact_or_rejected(&path, &format!("cut to {part}/16")),
+                "cut to {part}/16: opened as if nothing were missing"
+            );
+        }
     }
 }
 
 #[test]
 fn a_store_without_its_format_file_is_left_alone() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join("member");
-    let db = small_store(&path);
-    std::fs::remove_file(path.join("FORMAT")).expect("removable");
-    std::fs::remove_file(path.join("CURRENT")).expect("removable");
-    assert!(matches!(open(&path, Options::default()), Err(StorageError::Damaged { .. })));
-    assert!(db.join("db").is_file(), "it was removed");
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("member");
+        let db = small_store(&path, format);
+        std::fs::remove_file(path.join("FORMAT")).expect("removable");
+        std::fs::remove_file(path.join("CURRENT")).expect("removable");
+        assert!(matches!(open(&path, Options::default()), Err(StorageError::Damaged { .. })));
+        assert!(db.join("db").is_file(), "it was removed");
+    }
 }
 
 struct Mount(PathBuf);
+
+impl Mount {
+    /// Mounts a tmpfs, or reports that the test is skipped.
+    fn new(path: &Path, options: &str) -> Option<Self> {
+        std::fs::create_dir(path).expect("a directory");
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(path).status();
+        if !mounted.is_ok_and(|status| status.success()) {
+            skipped::skipped("a full disk under the engine", "a small disk needs root");
+            return None;
+        }
+        Some(Self(path.into()))
+    }
+}
 
 impl Drop for Mount {
     fn drop(&mut self) {
@@ -174,13 +194,7 @@ fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
     const ENTRIES: u64 = 1000;
     let directory = tempfile::tempdir().expect("a directory");
     let small = directory.path().join("small");
-    std::fs::create_dir(&small).expect("a directory");
-    let mounted =
-        Command::new("mount").args(["-t", "tmpfs", "-o", "size=40m", "tmpfs"]).arg(&small).status();
-    if !mounted.is_ok_and(|status| status.success()) {
-        return skipped::skipped("a full disk under the engine", "a small disk needs root");
-    }
-    let _mount = Mount(small.clone());
+    let Some(_mount) = Mount::new(&small, "size=40m") else { return };
     let path = small.join("member");
     let (engine, ..) = open(&path, Options::default()).expect("a new store");
     let acknowledged = Arc::new(AtomicU64::new(0));
@@ -214,6 +228,38 @@ fn on_a_full_disk_the_writer_waits_for_space_and_loses_nothing() {
         log.into_iter().eq((0..ENTRIES).map(|index| entry(1, index, 60_000))),
         "acknowledged entries are missing"
     );
+}
+
+/// Garbage collection halves every frame, in an order that empties no segment by itself.
+#[test]
+fn segments_shrink_on_a_disk_that_others_have_filled() {
+    const FRAMES: u64 = 800;
+    let directory = tempfile::tempdir().expect("a directory");
+    let small = directory.path().join("small");
+    let Some(_mount) = Mount::new(&small, "size=80m") else { return };
+    let path = small.join("member");
+    let (engine, ..) = open(&path, Options::default()).expect("a new store");
+    engine.check_space();
+    let ids: Vec<_> = (0..FRAMES).map(|at| engine.put_state(frame(at, at, 60_000))).collect();
+    wait(|done| engine.sync(done)).expect("synced");
+    std::fs::write(small.join("ballast"), vec![0; 40 << 20]).expect_err("it fills the disk");
+    let (done, finished) = mpsc::channel();
+    let collector = engine.clone();
+    let collector = std::thread::spawn(move || {
+        for at in (0..FRAMES).map(|step| step * 71 % FRAMES) {
+            collector.reclaim();
+            collector.replace_state(Some(frame(at, at, 30_000)), vec![ids[at as usize]]);
+            wait(|done| collector.sync(done)).expect("synced");
+        }
+        done.send(()).expect("the test waits");
+    });
+    finished.recv_timeout(std::time::Duration::from_secs(120)).expect("the writer is not blocked");
+    collector.join().expect("it has finished");
+    assert!(engine.free_bytes() > Some(10 << 20), "{:?} are free", engine.free_bytes());
+    drop(engine);
+    let (_, _, frames) = open(&path, Options::default()).expect("it opens");
+    let expected = (0..FRAMES).map(|at| frame(at, at, 30_000).body);
+    assert!(frames.into_iter().map(|frame| frame.body).eq(expected));
 }
 
 /// Holds the writer before its syncs, so that jobs queue up behind it.
@@ -337,12 +383,15 @@ fn an_install_that_is_dropped_leaves_no_directory() {
     let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
     let first = engine.begin_install().expect("a partial store");
     let second = engine.begin_install().expect("another one");
-    assert!(directory.path().join("db-2").exists(), "it is still being filled");
+    let exist = |number| {
+        ["db", "state"].map(|kind| directory.path().join(format!("{kind}-{number}")).exists())
+    };
+    assert_eq!(exist(2), [true; 2], "it is still being filled");
     drop(first);
-    assert!(!directory.path().join("db-2").exists());
-    assert!(directory.path().join("db-3").exists());
+    assert_eq!(exist(2), [false; 2]);
+    assert_eq!(exist(3), [true; 2]);
     drop(second);
-    assert!(!directory.path().join("db-3").exists());
+    assert_eq!(exist(3), [false; 2]);
 }
 
 /// Begins another install at each step of a switch.

@@ -17,6 +17,7 @@ use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{
     ApplyResult, Compact, DeleteRange, Proposal, Put, Range, Response, TokenChange,
 };
+use rusd_storage::engine::{self, StorageFormat};
 use rusd_storage::mvcc::CheckProgress;
 use rusd_storage::raft::log_store::{encode, encode_vote};
 use rusd_storage::raft::types::{Command, Entry, Membership, Payload, Vote, log_id};
@@ -25,6 +26,28 @@ use rusd_storage::{KeyValue, LogPosition, StorageError};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A format for each place that state frames can have: sled, or segments.
+pub const LAYOUTS: [StorageFormat; 2] = [StorageFormat::Compressed, StorageFormat::Segmented];
+pub const FORMATS: [StorageFormat; 3] = [StorageFormat::Plain, LAYOUTS[0], LAYOUTS[1]];
+
+/// Each pair of different formats.
+pub fn conversions() -> impl Iterator<Item = (StorageFormat, StorageFormat)> {
+    FORMATS
+        .into_iter()
+        .flat_map(|from| FORMATS.map(|to| (from, to)))
+        .filter(|(from, to)| from != to)
+}
+
+pub fn in_format(format: StorageFormat) -> engine::Options {
+    engine::Options { format: Some(format), ..engine::Options::default() }
+}
+
+/// How many entries of a directory have a name with this prefix.
+pub fn count_entries(directory: &Path, prefix: &str) -> usize {
+    let entries = std::fs::read_dir(directory).expect("a directory").flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).count()
+}
 
 /// Number of journals that this process has created.
 static JOURNALS: AtomicU64 = AtomicU64::new(0);
@@ -109,8 +132,18 @@ impl Member {
 
     /// Opens a member, or returns the reason if it doesn't open.
     pub fn try_open(directory: &Path, memory_bytes: u64) -> Result<Self, String> {
+        Self::with_options(directory, Options { memory_bytes, ..Options::default() })
+    }
+
+    /// Opens a member in a storage format, which it keeps across restarts.
+    pub fn in_format(directory: &Path, format: StorageFormat) -> Self {
+        let options =
+            Options { memory_bytes: 1 << 20, engine: in_format(format), ..Options::default() };
+        Self::with_options(directory, options).expect("the store opens")
+    }
+
+    pub fn with_options(directory: &Path, mut options: Options) -> Result<Self, String> {
         let answers = Arc::new(ResultCollector::default());
-        let mut options = Options { memory_bytes, ..Options::default() };
         // The write path must not depend on the speed of this machine's disk.
         options.engine.fast_sync = std::time::Duration::MAX;
         let opened = open(directory, options, answers.clone())

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
     Completion, Engine, FRAME_BYTES_MAX, FrameId, LogEntry, Options, RecoveryEvent, Span,
-    StateFrame,
+    StateFrame, StorageFormat,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -71,9 +71,10 @@ fn read_contents(directory: &Path) -> Result<Contents, String> {
 
 /// Makes a small store that holds everything a store can hold: entries that were truncated and
 /// purged, a vote, frames of which some have replaced others, and runs if `runs` is set.
-pub fn store(directory: &Path, runs: bool) -> Contents {
-    let (engine, _) =
-        Engine::open(directory, Options::default(), &mut |_| Ok(())).expect("a new store");
+pub fn store(directory: &Path, runs: bool, format: StorageFormat) -> Contents {
+    // Two segments: one with freed frames and their replacement, and one with the last frame.
+    let options = Options { format: Some(format), segment_bytes: 440, ..Options::default() };
+    let (engine, _) = Engine::open(directory, options, &mut |_| Ok(())).expect("a new store");
     let len = if runs { 70_000 } else { 200 };
     for first in [0, 4, 8] {
         wait(|done| engine.append((first..first + 4).map(entry).collect(), done));
@@ -92,7 +93,7 @@ pub fn store(directory: &Path, runs: bool) -> Contents {
 
 /// A file of the store.
 pub struct File {
-    path: PathBuf,
+    pub path: PathBuf,
     /// The content up to the last byte that isn't zero.
     content: Vec<u8>,
     len: u64,

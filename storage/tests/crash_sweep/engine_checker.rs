@@ -1,10 +1,11 @@
 //! Crash-consistency checker for the engine: opens a crash image and compares it with the model.
 
+use crate::common::count_entries;
 use crate::engine_model::{Log, States, Step, entry, frame, states_after, states_are_intermediate};
 use crate::engine_trace::{ACKNOWLEDGED, Trace, options};
 use crate::record::Op;
 use rusd_storage::LogPosition;
-use rusd_storage::engine::{Completion, Engine, RecoveryEvent, StateFrame};
+use rusd_storage::engine::{Completion, Engine, RecoveryEvent, Span, StateFrame};
 use std::path::Path;
 use std::sync::mpsc::channel;
 
@@ -69,6 +70,9 @@ fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
     if engine.format() == 1 && engine.state_bytes() != plain_bytes as u64 {
         return Err("it claims format 1, but has compressed frames".into());
     }
+    if count_entries(directory, "state-") > usize::from(engine.format() == 3) {
+        return Err(format!("it keeps unused segments in format {}", engine.format()));
+    }
     let mut states = States::new();
     for found in frames {
         if found.body != frame(found.span).body {
@@ -108,6 +112,9 @@ fn check(found: &RecoveredState, trace: &Trace, progress: &Progress) -> Result<(
     let last = found.log.last();
     if applied.map(|at| at.index) > last.map(|at| at.index) {
         return Err(format!("state {applied:?} ahead of log {last:?}"));
+    }
+    if found.log.floor.map(|at| at.index) > applied.map(|at| at.index) {
+        return Err(format!("purged {:?} beyond the state {applied:?}", found.log.floor));
     }
     if found.committed.map(|at| at.index) > last.map(|at| at.index) {
         return Err(format!("commit {:?} beyond {last:?}", found.committed));
@@ -184,7 +191,8 @@ fn allowed_values<'t, T: Clone + Default + 't>(
     })
 }
 
-/// Checks that the store still works: it accepts another entry, and has everything after reopening.
+/// Checks that the store still works: it accepts another entry and a state frame, finishes its
+/// conversion, and has everything after reopening.
 fn check_still_writable(
     engine: Engine,
     directory: &Path,
@@ -199,11 +207,17 @@ fn check_still_writable(
         .recv()
         .map_err(|error| error.to_string())?
         .map_err(|error| format!("it takes no entry: {error}"))?;
+    let span = Span { first: position, last: position, ..Span::default() };
+    engine.put_state(frame(span));
+    engine.reclaim();
+    if engine.needs_conversion() {
+        engine.relocate(&|_| ()).map_err(|error| format!("it does not convert: {error}"))?;
+    }
     drop(engine);
     let (_engine, again) = open(directory).map_err(|reason| format!("opened again, {reason}"))?;
     let mut expected = found.log.clone();
     expected.terms.insert(index, position.term);
-    if again.log != expected || again.states != found.states {
+    if again.log != expected || again.states != states_after(&found.states, &Step::State(span)) {
         return Err(format!(
             "opened again, it holds something else: {:?} and {:?}",
             again.log.last(),

@@ -1,12 +1,13 @@
 //! Records a few hundred operations on one engine: appends, large entries, truncations, purges,
-//! votes, state frames, compaction of frames, and snapshots that are received and installed.
+//! votes, state frames, compaction of frames, cleaning of segments, conversions and snapshots.
 
+use crate::common::FORMATS;
 use crate::engine_model::{Log, States, Step, entry, frame, installed, states_after};
 use crate::record::{self, Op};
 use crate::rng::Rng;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
-    Completion, Compression, Cut, Engine, FrameId, Options, RecoveryEvent, Span,
+    Completion, Cut, Engine, FrameId, Options, RecoveryEvent, Span, StorageFormat,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,18 +28,26 @@ pub struct Trace {
 /// What kind of trace is recorded.
 #[derive(Clone, Copy, Debug)]
 pub struct TraceOptions {
-    pub steps: usize,
+    /// The format of the new store.
+    pub format: StorageFormat,
     /// Whether snapshots are installed, each from a Db of its own.
     pub installs: bool,
     /// Whether much is written and purged again.
     pub bulk: bool,
     /// Whether writes are made durable through the journal.
     pub journal: bool,
-    /// Whether the store begins in format 1, and is converted back and forth.
+    /// Whether each restart asks for another format.
     pub converts: bool,
 }
 
-struct Tracer {
+impl TraceOptions {
+    pub fn new(format: StorageFormat) -> Self {
+        Self { format, installs: true, bulk: false, journal: true, converts: false }
+    }
+}
+
+/// Submits steps to an engine, and to the model.
+pub struct Tracer {
     shape: TraceOptions,
     /// `None` only between closing the engine and opening it again.
     engine: Option<Engine>,
@@ -62,6 +71,7 @@ pub fn options(directory: &Path) -> Options {
         journal_dir,
         cache_bytes: 16 << 20,
         tail_bytes_max: 50_000,
+        segment_bytes: 32 << 10,
         coalesce: Duration::ZERO,
         fast_sync: Duration::MAX,
         cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
@@ -69,12 +79,15 @@ pub fn options(directory: &Path) -> Options {
     }
 }
 
-/// Runs random steps, and records them.
-pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
-    let steps = shape.steps;
+/// Records the steps of a script.
+pub fn trace(
+    directory: &Path,
+    seed: u64,
+    shape: TraceOptions,
+    script: impl FnOnce(&mut Tracer),
+) -> Trace {
     record::start(directory);
-    let compression = shape.converts.then_some(Compression::None);
-    let options = Options { compression, journal_dir: None, ..options(directory) };
+    let options = Options { format: Some(shape.format), journal_dir: None, ..options(directory) };
     let (engine, _) = Engine::open(directory, options, &mut |_| Ok(())).expect("a new store");
     if shape.journal {
         engine.enable_journal(&directory.join(JOURNAL), u64::MAX).expect("a journal");
@@ -94,16 +107,7 @@ pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
         waiting: Vec::new(),
         known,
     };
-    while tracer.steps.len() < steps {
-        tracer.step();
-        // Sometimes wait for all pending steps. Otherwise several operations share a group commit.
-        if tracer.rng.below(3) == 0 {
-            tracer.wait();
-        }
-        if tracer.rng.below(steps as u64) < if shape.converts { 12 } else { 3 } {
-            tracer.reopen(directory);
-        }
-    }
+    script(&mut tracer);
     tracer.sync();
     tracer.engine().close().expect("a healthy disk");
     let steps = std::mem::take(&mut tracer.steps);
@@ -112,18 +116,53 @@ pub fn trace(directory: &Path, seed: u64, shape: TraceOptions) -> Trace {
 }
 
 impl Tracer {
-    fn engine(&self) -> &Engine {
+    /// Runs random steps.
+    pub fn run(&mut self, steps: usize) {
+        while self.steps.len() < steps {
+            self.step();
+            // Sometimes wait for all pending steps. Otherwise several share a group commit.
+            if self.rng.below(3) == 0 {
+                self.wait();
+            }
+            if self.rng.below(steps as u64) < if self.shape.converts { 12 } else { 3 } {
+                let other = (u64::from(self.engine().target_format()) + self.rng.below(2)) % 3;
+                self.reopen(self.shape.converts.then_some(FORMATS[other as usize]));
+            }
+        }
+    }
+
+    /// Writes state frames, purges their log, and frees every second one. Ten more entries stay in
+    /// the log. Nothing here depends on the seed.
+    pub fn fragment(&mut self, frames: u64) {
+        let first = self.applied().map_or(0, |applied| applied.index + 1);
+        self.append_entries(frames * 2 + 10);
+        let spans: Vec<Span> =
+            (0..frames).map(|at| self.put_state(first + at * 2, first + at * 2 + 1)).collect();
+        let applied = self.applied().expect("there are frames");
+        let done = self.begin(Step::Purge(applied));
+        self.engine().purge(applied, done);
+        for span in spans.into_iter().rev().skip(1).step_by(2) {
+            let id = self.ids.remove(&span.first.index).expect("it has an id");
+            self.begin_silent(Step::Replace(None, vec![span]));
+            self.engine().replace_state(None, vec![id]);
+        }
+        self.sync();
+    }
+
+    pub fn engine(&self) -> &Engine {
         self.engine.as_ref().expect("open")
     }
 
     fn step(&mut self) {
-        match self.rng.below(100) {
+        match self.rng.below(107) {
             0..34 => self.append(),
             34..40 => self.truncate(),
             40..45 => self.vote(),
             45..53 => self.purge(),
             53..72 => self.apply(),
             72..93 => self.replace(),
+            100..106 => self.engine().reclaim(),
+            106 if !self.shape.bulk => self.defragment(),
             93..96 if self.shape.installs => self.install(),
             _ if self.shape.journal => self.relocate(),
             _ => self.sync(),
@@ -132,9 +171,14 @@ impl Tracer {
 
     /// Relocates the store into a smaller file, which changes no content. A concurrent snapshot
     /// install would cancel it.
-    fn relocate(&mut self) {
+    pub fn relocate(&mut self) {
         self.wait();
         self.engine().relocate(&|_| ()).expect("a healthy disk");
+    }
+
+    pub fn defragment(&mut self) {
+        self.wait();
+        self.engine().defragment(&|_| ()).expect("a healthy disk");
     }
 
     /// Begins a step. Calling the returned completion acknowledges it.
@@ -178,6 +222,10 @@ impl Tracer {
     fn append(&mut self) {
         let most = if self.shape.bulk { 60 } else { [3, 3, 40][self.rng.below(3) as usize] };
         let count = 1 + self.rng.below(most);
+        self.append_entries(count);
+    }
+
+    fn append_entries(&mut self, count: u64) {
         let first = self.next();
         let positions: Vec<LogPosition> =
             (first..first + count).map(|index| LogPosition { term: self.term, index }).collect();
@@ -232,11 +280,16 @@ impl Tracer {
             return;
         }
         let last = (first + self.rng.below(12)).min(self.next() - 1);
+        self.put_state(first, last);
+    }
+
+    fn put_state(&mut self, first: u64, last: u64) -> Span {
         let span =
             Span { first: self.position(first), last: self.position(last), ..Span::default() };
         self.begin_silent(Step::State(span));
         let id = self.engine().put_state(frame(span));
         self.ids.insert(first, id);
+        span
     }
 
     /// Replaces neighbouring frames by one or, as if all their records were dead, by nothing. It
@@ -262,7 +315,7 @@ impl Tracer {
         self.ids.extend(new.zip(id).map(|(span, id)| (span.first.index, id)));
     }
 
-    fn install(&mut self) {
+    pub fn install(&mut self) {
         let first = self.applied().map_or(0, |applied| applied.index + 1);
         let Some(last) =
             self.next().checked_sub(1 + self.rng.below(8)).filter(|last| *last >= first)
@@ -278,18 +331,18 @@ impl Tracer {
         self.engine().switch(incoming, at, done);
     }
 
-    fn sync(&mut self) {
+    pub fn sync(&mut self) {
         let done = self.begin(Step::Sync);
         self.engine().sync(done);
         self.wait();
     }
 
-    fn reopen(&mut self, directory: &Path) {
+    pub fn reopen(&mut self, format: Option<StorageFormat>) {
         self.sync();
-        let other = if self.engine().compresses() { Compression::None } else { Compression::Lz4 };
+        let directory = &self.engine().directory();
         self.bypasses_journal = !self.bypasses_journal;
         let options = Options {
-            compression: self.shape.converts.then_some(other),
+            format,
             journal_dir: (!self.bypasses_journal).then(|| directory.join(JOURNAL)),
             ..options(directory)
         };

@@ -17,11 +17,14 @@ mod engine_trace;
 mod member_trace;
 mod record;
 mod rng;
+mod segments;
 
+use common::{LAYOUTS, conversions};
 use disk::{Disk, LOSSES, Loss};
 use engine_checker::Progress;
-use engine_trace::{Trace, TraceOptions};
+use engine_trace::{Trace, TraceOptions, Tracer};
 use rng::Rng;
+use rusd_storage::engine::StorageFormat;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -77,7 +80,21 @@ struct CrashPoint {
 /// The points to be tested when `ops` are applied to `disk`: all that differ from the previous one,
 /// or `some` of them.
 fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoint> {
-    points_of(part(), disk, ops, seed, some)
+    points_of(part(), disk, ops, seed, some, |_| true)
+}
+
+/// Like `points`, but only those that directly follow an operation with a `wanted` index.
+fn points_after(
+    trace: &Trace,
+    seed: u64,
+    some: u64,
+    wanted: impl Fn(usize) -> bool,
+) -> Vec<CrashPoint> {
+    let previous =
+        |at: usize| trace.ops[..at].iter().rposition(|op| !matches!(op, record::Op::Mark(_)));
+    points_of(part(), Disk::default(), &trace.ops, seed, some, |at| {
+        previous(at).is_some_and(&wanted)
+    })
 }
 
 /// Like `points`, for a given shard.
@@ -87,10 +104,11 @@ fn points_of(
     ops: &[record::Op],
     seed: u64,
     some: u64,
+    wanted: impl Fn(usize) -> bool,
 ) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
-        if !matches!(ops.get(at), Some(record::Op::Mark(_))) {
+        if wanted(at) && !matches!(ops.get(at), Some(record::Op::Mark(_))) {
             let losses =
                 (0..).zip(LOSSES).filter(|(_, loss)| disk.has_pending() || *loss == Loss::Nothing);
             all.extend(losses.map(|(number, loss)| CrashPoint {
@@ -166,11 +184,12 @@ fn check_recording(ops: &[record::Op], directory: &Path) {
     );
 }
 
-fn engine_trace(seed: u64, shape: TraceOptions) -> Trace {
+fn engine_trace(seed: u64, shape: TraceOptions, script: impl FnOnce(&mut Tracer)) -> Trace {
+    println!("{shape:?}");
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path().join("member");
     std::fs::create_dir(&directory).expect("creatable");
-    let trace = engine_trace::trace(&directory, seed, shape);
+    let trace = engine_trace::trace(&directory, seed, shape, script);
     check_recording(&trace.ops, &directory);
     trace
 }
@@ -185,7 +204,7 @@ fn rewritten(ops: &[record::Op]) -> u64 {
             *end = (*end).max(at + content.len() as u64);
         }
     }
-    println!("{} MiB written over others, files reach {:?}", bytes >> 20, ends);
+    println!("{} MiB written over others in {} files", bytes >> 20, ends.len());
     bytes
 }
 
@@ -213,18 +232,12 @@ fn the_recorder_sees_everything() {
 fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(
-        seed,
-        TraceOptions {
-            steps: if full() { 500 } else { 250 },
-            installs: true,
-            bulk: false,
-            journal: false,
-            converts: false,
-        },
-    );
-    let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
-    assert!(judged > 40, "only {judged} images were judged");
+    for format in LAYOUTS {
+        let shape = TraceOptions { journal: false, ..TraceOptions::new(format) };
+        let trace = engine_trace(seed, shape, |tracer| tracer.run(if full() { 500 } else { 250 }));
+        let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
+        assert!(judged > 40, "only {judged} images were judged");
+    }
 }
 
 /// Writes are acknowledged once the journal is synced, so the Db may lack them.
@@ -232,30 +245,56 @@ fn the_engine_keeps_what_it_acknowledged_at_every_cut() {
 fn the_journal_keeps_what_it_promised_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(
-        seed,
-        TraceOptions {
-            steps: if full() { 500 } else { 250 },
-            installs: true,
-            bulk: false,
-            journal: true,
-            converts: false,
-        },
-    );
-    let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
-    assert!(judged > 40, "only {judged} images were judged");
+    for format in LAYOUTS {
+        let shape = TraceOptions::new(format);
+        let trace = engine_trace(seed, shape, |tracer| tracer.run(if full() { 500 } else { 250 }));
+        let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
+        assert!(judged > 40, "only {judged} images were judged");
+    }
 }
 
-/// Each restart requests the other format, and the next defragmentation or snapshot converts to it.
+/// Each restart requests another format, and the next defragmentation or snapshot converts to it.
 #[test]
 fn a_conversion_keeps_what_was_acknowledged_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
     let steps = if full() { 400 } else { 200 };
-    let shape = TraceOptions { steps, installs: true, bulk: false, journal: true, converts: true };
-    let trace = engine_trace(seed, shape);
+    let shape = TraceOptions { converts: true, ..TraceOptions::new(StorageFormat::Plain) };
+    let trace = engine_trace(seed, shape, |tracer| tracer.run(steps));
     let judged = sweep_engine(&trace, &points(Disk::default(), &trace.ops, seed, 60));
     assert!(judged > 40, "only {judged} images were judged");
+}
+
+/// A defragmentation or a snapshot converts the store. The sample has cuts just after `FORMAT` or
+/// `CURRENT` is replaced, and cuts anywhere else from the first step on.
+#[test]
+fn each_conversion_survives_a_cut_at_any_step() {
+    let _alone = SERIAL.lock();
+    let seed = seed();
+    for (from, to) in conversions() {
+        for convert in [Tracer::relocate, Tracer::install] {
+            let trace = engine_trace(seed, TraceOptions::new(from), |tracer| {
+                tracer.fragment(4);
+                tracer.reopen(Some(to));
+                tracer.fragment(2);
+                convert(tracer);
+                tracer.fragment(2);
+                assert!(
+                    tracer.engine().format() == to as u32 && !tracer.engine().needs_conversion()
+                );
+            });
+            let begins = |op: &record::Op| matches!(op, record::Op::Write(_, _, text) if text.ends_with(b" converting\n"));
+            let first = trace.ops.iter().position(begins).expect("FORMAT announces it");
+            for is_rename in [true, false] {
+                let wanted = |at: usize| {
+                    at >= first && matches!(trace.ops[at], record::Op::Rename(..)) == is_rename
+                };
+                let judged =
+                    sweep_engine(&trace, &points_after(&trace, seed + to as u64, 3, wanted));
+                assert!(judged > 0 || full(), "no image of {from:?} to {to:?} was judged");
+            }
+        }
+    }
 }
 
 /// This trace writes so much that sled reuses its segments. A power cut may then lose data that is
@@ -264,16 +303,16 @@ fn a_conversion_keeps_what_was_acknowledged_at_every_cut() {
 fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(
-        seed,
-        TraceOptions { steps: 1400, installs: false, bulk: true, journal: true, converts: false },
-    );
-    let mut points = points(Disk::default(), &trace.ops, seed, 8);
-    // These images are large, so a full sweep takes only a quarter of the points.
-    points.retain(|point| !full() || Rng::new(point.seed).below(4) == 0);
-    assert!(rewritten(&trace.ops) > 4 << 20, "too little was written");
-    let judged = sweep_engine(&trace, &points);
-    assert!(judged > 2, "only {judged} images were judged");
+    for format in LAYOUTS {
+        let shape = TraceOptions { installs: false, bulk: true, ..TraceOptions::new(format) };
+        let trace = engine_trace(seed, shape, |tracer| tracer.run(1400));
+        let mut points = points(Disk::default(), &trace.ops, seed, 8);
+        // These images are large, so a full sweep takes only a quarter of the points.
+        points.retain(|point| !full() || Rng::new(point.seed).below(4) == 0);
+        assert!(rewritten(&trace.ops) > 4 << 20, "too little was written");
+        let judged = sweep_engine(&trace, &points);
+        assert!(judged > 2, "only {judged} images were judged");
+    }
 }
 
 /// A second power cut hits during recovery.
@@ -281,90 +320,107 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
 fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(
-        seed,
-        TraceOptions { steps: 150, installs: true, bulk: false, journal: false, converts: false },
-    );
-    let mut first = points(Disk::default(), &trace.ops, seed, 3);
-    first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);
-    let (mut progress, mut seen, mut judged) = (Progress::default(), 0, 0);
-    let opened = sweep(Disk::default(), &trace.ops, &first, |image, point, made| {
-        made[seen..].iter().for_each(|op| progress.see(op, &trace));
-        seen = made.len();
-        let before = Disk::of(image);
-        record::start(image);
-        let result = engine_checker::check_image(image, &trace, &progress, false);
-        let ops = record::stop();
-        result?;
-        // The first cuts are already sharded. Sharding these too would leave most of them in no
-        // shard.
-        let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5);
-        second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
-        record::skip_syncs(true);
-        judged += sweep(before, &ops, &second, |image, _, _| {
-            engine_checker::check_image(image, &trace, &progress, true)
+    for format in LAYOUTS {
+        let shape = TraceOptions { journal: false, ..TraceOptions::new(format) };
+        let trace = engine_trace(seed, shape, |tracer| tracer.run(150));
+        let mut first = points(Disk::default(), &trace.ops, seed, 3);
+        first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);
+        let (mut progress, mut seen, mut judged) = (Progress::default(), 0, 0);
+        let opened = sweep(Disk::default(), &trace.ops, &first, |image, point, made| {
+            made[seen..].iter().for_each(|op| progress.see(op, &trace));
+            seen = made.len();
+            let before = Disk::of(image);
+            record::start(image);
+            let result = engine_checker::check_image(image, &trace, &progress, false);
+            let ops = record::stop();
+            result?;
+            // The first cuts are already sharded. Sharding these too would leave most of them in
+            // no shard.
+            let mut second = points_of(WHOLE, before.clone(), &ops, point.seed, 5, |_| true);
+            second.retain(|point| !full() || Rng::new(point.seed).below(2) == 0);
+            record::skip_syncs(true);
+            judged += sweep(before, &ops, &second, |image, _, _| {
+                engine_checker::check_image(image, &trace, &progress, true)
+            });
+            record::skip_syncs(false);
+            Ok(())
         });
-        record::skip_syncs(false);
-        Ok(())
-    });
-    println!("{opened} images opened, {judged} judged that were left by a second cut");
-    assert!(judged > 9, "only {judged} images were judged");
+        println!("{opened} images opened, {judged} judged that were left by a second cut");
+        assert!(judged > 9, "only {judged} images were judged");
+    }
 }
 
 #[test]
 fn a_member_keeps_what_it_acknowledged_at_every_cut() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let place = tempfile::tempdir().expect("a directory");
-    let directory = place.path().join("member");
-    std::fs::create_dir(&directory).expect("creatable");
-    let trace =
-        runtime.block_on(member_trace::trace(&directory, seed, if full() { 1000 } else { 400 }));
-    check_recording(&trace.ops, &directory);
-    let points = points(Disk::default(), &trace.ops, seed, 40);
-    record::skip_syncs(true);
-    let (mut acknowledged, mut seen) = (None, 0);
-    let judged = sweep(Disk::default(), &trace.ops, &points, |image, point, made| {
-        let marks = made[seen..]
-            .iter()
-            .filter_map(|op| if let record::Op::Mark(index) = op { Some(*index) } else { None });
-        acknowledged = acknowledged.max(marks.max());
-        seen = made.len();
-        runtime.block_on(member_trace::check_image(image, &trace, acknowledged, point.at % 3 == 0))
-    });
-    record::skip_syncs(false);
-    println!(
-        "{} entries, {} compactions, {} installs ({} resumed), {} operations, {judged} images \
-         judged",
-        trace.states.len(),
-        trace.compactions,
-        trace.installs,
-        trace.resumed,
-        trace.ops.len()
-    );
-    assert!(judged > 20, "only {judged} images were judged");
+    for format in LAYOUTS {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let place = tempfile::tempdir().expect("a directory");
+        let directory = place.path().join("member");
+        std::fs::create_dir(&directory).expect("creatable");
+        let trace = runtime.block_on(member_trace::trace(
+            &directory,
+            seed,
+            if full() { 1000 } else { 400 },
+            format,
+        ));
+        check_recording(&trace.ops, &directory);
+        let points = points(Disk::default(), &trace.ops, seed, 40);
+        record::skip_syncs(true);
+        let (mut acknowledged, mut seen) = (None, 0);
+        let judged = sweep(Disk::default(), &trace.ops, &points, |image, point, made| {
+            let marks = made[seen..].iter().filter_map(|op| {
+                if let record::Op::Mark(index) = op { Some(*index) } else { None }
+            });
+            acknowledged = acknowledged.max(marks.max());
+            seen = made.len();
+            runtime.block_on(member_trace::check_image(
+                image,
+                &trace,
+                acknowledged,
+                point.at % 3 == 0,
+            ))
+        });
+        record::skip_syncs(false);
+        println!(
+            "{} entries, {} compactions, {} installs ({} resumed), {} operations, {judged} \
+             images judged",
+            trace.states.len(),
+            trace.compactions,
+            trace.installs,
+            trace.resumed,
+            trace.ops.len()
+        );
+        assert!(judged > 20, "only {judged} images were judged");
+    }
 }
 
 /// Flips bits or corrupts sectors in every file of a store: `some` of them, or all in a full sweep.
 fn corrupt(bits: bool, some: u64) {
     let _alone = SERIAL.lock();
-    let place = tempfile::tempdir().expect("a directory");
-    let directory = place.path().join("member");
-    let expected = corruption::store(&directory, !bits);
-    let files = corruption::files(&directory);
-    let (mut rng, mut count) = (Rng::new(seed()), corruption::Outcomes::default());
-    record::skip_syncs(true);
-    for (at, file) in files.iter().enumerate() {
-        let mut damages = corruption::damages(file, bits);
-        choose(&mut damages, some, part(), &mut rng);
-        damages.into_iter().for_each(|damage| {
-            corruption::damage(&directory, &files, at, damage, &expected, &mut count)
-        });
+    for format in LAYOUTS {
+        let place = tempfile::tempdir().expect("a directory");
+        let directory = place.path().join("member");
+        let expected = corruption::store(&directory, !bits, format);
+        let files = corruption::files(&directory);
+        let (mut rng, mut count) = (Rng::new(seed()), corruption::Outcomes::default());
+        let mut is_segment_refused = false;
+        record::skip_syncs(true);
+        for (at, file) in files.iter().enumerate() {
+            let mut damages = corruption::damages(file, bits);
+            choose(&mut damages, some, part(), &mut rng);
+            let before = count.refused;
+            for damage in damages {
+                corruption::damage(&directory, &files, at, damage, &expected, &mut count);
+            }
+            is_segment_refused |= segments::is_segment(&file.path) && count.refused > before;
+        }
+        record::skip_syncs(false);
+        println!("{count:?}");
+        assert!(count.refused > 10, "{count:?}");
+        assert_eq!(is_segment_refused, format == StorageFormat::Segmented);
     }
-    record::skip_syncs(false);
-    println!("{count:?}");
-    assert!(count.refused > 10, "{count:?}");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use openraft::storage::RaftLogStorage;
 use rusd_storage::apply::State;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_storage::engine::StorageFormat;
 use rusd_storage::raft::types::log_id;
 use rusd_storage::transfer::Receiver;
 use rusd_storage::{KeyValue, LogPosition};
@@ -110,11 +111,19 @@ struct Tracer {
     resumed: u64,
 }
 
+/// Opens a member with little memory and tiny segments.
+fn open(directory: &Path, format: Option<StorageFormat>) -> Result<Member, String> {
+    let mut options = rusd_storage::raft::Options { memory_bytes: 20_000, ..Default::default() };
+    options.engine.format = format;
+    options.engine.segment_bytes = 16 << 10;
+    Member::with_options(directory, options)
+}
+
 /// Runs random operations, and records them.
-pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
+pub async fn trace(directory: &Path, seed: u64, entries: u64, format: StorageFormat) -> Trace {
     let source = tempfile::tempdir().expect("a directory");
     record::start(directory);
-    let member = Member::open_with(directory, 20_000);
+    let member = open(directory, Some(format)).expect("a new store");
     let mut tracer = Tracer {
         member,
         rng: Rng::new(seed),
@@ -130,7 +139,10 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64) -> Trace {
         }
         if tracer.rng.below(entries / 2) == 0 {
             tracer.synced().await;
-            tracer.member = tracer.member.restart_with(directory, 20_000).await;
+            tracer.member.opened.engine.close().expect("a healthy disk");
+            drop(tracer.member);
+            let member = open(directory, None).expect("a whole store");
+            tracer.member = member.replayed().await.expect("the log applies");
         }
     }
     tracer.synced().await;
@@ -302,7 +314,7 @@ pub async fn check_image(
     acknowledged: Option<u64>,
     deep: bool,
 ) -> Result<(), String> {
-    let mut member = Member::try_open(directory, 20_000)?.replayed().await?;
+    let mut member = open(directory, None)?.replayed().await?;
     let last = compare(&member, trace, acknowledged)?;
     if deep {
         while member.opened.state.store().compact_step().map_err(|error| error.to_string())? {}
@@ -310,7 +322,7 @@ pub async fn check_image(
         member.settle().await;
         member.opened.engine.close().map_err(|error| error.to_string())?;
         drop(member);
-        let member = Member::try_open(directory, 20_000)?.replayed().await?;
+        let member = open(directory, None)?.replayed().await?;
         compare(&member, trace, last).map_err(|reason| format!("opened again, {reason}"))?;
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! The child is this same binary running the ignored test `child`. `RUSD_ROUNDS=200` runs more
 //! rounds, and `RUSD_SEED=7` sets the seed.
 
+mod descriptors;
 mod power;
 #[path = "../crash_sweep/rng.rs"]
 mod rng;
@@ -31,6 +32,8 @@ pub struct Reported {
     /// The last requested purge floor.
     floor: u64,
     acks: u64,
+    /// How often it has reached the step at which it kills itself.
+    kills: u64,
 }
 
 impl Reported {
@@ -42,6 +45,7 @@ impl Reported {
             ("T", 2) => drop(self.acked.split_off(&number(1))),
             ("V", 2) => self.vote = number(1),
             ("P", 2) => self.floor = self.floor.max(number(1)),
+            ("K", 1) => self.kills += 1,
             _ => return,
         }
         self.acks += 1;
@@ -81,11 +85,12 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    fn start(directory: &Path, seed: u64, die_at: &str) -> Self {
+    fn start(directory: &Path, seed: u64, format: u64, die_at: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this binary"))
             .args(["--exact", "child", "--ignored", "--nocapture", "--test-threads=1"])
             .env("RUSD_CHILD_DIRECTORY", directory)
             .env("RUSD_CHILD_SEED", seed.to_string())
+            .env("RUSD_CHILD_FORMAT", format.to_string())
             .env("RUSD_CHILD_DIE_AT", die_at)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -138,6 +143,11 @@ fn seed() -> u64 {
     seed
 }
 
+/// The storage format that the child converts to, or stays at.
+fn format_of(round: u64) -> u64 {
+    [3, 3, 2, 2, 3, 3, 1, 3][round as usize % 8]
+}
+
 /// When to kill the child: mostly while it works, and often while it opens the store.
 fn kill_point(rng: &mut Rng) -> (u64, Duration) {
     if rng.below(3) == 0 {
@@ -155,7 +165,7 @@ fn a_killed_member_keeps_what_it_acknowledged() {
     let mut rng = Rng::new(seed());
     let mut reported = Reported::default();
     for round in 0..number("RUSD_ROUNDS", 8) {
-        let work = ChildProcess::start(&path, rng.next(), "");
+        let work = ChildProcess::start(&path, rng.next(), format_of(round), "");
         let (lines, time) = kill_point(&mut rng);
         work.read_reports(&mut reported, lines, time);
         work.kill(&mut reported, false);
@@ -168,38 +178,44 @@ fn a_killed_member_keeps_what_it_acknowledged() {
 #[test]
 fn a_kill_at_any_step_of_an_install_leaves_the_old_or_the_new_store() {
     let _alone = SERIAL.lock();
-    for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
-        let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("member");
-        let mut reported = Reported::default();
-        let work = ChildProcess::start(&path, 11, &format!("switch: {step}"));
-        work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
-        work.kill(&mut reported, false);
-        let survivors = workload::survivors(&path);
-        reported.compare(&survivors, 0);
-        assert_eq!(
-            survivors.installed,
-            ["pointed", "done"].contains(&step),
-            "killed after {step:?}"
-        );
-        assert_eq!(workload::databases(&path), 1, "the other one is removed");
+    for format in [2, 3] {
+        for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let path = directory.path().join("member");
+            let mut reported = Reported::default();
+            let work = ChildProcess::start(&path, 11, format, &format!("switch: {step}"));
+            work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
+            work.kill(&mut reported, false);
+            assert_eq!(reported.kills, 1, "{step:?} was not reached");
+            let survivors = workload::survivors(&path);
+            reported.compare(&survivors, 0);
+            assert_eq!(
+                survivors.installed,
+                ["pointed", "done"].contains(&step),
+                "killed after {step:?}"
+            );
+            assert_eq!(workload::databases(&path), 1, "the other one is removed");
+        }
     }
 }
 
 #[test]
 fn a_kill_at_any_step_of_a_move_leaves_the_same_store() {
     let _alone = SERIAL.lock();
-    for step in ["begun", "synced", "pointed", "done"] {
-        let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("member");
-        let mut reported = Reported::default();
-        // The first move comes at once, when there is little to move; a later round has more.
-        for round in 0..3 {
-            let work = ChildProcess::start(&path, 11 + round, &format!("move: {step}"));
-            work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
-            work.kill(&mut reported, false);
-            reported.compare(&workload::survivors(&path), round);
-            assert_eq!(workload::databases(&path), 1, "the other one is removed");
+    for format in [2, 3] {
+        for step in ["begun", "synced", "pointed", "done"] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let path = directory.path().join("member");
+            let mut reported = Reported::default();
+            // The first move comes at once, when there is little to move; a later round has more.
+            for round in 0..3 {
+                let work = ChildProcess::start(&path, 11 + round, format, &format!("move: {step}"));
+                work.read_reports(&mut reported, u64::MAX, Duration::from_secs(60));
+                work.kill(&mut reported, false);
+                assert_eq!(reported.kills, round + 1, "{step:?} was not reached");
+                reported.compare(&workload::survivors(&path), round);
+                assert_eq!(workload::databases(&path), 1, "the other one is removed");
+            }
         }
     }
 }
@@ -212,6 +228,7 @@ fn child() {
     workload::work(
         Path::new(&directory),
         number("RUSD_CHILD_SEED", 1),
+        number("RUSD_CHILD_FORMAT", 0) as u32,
         &std::env::var("RUSD_CHILD_DIE_AT").unwrap_or_default(),
     );
 }

@@ -7,7 +7,7 @@
 use super::rng::Rng;
 use super::skipped::skipped;
 use super::workload;
-use super::{ChildProcess, Reported, SERIAL, kill_point, number, seed};
+use super::{ChildProcess, Reported, SERIAL, format_of, kill_point, number, seed};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
@@ -94,7 +94,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged() {
     let mut rng = Rng::new(seed());
     let mut said = Reported::default();
     for round in 0..number("RUSD_ROUNDS", 6) {
-        let work = ChildProcess::start(&member, rng.next(), "");
+        let work = ChildProcess::start(&member, rng.next(), format_of(round), "");
         let (lines, time) = kill_point(&mut rng);
         work.read_reports(&mut said, lines, time);
         disk.cut();

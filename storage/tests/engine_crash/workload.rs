@@ -10,6 +10,7 @@ use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
     Completion, Engine, Faults, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+    StorageFormat,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -31,7 +32,7 @@ fn entry(term: u64, index: u64) -> LogEntry {
     LogEntry { position: LogPosition { term, index }, body: body(term << 40 | index) }
 }
 
-fn frame(first: LogPosition, last: LogPosition) -> StateFrame {
+pub fn frame(first: LogPosition, last: LogPosition) -> StateFrame {
     let len = (last.index - first.index + 1) as usize * 300 % 150_000;
     StateFrame {
         span: Span { first, last, first_revision: 0, last_revision: 0 },
@@ -39,7 +40,7 @@ fn frame(first: LogPosition, last: LogPosition) -> StateFrame {
     }
 }
 
-fn wait(start: impl FnOnce(Completion)) {
+pub fn wait(start: impl FnOnce(Completion)) {
     let (sender, receiver) = mpsc::channel();
     start(Box::new(move |result| drop(sender.send(result))));
     receiver
@@ -60,6 +61,7 @@ impl Faults for DieAt {
     #[allow(unsafe_code)]
     fn at(&self, step: &'static str) -> std::io::Result<()> {
         if step == self.0 {
+            report("K");
             // SAFETY: it sends a signal to this process.
             unsafe { libc::kill(libc::getpid(), libc::SIGKILL) };
         }
@@ -80,11 +82,13 @@ struct Worker {
 }
 
 /// Works until the test kills this process.
-pub fn work(directory: &Path, seed: u64, die_at: &str) {
+pub fn work(directory: &Path, seed: u64, format: u32, die_at: &str) {
     report("opening");
     // The tail in memory is small, so that entries are read from frames, too.
     let options = Options {
         tail_bytes_max: 50_000,
+        format: StorageFormat::from_number(format),
+        segment_bytes: 32 << 10,
         faults: Some(Arc::new(DieAt(die_at.into()))),
         ..Options::default()
     };
@@ -136,7 +140,7 @@ pub fn work(directory: &Path, seed: u64, die_at: &str) {
 fn relocate_forever(engine: &Engine) {
     loop {
         // A snapshot install may cancel the relocation.
-        if engine.relocate(&|_| ()).is_ok() {
+        if engine.defragment(&|_| ()).is_ok() {
             report("M");
         }
     }
@@ -334,8 +338,14 @@ fn check_state(
     );
 }
 
-/// Number of Db directories.
+/// Number of Db directories, or of segment directories if there are more.
 pub fn databases(directory: &Path) -> usize {
-    let entries = std::fs::read_dir(directory).expect("the member directory");
-    entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with("db-")).count()
+    let count = |prefix: &str| {
+        let entries = std::fs::read_dir(directory).expect("the member directory");
+        entries
+            .flatten()
+            .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
+            .count()
+    };
+    count("db-").max(count("state-"))
 }

@@ -2,10 +2,12 @@
 
 use crate::common::moving::{VisibleState, visible};
 use crate::common::values::incompressible;
-use crate::common::{Member, ResultCollector, copies, put};
+use crate::common::{LAYOUTS, Member, ResultCollector, copies, count_entries, put};
+use openraft::storage::RaftLogStorage;
 use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command as Kind;
-use rusd_storage::engine::{self, Faults};
+use rusd_storage::engine::{self, Faults, StorageFormat};
+use rusd_storage::raft::types::log_id;
 use rusd_storage::raft::{Options, open};
 use std::path::Path;
 use std::sync::Arc;
@@ -26,8 +28,8 @@ async fn restart(member: Member, directory: &Path, threshold: u64) -> Member {
 
 /// Writes 40 MB of values, most of which are overwritten and compacted, and then some entries that
 /// are only in the log.
-pub async fn grown(directory: &Path) -> (Member, VisibleState) {
-    let mut member = Member::open(directory);
+pub async fn grown(directory: &Path, format: StorageFormat) -> (Member, VisibleState) {
+    let mut member = Member::in_format(directory, format);
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
     for round in 0..20 {
         for key in 0..40 {
@@ -44,6 +46,11 @@ pub async fn grown(directory: &Path) -> (Member, VisibleState) {
     member.compact(member.revision() - 1).await;
     member.run_gc();
     member.settle().await;
+    if format == StorageFormat::Segmented {
+        // Segments shrink by themselves, so only a purged log leaves unused space.
+        let applied = member.opened.state.applied().expect("something was applied");
+        member.opened.log_store.purge(log_id(applied)).await.expect("purged");
+    }
     for number in 0..30 {
         member.put(&format!("late{number}"), "v").await.expect("a put");
     }
@@ -57,33 +64,32 @@ pub fn file_bytes(member: &Member) -> u64 {
 
 #[tokio::test]
 async fn a_file_that_is_mostly_unused_is_rewritten() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (member, expected) = grown(directory.path()).await;
-    let before = file_bytes(&member);
-    let unchanged = restart(member, directory.path(), 1 << 40).await;
-    assert!(
-        visible(&unchanged) == expected && file_bytes(&unchanged) >= before,
-        "below the threshold nothing is done"
-    );
-    let vote = unchanged.opened.has_vote;
-    let member = restart(unchanged, directory.path(), 10 * MIB).await;
-    let after = file_bytes(&member);
-    println!("{before} bytes, then {after}");
-    assert!(after < before / 2, "{before} bytes, then {after}");
-    assert!(visible(&member) == expected && member.opened.has_vote == vote);
-    let mut member = restart(member, directory.path(), 40 * MIB).await;
-    assert!(visible(&member) == expected, "nothing more to gain");
-    member.put("after", "1").await.expect("a put");
-    member.settle().await;
-    let member = member.restart(directory.path()).await;
-    assert_eq!(member.value("after").as_deref(), Some("1"));
-    let directories = std::fs::read_dir(directory.path()).expect("a directory");
-    let names = directories
-        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
-    assert_eq!(names.filter(|name| name.starts_with("db-")).count(), 1);
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (member, expected) = grown(directory.path(), format).await;
+        let before = file_bytes(&member);
+        let unchanged = restart(member, directory.path(), 1 << 40).await;
+        assert!(
+            visible(&unchanged) == expected && file_bytes(&unchanged) >= before,
+            "below the threshold nothing is done"
+        );
+        let vote = unchanged.opened.has_vote;
+        let member = restart(unchanged, directory.path(), 10 * MIB).await;
+        let after = file_bytes(&member);
+        println!("{before} bytes, then {after}");
+        assert!(after < before / 2, "{before} bytes, then {after}");
+        assert!(visible(&member) == expected && member.opened.has_vote == vote);
+        let mut member = restart(member, directory.path(), 40 * MIB).await;
+        assert!(visible(&member) == expected, "nothing more to gain");
+        member.put("after", "1").await.expect("a put");
+        member.settle().await;
+        let member = member.restart(directory.path()).await;
+        assert_eq!(member.value("after").as_deref(), Some("1"));
+        assert_eq!(count_entries(directory.path(), "db-"), 1);
+    }
 }
 
-/// Simulates a crash at this step of the switch.
+/// Simulates a crash at this step of the cutover.
 #[derive(Debug)]
 struct CrashAt(&'static str);
 
@@ -95,23 +101,27 @@ impl Faults for CrashAt {
 
 #[tokio::test]
 async fn an_interrupted_defragmentation_leaves_the_old_store_or_the_new_one() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (member, expected) = grown(directory.path()).await;
-    member.opened.engine.close().expect("closes");
-    drop(member);
-    for step in ["keys copied", "log copied", "synced", "pointed", "done"] {
-        let copy = copies::copy(directory.path()).expect("it can be copied");
-        let step = format!("switch: {step}").leak();
-        let engine =
-            engine::Options { faults: Some(Arc::new(CrashAt(step))), ..engine::Options::default() };
-        let options =
-            Options { engine, defragment_from_bytes: Some(10 * MIB), ..Options::default() };
-        assert!(
-            open(copy.path(), options, Arc::new(ResultCollector::default())).is_err(),
-            "{step}"
-        );
-        let member = Member::open(copy.path()).replayed().await.expect("the log applies");
-        assert!(visible(&member) == expected, "{step}");
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (member, expected) = grown(directory.path(), format).await;
+        member.opened.engine.close().expect("closes");
+        drop(member);
+        for step in ["begun", "synced", "pointed", "done"] {
+            let copy = copies::copy(directory.path()).expect("it can be copied");
+            let step = format!("move: {step}").leak();
+            let engine = engine::Options {
+                faults: Some(Arc::new(CrashAt(step))),
+                ..engine::Options::default()
+            };
+            let options =
+                Options { engine, defragment_from_bytes: Some(10 * MIB), ..Options::default() };
+            assert!(
+                open(copy.path(), options, Arc::new(ResultCollector::default())).is_err(),
+                "{step}"
+            );
+            let member = Member::open(copy.path()).replayed().await.expect("the log applies");
+            assert!(visible(&member) == expected, "{step}");
+        }
     }
 }
 

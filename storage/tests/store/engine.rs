@@ -2,10 +2,12 @@
 
 use crate::common::copies::SyncCopies;
 use crate::common::values::{incompressible, mixed};
+use crate::common::{LAYOUTS, in_format};
 use bytes::Bytes;
 use proptest::prelude::*;
 use rusd_storage::engine::{
     Engine, Faults, FrameId, LogEntry, Options, Recovered, RecoveryEvent, Span, StateFrame,
+    StorageFormat,
 };
 use rusd_storage::{LogPosition, StorageError};
 use std::collections::BTreeMap;
@@ -177,6 +179,7 @@ fn run(steps: Vec<Step>, options: &Options) {
                 engine = again;
             }
         }
+        engine.reclaim();
         check(&engine, &model);
     }
 }
@@ -186,7 +189,10 @@ proptest! {
     #[test]
     fn behaves_like_the_model(steps in prop::collection::vec(step(), 1..40), small_tail in any::<bool>()) {
         let tail_bytes_max = if small_tail { 500 } else { 32 << 20 };
-        run(steps, &Options { tail_bytes_max, any_order: true, ..Options::default() });
+        for format in LAYOUTS {
+            let options = Options { segment_bytes: 2000, any_order: true, ..in_format(format) };
+            run(steps.clone(), &Options { tail_bytes_max, ..options });
+        }
     }
 }
 
@@ -234,19 +240,21 @@ fn a_failed_sync_ends_service_and_acknowledges_nothing() {
 /// The kernel reports a failed sync only once, so a later success must not hide it.
 #[test]
 fn a_failed_sync_of_a_partial_store_is_never_forgotten() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let broken = Arc::new(Broken::default());
-    let options = Options { faults: Some(broken.clone()), ..Options::default() };
-    let (engine, ..) = open(directory.path(), options).expect("a new store");
-    wait(|done| engine.append(vec![entry(1, 0, 100)], done)).expect("a healthy disk");
-    let mut incoming = engine.begin_install().expect("a partial store");
-    broken.0.store(true, Ordering::SeqCst);
-    let failed = (1..).find(|index| incoming.put_state(state_frame(*index, 60_000)).is_err());
-    assert!(failed.is_some_and(|index| index > 20), "some of it may wait: {failed:?}");
-    broken.0.store(false, Ordering::SeqCst);
-    incoming.put_state(state_frame(500, 10)).expect_err("it is spoiled");
-    incoming.finish().expect_err("it is spoiled");
-    wait(|done| engine.switch(incoming, position(1, 500), done)).expect_err("it is spoiled");
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let broken = Arc::new(Broken::default());
+        let options = Options { faults: Some(broken.clone()), ..in_format(format) };
+        let (engine, ..) = open(directory.path(), options).expect("a new store");
+        wait(|done| engine.append(vec![entry(1, 0, 100)], done)).expect("a healthy disk");
+        let mut incoming = engine.begin_install().expect("a partial store");
+        broken.0.store(true, Ordering::SeqCst);
+        let failed = (1..).find(|index| incoming.put_state(state_frame(*index, 60_000)).is_err());
+        assert!(failed.is_some_and(|index| index > 20), "some of it may wait: {failed:?}");
+        broken.0.store(false, Ordering::SeqCst);
+        incoming.put_state(state_frame(500, 10)).expect_err("it is spoiled");
+        incoming.finish().expect_err("it is spoiled");
+        wait(|done| engine.switch(incoming, position(1, 500), done)).expect_err("it is spoiled");
+    }
 }
 
 /// Runs whose parts lie far apart take little memory during recovery, and each is yielded exactly
@@ -254,7 +262,8 @@ fn a_failed_sync_of_a_partial_store_is_never_forgotten() {
 #[test]
 fn runs_are_shown_once_however_little_memory_they_may_take() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
+    let (engine, ..) =
+        open(directory.path(), in_format(StorageFormat::Compressed)).expect("a new store");
     wait(|done| engine.append((0..41).map(|index| entry(1, index, 10)).collect(), done))
         .expect("appended");
     let mut ids: Vec<FrameId> = (0..40)
@@ -293,7 +302,8 @@ fn runs_are_shown_once_however_little_memory_they_may_take() {
 #[test]
 fn frames_that_a_newer_one_replaces_do_not_count() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
+    let (engine, ..) =
+        open(directory.path(), in_format(StorageFormat::Compressed)).expect("a new store");
     wait(|done| engine.append((0..301).map(|index| entry(1, index, 10)).collect(), done))
         .expect("appended");
     let old: Vec<FrameId> =
@@ -335,13 +345,15 @@ fn frames_that_a_newer_one_replaces_do_not_count() {
 
 #[test]
 fn purge_never_passes_the_state() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done))
-        .expect("appended");
-    engine.put_state(state_frame(5, 10));
-    wait(|done| engine.purge(position(1, 5), done)).expect("covered by the state");
-    wait(|done| engine.purge(position(1, 6), done)).expect_err("not covered");
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (engine, ..) = open(directory.path(), in_format(format)).expect("a new store");
+        wait(|done| engine.append((0..10).map(|index| entry(1, index, 10)).collect(), done))
+            .expect("appended");
+        engine.put_state(state_frame(5, 10));
+        wait(|done| engine.purge(position(1, 5), done)).expect("covered by the state");
+        wait(|done| engine.purge(position(1, 6), done)).expect_err("not covered");
+    }
 }
 
 /// A caller that requests entry 3 and gets entry 6 would mistake it for entry 3.
@@ -363,42 +375,54 @@ fn reading_purged_entries_returns_nothing() {
 
 #[test]
 fn a_switch_keeps_vote_and_later_entries() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.save_vote(Bytes::from_static(b"vote"), done)).expect("saved");
-    let old = engine.put_state(state_frame(3, 10));
-    wait(|done| engine.append((0..20).map(|index| entry(1, index, 50)).collect(), done))
-        .expect("appended");
-    let mut incoming = engine.begin_install().expect("a partial store");
-    let new = incoming.put_state(state_frame(12, 200_000)).expect("written");
-    incoming.finish().expect("durable");
-    wait(|done| engine.switch(incoming, position(1, 12), done)).expect("switched");
-    let expected: Vec<LogEntry> = (13..20).map(|index| entry(1, index, 50)).collect();
-    for round in ["before", "after"] {
-        assert_eq!(engine.read_log(13, 100, usize::MAX).expect("readable"), expected, "{round}");
-        assert_eq!(engine.read_state(old).expect("readable"), None);
-        assert_eq!(engine.read_state(new).expect("readable").map(|body| body.len()), Some(200_000));
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (engine, ..) = open(directory.path(), in_format(format)).expect("a new store");
+        wait(|done| engine.save_vote(Bytes::from_static(b"vote"), done)).expect("saved");
+        let old = engine.put_state(state_frame(3, 10));
+        wait(|done| engine.append((0..20).map(|index| entry(1, index, 50)).collect(), done))
+            .expect("appended");
+        let mut incoming = engine.begin_install().expect("a partial store");
+        let new = incoming.put_state(state_frame(12, 200_000)).expect("written");
+        incoming.finish().expect("durable");
+        wait(|done| engine.switch(incoming, position(1, 12), done)).expect("switched");
+        let expected: Vec<LogEntry> = (13..20).map(|index| entry(1, index, 50)).collect();
+        for round in ["before", "after"] {
+            assert_eq!(
+                engine.read_log(13, 100, usize::MAX).expect("readable"),
+                expected,
+                "{round}"
+            );
+            assert_eq!(engine.read_state(old).expect("readable"), None);
+            assert_eq!(
+                engine.read_state(new).expect("readable").map(|body| body.len()),
+                Some(200_000)
+            );
+        }
+        drop(engine);
+        let (engine, recovered, states) =
+            open(directory.path(), in_format(format)).expect("reopened");
+        assert_eq!(engine.read_log(13, 100, usize::MAX).expect("readable"), expected);
+        assert_eq!(
+            (recovered.vote, recovered.purged),
+            (Some(Bytes::from_static(b"vote")), Some(position(1, 12)))
+        );
+        assert_eq!(states.keys().copied().collect::<Vec<_>>(), [new.0]);
     }
-    drop(engine);
-    let (engine, recovered, states) = open(directory.path(), Options::default()).expect("reopened");
-    assert_eq!(engine.read_log(13, 100, usize::MAX).expect("readable"), expected);
-    assert_eq!(
-        (recovered.vote, recovered.purged),
-        (Some(Bytes::from_static(b"vote")), Some(position(1, 12)))
-    );
-    assert_eq!(states.keys().copied().collect::<Vec<_>>(), [new.0]);
 }
 
 #[test]
 fn an_install_that_was_cut_short_leaves_the_old_store() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (engine, ..) = open(directory.path(), Options::default()).expect("a new store");
-    wait(|done| engine.append(vec![entry(1, 0, 10)], done)).expect("appended");
-    let mut incoming = engine.begin_install().expect("a partial store");
-    incoming.put_state(state_frame(12, 100)).expect("written");
-    drop((incoming, engine));
-    let (engine, _, states) = open(directory.path(), Options::default()).expect("reopened");
-    assert_eq!((states.len(), engine.read_log(0, 9, 99).expect("readable").len()), (0, 1));
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (engine, ..) = open(directory.path(), in_format(format)).expect("a new store");
+        wait(|done| engine.append(vec![entry(1, 0, 10)], done)).expect("appended");
+        let mut incoming = engine.begin_install().expect("a partial store");
+        incoming.put_state(state_frame(12, 100)).expect("written");
+        drop((incoming, engine));
+        let (engine, _, states) = open(directory.path(), in_format(format)).expect("reopened");
+        assert_eq!((states.len(), engine.read_log(0, 9, 99).expect("readable").len()), (0, 1));
+    }
 }
 
 fn small_store(path: &Path) -> Vec<LogEntry> {

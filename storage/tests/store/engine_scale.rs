@@ -3,10 +3,11 @@
 //! tail in memory. `RUSD_SEED` repeats a run.
 
 use crate::common::values::{incompressible, mixed};
+use crate::common::{LAYOUTS, in_format};
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
-    Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
+    Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -175,12 +176,18 @@ fn thousands_of_frames_and_entries_are_what_they_were() {
         .and_then(|seed| seed.parse().ok())
         .unwrap_or_else(|| u64::from(std::process::id()));
     println!("RUSD_SEED={seed}");
+    for format in LAYOUTS {
+        run(seed, format);
+    }
+}
+
+fn run(seed: u64, format: StorageFormat) {
     let directory = tempfile::tempdir().expect("a directory");
     let options = Options {
         tail_bytes_max: 100_000,
         any_order: true,
         run_bytes_max: 1 << 20,
-        ..Options::default()
+        ..in_format(format)
     };
     let (engine, _) = open(directory.path(), options.clone());
     let (log, states) = (BTreeMap::new(), BTreeMap::new());
@@ -196,7 +203,7 @@ fn thousands_of_frames_and_entries_are_what_they_were() {
         rng: Rng(seed),
     };
     for round in 0..3 {
-        let when = |what: &str| format!("{what} in round {round}");
+        let when = |what: &str| format!("{what} in round {round} of {format:?}");
         bench.append(6000);
         bench.put_states(3000);
         bench.check(&when("much was written"));
@@ -209,6 +216,7 @@ fn thousands_of_frames_and_entries_are_what_they_were() {
         bench.put_states(300);
         bench.purge(many);
         bench.replace(0, 4096, (round % 2 == 0).then_some(10));
+        bench.engine.reclaim();
         bench.check(&when("most of it is gone"));
         bench.put_states(200);
         bench = bench.reopen(directory.path());

@@ -1,8 +1,10 @@
 //! Storage formats: which one a store gets, and the conversion between them.
 
 use crate::common::copies::copy;
+use crate::common::{FORMATS, conversions, count_entries};
 use bytes::Bytes;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use rusd_storage::engine::StorageFormat::{self, Compressed, Plain, Segmented};
 use rusd_storage::engine::{
     Completion, Compression, Cut, Engine, Faults, FindCuts, LogEntry, Options, RecoveryEvent, Span,
     StateFrame,
@@ -37,15 +39,15 @@ fn wait(start: impl FnOnce(Completion)) {
     receiver.recv().expect("a completion is always called").expect("a healthy disk");
 }
 
-fn with(compression: Option<Compression>) -> Options {
-    Options { compression, tail_bytes_max: 0, ..Options::default() }
+fn with(format: Option<StorageFormat>) -> Options {
+    Options { format, tail_bytes_max: 0, segment_bytes: 256 << 10, ..Options::default() }
 }
 
 /// A closed store with [`ENTRIES`] entries, and a state frame for each.
-fn filled(compression: Option<Compression>) -> tempfile::TempDir {
+fn filled(format: Option<StorageFormat>) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let (engine, _) =
-        Engine::open(directory.path(), with(compression), &mut |_| Ok(())).expect("a new store");
+        Engine::open(directory.path(), with(format), &mut |_| Ok(())).expect("a new store");
     wait(|done| engine.append((0..ENTRIES).map(entry).collect(), done));
     for LogEntry { position, body } in (0..ENTRIES).map(entry) {
         let span = Span { first: position, last: position, ..Span::default() };
@@ -79,44 +81,69 @@ fn format_file(directory: &Path) -> String {
     std::fs::read_to_string(directory.join("FORMAT")).expect("it reads")
 }
 
-fn assert_plain(engine: &Engine) {
-    assert_eq!((engine.format(), format_file(&engine.directory())), (1, "1\n".into()));
-    // Each entry has a header of 12 bytes.
-    let expected = (plain_bytes(), plain_bytes() + ENTRIES * 12);
-    assert_eq!((engine.state_bytes(), engine.log_bytes()), expected);
+fn assert_format(engine: &Engine, format: StorageFormat) {
+    let directory = engine.directory();
+    assert_eq!(engine.format(), format as u32);
+    assert_eq!(format_file(&directory), format!("{}\n", format as u32));
+    assert_eq!(count_entries(&directory, "state-"), usize::from(format == Segmented));
+    assert!(!engine.needs_conversion());
+    if format == Plain {
+        // Each entry has a header of 12 bytes.
+        let expected = (plain_bytes(), plain_bytes() + ENTRIES * 12);
+        assert_eq!((engine.state_bytes(), engine.log_bytes()), expected);
+    } else {
+        let stored = engine.state_bytes().max(engine.log_bytes());
+        assert!(stored < plain_bytes() / 2, "{stored} of {} bytes", plain_bytes());
+    }
 }
 
-fn assert_compressed(engine: &Engine) {
-    assert_eq!((engine.format(), format_file(&engine.directory())), (2, "2\n".into()));
-    let stored = engine.state_bytes().max(engine.log_bytes());
-    assert!(stored < plain_bytes() / 2, "{stored} of {} bytes", plain_bytes());
+fn converting(from: StorageFormat, to: StorageFormat) -> String {
+    format!("{} converting\n", from.max(to) as u32)
 }
 
 #[test]
-fn a_new_store_is_compressed_and_an_existing_one_keeps_its_format() {
-    let (new, plain) = (filled(None), filled(Some(Compression::None)));
-    for (directory, check) in [(new, assert_compressed as fn(&Engine)), (plain, assert_plain)] {
+fn a_new_store_has_segments_and_an_existing_one_keeps_its_format() {
+    for format in [None, Some(Plain), Some(Compressed)] {
+        let directory = filled(format);
         let engine = open_whole(directory.path(), with(None));
         assert!(!engine.needs_conversion());
         engine.relocate(&|_| ()).expect("a healthy disk");
-        check(&engine);
+        assert_format(&engine, format.unwrap_or(Segmented));
     }
 }
 
 #[test]
-fn a_defragmentation_converts_in_both_directions() {
-    let directory = filled(Some(Compression::None));
-    let steps =
-        [(Compression::Lz4, assert_compressed as fn(&Engine)), (Compression::None, assert_plain)];
-    for (compression, check) in steps {
-        let engine = open_whole(directory.path(), with(Some(compression)));
+fn compression_alone_never_converts_to_segments() {
+    for (from, with_lz4) in [(Plain, 2), (Compressed, 2), (Segmented, 3)] {
+        let directory = filled(Some(from));
+        for (compression, expected) in [(Compression::Lz4, with_lz4), (Compression::None, 1)] {
+            let options = Options { compression: Some(compression), ..with(None) };
+            assert_eq!(open_whole(directory.path(), options).target_format(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_defragmentation_converts_in_every_direction() {
+    for (from, to) in conversions() {
+        let directory = filled(Some(from));
+        let engine = open_whole(directory.path(), with(Some(to)));
         assert!(engine.needs_conversion());
-        assert_eq!(format_file(directory.path()), "2 converting\n");
+        assert_eq!(format_file(directory.path()), converting(from, to));
         engine.relocate(&|_| ()).expect("a healthy disk");
-        assert!(!engine.needs_conversion());
-        check(&engine);
+        assert_format(&engine, to);
         drop(engine);
-        check(&open_whole(directory.path(), with(None)));
+        assert_format(&open_whole(directory.path(), with(None)), to);
+    }
+}
+
+#[test]
+fn a_format_file_that_contradicts_the_data_is_refused() {
+    for (format, text) in [(Segmented, "2\n"), (Segmented, "1\n"), (Compressed, "3\n")] {
+        let directory = filled(Some(format));
+        std::fs::write(directory.path().join("FORMAT"), text).expect("it writes");
+        let error = Engine::open(directory.path(), with(None), &mut |_| Ok(())).err().expect(text);
+        assert!(error.to_string().contains("FORMAT is damaged"), "{error}");
     }
 }
 
@@ -131,26 +158,30 @@ impl Faults for CrashAt {
 
 /// Until the conversion is complete, an earlier release must refuse the store.
 #[test]
-fn an_interrupted_conversion_is_finished_after_a_restart() {
-    for (from, to) in [(Compression::None, Compression::Lz4), (Compression::Lz4, Compression::None)]
-    {
+fn an_interrupted_conversion_is_finished_or_reverted_after_a_restart() {
+    for (from, to) in conversions() {
         for step in ["move: begun", "move: synced", "move: pointed"] {
+            println!("{from:?} to {to:?}, {step}");
             let directory = filled(Some(from));
             let options = Options { faults: Some(Arc::new(CrashAt(step))), ..with(Some(to)) };
             open_whole(directory.path(), options).relocate(&|_| ()).expect_err("it crashes");
-            assert_eq!(format_file(directory.path()), "2 converting\n", "{to:?}, {step}");
-            let engine = open_whole(directory.path(), with(Some(to)));
-            assert!(engine.needs_conversion(), "{to:?}, {step}");
-            engine.relocate(&|_| ()).expect("a healthy disk");
-            if to == Compression::Lz4 { assert_compressed(&engine) } else { assert_plain(&engine) }
+            assert_eq!(format_file(directory.path()), converting(from, to));
+            for (directory, format) in
+                [(copy(directory.path()).expect("copied"), from), (directory, to)]
+            {
+                let engine = open_whole(directory.path(), with(Some(format)));
+                assert!(engine.needs_conversion());
+                engine.relocate(&|_| ()).expect("a healthy disk");
+                assert_format(&engine, format);
+            }
         }
     }
 }
 
 #[test]
 fn a_read_only_open_converts_nothing() {
-    let directory = filled(Some(Compression::None));
-    drop(open_whole(directory.path(), Options { read_only: true, ..with(Some(Compression::Lz4)) }));
+    let directory = filled(Some(Plain));
+    drop(open_whole(directory.path(), Options { read_only: true, ..with(Some(Compressed)) }));
     assert_eq!(format_file(directory.path()), "1\n");
 }
 
@@ -167,8 +198,7 @@ fn a_compressed_batch_is_replayed_from_the_journal() -> Result<(), StorageError>
     let killed = copy(directory.path()).expect("copied");
     wait(|done| engine.append((0..ENTRIES).map(entry).collect(), done));
     let journal = copy(journal.path()).expect("copied");
-    let options =
-        Options { journal_dir: Some(journal.path().into()), ..with(Some(Compression::None)) };
+    let options = Options { journal_dir: Some(journal.path().into()), ..with(Some(Plain)) };
     let (replayed, _) = Engine::open(killed.path(), options, &mut |_| Ok(()))?;
     assert!(replayed.read_log(0, u64::MAX, usize::MAX)?.into_iter().eq((0..ENTRIES).map(entry)));
     Ok(())
@@ -178,24 +208,24 @@ fn a_compressed_batch_is_replayed_from_the_journal() -> Result<(), StorageError>
 fn a_read_decompresses_only_its_section_also_after_a_conversion() {
     let cuts: FindCuts = |body| vec![Cut { offset: body.len() / 4, last_revision: 5 }];
     let text = Bytes::from("some text; ".repeat(4000));
-    for first in [Compression::Lz4, Compression::None] {
+    for first in FORMATS {
         let directory = tempfile::tempdir().expect("a directory");
-        let open = |compression| {
-            let options = Options { cuts, ..with(Some(compression)) };
+        let open = |format| {
+            let options = Options { cuts, ..with(Some(format)) };
             Engine::open(directory.path(), options, &mut |_| Ok(())).expect("it opens").0
         };
         let engine = open(first);
         let id = engine.put_state(StateFrame { span: Span::default(), body: text.clone() });
         drop(engine);
-        for (compression, expected) in [(Compression::Lz4, 11_000), (Compression::None, 44_000)] {
-            let engine = open(compression);
+        for (format, expected) in [(Compressed, 11_000), (Plain, 44_000), (Segmented, 11_000)] {
+            let engine = open(format);
             if engine.needs_conversion() {
                 engine.relocate(&|_| ()).expect("a healthy disk");
             }
             drop(engine);
-            let engine = open(compression);
+            let engine = open(format);
             let section = engine.read_revisions(id, &(5..=5)).expect("readable");
-            assert_eq!(section.map(|body| body.len()), Some(expected), "{compression:?}");
+            assert_eq!(section.map(|body| body.len()), Some(expected), "{format:?}");
             assert!(engine.read_state(id).expect("readable") == Some(text.clone()));
         }
     }

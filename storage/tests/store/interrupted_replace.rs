@@ -1,10 +1,12 @@
 //! Recovery after a crash in the middle of replacing many frames. Recovery yields old frames before
-//! it finds the new one, and must then discard them.
+//! it finds the new one, and must then discard them. This concerns formats 1 and 2.
 
 use crate::common::Member;
 use crate::common::copies::{self, SyncCopies};
 use crate::common::moving::visible;
-use rusd_storage::engine::{Engine, Faults, FrameId, Options, RecoveryEvent, Span, StateFrame};
+use rusd_storage::engine::{
+    Engine, Faults, FrameId, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
+};
 use rusd_storage::raft;
 use std::sync::{Arc, mpsc};
 
@@ -48,7 +50,7 @@ fn merged(frames: &Frames) -> StateFrame {
 #[tokio::test]
 async fn frames_beside_the_one_that_replaces_them_leave_no_trace() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut member = Member::open(directory.path());
+    let mut member = Member::in_format(directory.path(), StorageFormat::Compressed);
     for number in 0..300 {
         member.put(&format!("key{:02}", number % 20), &format!("{number}")).await.expect("a put");
         member.settle().await;

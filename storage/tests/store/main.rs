@@ -5,7 +5,8 @@
 //!
 //! | file | covers |
 //! |---|---|
-//! | `engine`, `engine_scale` | frames in sled: ordering and sizes |
+//! | `engine`, `engine_scale` | frames: ordering and sizes |
+//! | `segments` | damaged segments, and the cleaning of freed frames |
 //! | `journal` | the write-ahead log on another disk |
 //! | `format` | compression, and the conversion between storage formats |
 //! | `untouched` | read-only and failed opens change no file |
@@ -43,6 +44,7 @@ mod online_defrag;
 mod raft;
 mod resume;
 mod revision_exhaustion;
+mod segments;
 mod self_check;
 mod snapshot;
 mod untouched;

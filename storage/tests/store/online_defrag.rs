@@ -1,8 +1,8 @@
 //! Online defragmentation: a store moves into a smaller file while in use, and keeps its content.
 
 use crate::common::moving::visible;
-use crate::common::put;
 use crate::common::values::incompressible;
+use crate::common::{LAYOUTS, in_format, put};
 use crate::defragment::{file_bytes, grown};
 use rusd_storage::LogPosition;
 use rusd_storage::command::proposal::Command as Kind;
@@ -13,53 +13,62 @@ use std::sync::{Arc, mpsc};
 
 #[tokio::test]
 async fn a_move_keeps_everything_and_a_restart_finds_it() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (member, expected) = grown(directory.path()).await;
-    let before = file_bytes(&member);
-    let engine = member.opened.engine.clone();
-    tokio::task::spawn_blocking(move || engine.relocate(&|_| ()))
-        .await
-        .expect("it ends")
-        .expect("a healthy disk");
-    let (after, used) = (file_bytes(&member), member.opened.engine.usage().frame_bytes);
-    println!("{before} bytes, then {after}, of which {used} count");
-    assert!(after < used + used / 4 + (8 << 20), "{before} bytes, then {after}");
-    assert!(visible(&member) == expected);
-    let member = member.restart(directory.path()).await;
-    assert!(visible(&member) == expected);
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (member, expected) = grown(directory.path(), format).await;
+        let before = file_bytes(&member);
+        let engine = member.opened.engine.clone();
+        tokio::task::spawn_blocking(move || engine.defragment(&|_| ()))
+            .await
+            .expect("it ends")
+            .expect("a healthy disk");
+        let (after, used) = (file_bytes(&member), member.opened.engine.usage().frame_bytes);
+        println!("{before} bytes, then {after}, of which {used} count");
+        assert!(after < used + used / 4 + (8 << 20), "{before} bytes, then {after}");
+        assert!(visible(&member) == expected);
+        let member = member.restart(directory.path()).await;
+        assert!(visible(&member) == expected);
+    }
 }
 
 /// Entries are applied, frames are freed and log is purged while frames are copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_continue_during_a_move() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (mut member, _) = grown(directory.path()).await;
-    let engine = member.opened.engine.clone();
-    let moves = tokio::task::spawn_blocking(move || {
-        (0..3).for_each(|_| engine.relocate(&|_| ()).expect("a healthy disk"))
-    });
-    let mut round = 0;
-    while !moves.is_finished() {
-        round += 1;
-        for key in 0..20 {
-            member
-                .apply(Kind::Put(put(
-                    &format!("busy{key:02}"),
-                    &format!("{round} {}", incompressible((round, key), 20_000)),
-                    0,
-                )))
-                .await
-                .expect("a put");
+    for format in LAYOUTS {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (mut member, _) = grown(directory.path(), format).await;
+        let engine = member.opened.engine.clone();
+        // A short log is copied at once, so each move waits until a round of writes has begun.
+        let (begun, rounds) = mpsc::channel();
+        let moves = tokio::task::spawn_blocking(move || {
+            for () in rounds.iter().take(3) {
+                engine.defragment(&|_| ()).expect("a healthy disk");
+            }
+        });
+        let mut round = 0;
+        while !moves.is_finished() {
+            round += 1;
+            let _ = begun.send(());
+            for key in 0..20 {
+                member
+                    .apply(Kind::Put(put(
+                        &format!("busy{key:02}"),
+                        &format!("{round} {}", incompressible((round, key), 20_000)),
+                        0,
+                    )))
+                    .await
+                    .expect("a put");
+            }
+            member.settle().await;
+            member.compact(member.revision() - 1).await;
+            member.run_gc();
         }
-        member.settle().await;
-        member.compact(member.revision() - 1).await;
-        member.run_gc();
+        moves.await.expect("three moves");
+        assert!(round > 0, "nothing was written meanwhile");
+        let expected = visible(&member);
+        let member = member.restart(directory.path()).await;
+        assert!(visible(&member) == expected);
     }
-    moves.await.expect("three moves");
-    assert!(round > 0, "nothing was written meanwhile");
-    let expected = visible(&member);
-    let member = member.restart(directory.path()).await;
-    assert!(visible(&member) == expected);
 }
 
 /// A disk that fails at one step.
@@ -81,36 +90,38 @@ fn durable(begin: impl FnOnce(Completion)) {
 
 #[test]
 fn a_move_that_fails_at_any_step_leaves_a_store_that_opens() {
-    for step in ["move: begun", "move: synced", "move: pointed", "move: done"] {
-        let directory = tempfile::tempdir().expect("a directory");
-        let options = Options { faults: Some(Arc::new(FailsAt(step))), ..Options::default() };
-        let (engine, _) =
-            Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
-        let (position, body) = (LogPosition { term: 1, index: 0 }, vec![7; 100_000]);
-        durable(|done| engine.append(vec![LogEntry { position, body: vec![1].into() }], done));
-        engine.put_state(StateFrame {
-            span: Span { first: position, last: position, ..Span::default() },
-            body: body.clone().into(),
-        });
-        durable(|done| engine.sync(done));
-        engine.relocate(&|_| ()).expect_err(step);
-        engine.close().expect_err(step);
-        drop(engine);
+    for format in LAYOUTS {
+        for step in ["move: begun", "move: synced", "move: pointed", "move: done"] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let options = Options { faults: Some(Arc::new(FailsAt(step))), ..in_format(format) };
+            let (engine, _) =
+                Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
+            let (position, body) = (LogPosition { term: 1, index: 0 }, vec![7; 100_000]);
+            durable(|done| engine.append(vec![LogEntry { position, body: vec![1].into() }], done));
+            engine.put_state(StateFrame {
+                span: Span { first: position, last: position, ..Span::default() },
+                body: body.clone().into(),
+            });
+            durable(|done| engine.sync(done));
+            engine.relocate(&|_| ()).expect_err(step);
+            engine.close().expect_err(step);
+            drop(engine);
 
-        let mut found = Vec::new();
-        let mut visit = |shown| {
-            if let RecoveryEvent::Frame(_, frame) = shown {
-                found.push(frame.body.to_vec());
-            }
-            Ok(())
-        };
-        let (engine, recovered) =
-            Engine::open(directory.path(), Options::default(), &mut visit).expect(step);
-        assert_eq!(
-            (recovered.last, engine.read_log(0, 1, 1).expect(step).len()),
-            (Some(position), 1),
-            "{step}"
-        );
-        assert!(found == [body], "{step}: {} frames", found.len());
+            let mut found = Vec::new();
+            let mut visit = |shown| {
+                if let RecoveryEvent::Frame(_, frame) = shown {
+                    found.push(frame.body.to_vec());
+                }
+                Ok(())
+            };
+            let (engine, recovered) =
+                Engine::open(directory.path(), Options::default(), &mut visit).expect(step);
+            assert_eq!(
+                (recovered.last, engine.read_log(0, 1, 1).expect(step).len()),
+                (Some(position), 1),
+                "{step}"
+            );
+            assert!(found == [body], "{step}: {} frames", found.len());
+        }
     }
 }

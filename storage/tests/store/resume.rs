@@ -152,12 +152,9 @@ fn assert_same(member: &Member, expected: &(VisibleState, Vec<(u32, i64, i64)>),
 }
 
 fn db_directories(home: &TempMember) -> usize {
-    let entries = std::fs::read_dir(home.path()).expect("a directory");
-    entries
-        .filter(|entry| {
-            entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with("db-")
-        })
-        .count()
+    let count = |prefix| crate::common::count_entries(home.path(), prefix);
+    assert_eq!(count("state-"), count("db-"), "each Db has its segments");
+    count("db-")
 }
 
 /// Interrupts a transfer after every chunk, and resumes it with a newer snapshot of `sender`.

@@ -23,7 +23,7 @@ fn open(directory: &Path, read_only: bool) -> Result<Engine, StorageError> {
         .map(|(engine, _)| engine)
 }
 
-fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = std::fs::read_dir(directory)
         .expect("it lists")
         .map(|entry| entry.expect("an entry").path());
@@ -52,6 +52,8 @@ fn killed() -> tempfile::TempDir {
     std::fs::create_dir(left.path().join("db-2")).expect("a directory");
     for name in [
         "db-2/db",
+        "state-1/00000001.segment",
+        "state-1/00000002.segment",
         "db-1/snap.0000000000000001.generating",
         "rusd-0000000000000001.journal",
         "RESERVE",
@@ -108,6 +110,8 @@ fn a_start_that_refuses_changes_nothing() {
         engine.read_log(0, 50, usize::MAX).expect("readable").into_iter().eq((0..50).map(entry))
     );
     assert!(!directory.path().join("db-2").exists());
+    let segments: Vec<_> = files(&directory.path().join("state-1")).into_values().collect();
+    assert_eq!(segments, [b""], "what no manifest lists is removed");
 }
 
 /// Every frame is intact, but no member has entries of term 1 and no vote.
