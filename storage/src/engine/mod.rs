@@ -137,6 +137,8 @@ struct Shared {
     relocating: Mutex<()>,
     /// Held while segments are emptied.
     cleaning: Mutex<()>,
+    /// Unused bytes in sled's file after the last copy, whether it succeeded or not.
+    unreclaimed_bytes: AtomicU64,
 }
 
 impl Shared {

@@ -157,7 +157,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     })?;
     let deferred = runs.deferred;
     disk.check_watermark()?;
-    directory.format().verify(path, segments.is_some())?;
+    directory.format().verify(path, segments.is_some() || disk.segments().is_some())?;
     let synced = disk.synced();
     progress.begin("checking the data", 0, 0);
     let (wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;
@@ -209,6 +209,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         is_open: AtomicBool::new(false),
         relocating: Mutex::default(),
         cleaning: Mutex::default(),
+        unreclaimed_bytes: AtomicU64::new(0),
     });
     let slots = [log.slots, new_slots.unwrap_or(state.slots)];
     let writer = Writer::new(Arc::clone(&shared), disk, slots, vote, floor, found.upto);

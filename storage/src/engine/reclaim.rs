@@ -7,6 +7,7 @@
 
 use super::Engine;
 use super::copy::Throttle;
+use super::headroom::free_reserve;
 use super::queue::Job;
 use super::segments::SegmentUsage;
 use crate::error::StorageError;
@@ -41,7 +42,7 @@ impl Engine {
         self.shared().is_open.load(Ordering::Relaxed)
             && match segments {
                 Some(segments) => garbage(&segments.usage()) > self.tolerated_garbage(),
-                None => self.is_low() && self.is_fragmented(),
+                None => self.is_low() && self.is_copy_promising(),
             }
     }
 
@@ -74,12 +75,21 @@ impl Engine {
         // Bytes queued since the last sync; `None` if no segment waits for one.
         let mut queued = None;
         for victim in victims {
-            let fits = || self.free_bytes().is_none_or(|free| free >= victim.live_bytes);
-            if left > goal && !fits() && queued.take().is_some() {
+            if left <= goal {
+                break;
+            }
+            let sealing =
+                if Some(victim.number) == last { shared.options.segment_bytes } else { 0 };
+            let fits =
+                || self.free_bytes().is_none_or(|free| free >= victim.live_bytes.max(sealing));
+            if !fits() && queued.take().is_some() {
                 self.sync_now()?;
             }
-            if left <= goal || !fits() {
-                break;
+            if !fits() {
+                free_reserve(shared.directory.path());
+            }
+            if !fits() {
+                continue;
             }
             if Some(victim.number) == last {
                 self.push(Job::Seal);
@@ -108,9 +118,7 @@ impl Engine {
 
     /// Queues a frame for the last segment, and returns its size.
     fn move_frame(&self, id: u64) -> Result<u64, StorageError> {
-        // After a conversion, a frame that is written twice would be found twice.
-        let found = self.locate(id).filter(|(disk, _)| disk.segments().is_some());
-        let Some((disk, location)) = found else { return Ok(0) };
+        let Some((disk, location)) = self.locate(id) else { return Ok(0) };
         let bytes = location.bytes();
         if let Some((header, parts)) = location.read_parts(&disk, id)? {
             self.push(Job::Rewrite(Box::new((location, header, parts))));

@@ -38,6 +38,13 @@ impl Engine {
             return Ok(());
         }
         self.ensure_space_for_copy()?;
+        let copied = self.copy_and_cut_over(throttle);
+        shared.unreclaimed_bytes.store(self.unused_db_bytes(), Ordering::Relaxed);
+        copied
+    }
+
+    fn copy_and_cut_over(&self, throttle: Throttle<'_>) -> Result<(), StorageError> {
+        let shared = self.shared();
         let (source_db, old) = {
             // Both change with this lock held.
             let disk = shared.disk.read();
@@ -85,10 +92,20 @@ impl Engine {
         self.space().map_or(0, |space| space.for_copy(used).saturating_sub(space.free))
     }
 
-    /// Whether a copy would be much smaller.
-    pub(super) fn is_fragmented(&self) -> bool {
+    fn unused_db_bytes(&self) -> u64 {
         let usage = self.db_usage();
-        usage.file_bytes > usage.frame_bytes / 4 * 5 + FILE_OVERHEAD_BYTES
+        usage.file_bytes.saturating_sub(usage.frame_bytes)
+    }
+
+    /// Whether a copy would be much smaller.
+    fn is_fragmented(&self) -> bool {
+        self.unused_db_bytes() > self.db_usage().frame_bytes / 4 + FILE_OVERHEAD_BYTES
+    }
+
+    /// Whether a copy would be much smaller, and the last one has not just failed at that.
+    pub(super) fn is_copy_promising(&self) -> bool {
+        let unreclaimed = self.shared().unreclaimed_bytes.load(Ordering::Relaxed);
+        self.is_fragmented() && self.unused_db_bytes() > unreclaimed + FILE_OVERHEAD_BYTES
     }
 
     fn ensure_space_for_copy(&self) -> Result<(), StorageError> {

@@ -162,13 +162,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Moves a frame to the last segment, unless it was freed since it was read.
+    /// Moves a frame to the last segment, unless it was freed since it was read. On a full disk
+    /// it stays too: waiting would hold up the log.
     pub(super) fn rewrite(
         &mut self,
         (old, header, parts): (FrameLocation, Header, Vec<StoredPart>),
     ) -> Result<(), StorageError> {
         let id = header.id;
-        if self.shared.state.lock().get(&id) != Some(&old) {
+        let is_current = self.shared.state.lock().get(&id) == Some(&old);
+        if !is_current || !self.disk.segments().map_or(Ok(false), |all| all.reserve(&parts))? {
             return Ok(());
         }
         let new = self.write_state(header, &parts)?;
