@@ -37,7 +37,7 @@ pub async fn swap(cluster: &Cluster, member: usize) -> Vec<u8> {
 
 /// Whether an update through a member is logged as a delta.
 pub async fn uses_deltas(cluster: &Cluster, member: usize) -> bool {
-    // This one makes the member apply all earlier entries, and cache the base.
+    // This one creates the key, and makes the member apply all earlier entries.
     swap(cluster, member).await;
     let before = delta_bytes(cluster, member).await;
     swap(cluster, member).await;

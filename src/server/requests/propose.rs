@@ -29,6 +29,7 @@ use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
 use prost::Message;
 use rusd_network::{ForwardFailures, Forwarder, pb};
+use rusd_storage::Revision;
 use rusd_storage::command::{
     AlarmType, ApplyResult, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal, Response,
     is_delta_txn, proposal,
@@ -278,21 +279,28 @@ impl Proposer {
         // These proposals come from another member, so validate each before appending it.
         let (mut commands, mut accepted) =
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for proposal in batch {
-            match EncodedProposal::received(proposal.proposal, EntryPayloadKind::Command) {
-                Ok((_, Proposal { command: Some(proposal::Command::DeltaTxn(txn)), .. }))
-                    if !inner.may_append_deltas(&txn, term) =>
-                {
-                    refused.push(refuse(proposal.sequence, pb::Refusal::Unfit));
+        let mut uncached = Vec::new();
+        let mut received = Vec::with_capacity(batch.len());
+        for pb::ForwardedProposal { sequence, proposal, .. } in batch {
+            match EncodedProposal::received(proposal, EntryPayloadKind::Command) {
+                Ok((encoded, Proposal { command: Some(proposal::Command::DeltaTxn(txn)), .. })) => {
+                    uncached.extend(inner.version_gate.state.store().uncached_bases(txn.bases()));
+                    received.push((sequence, encoded, Some(txn)));
                 }
-                Ok((encoded, _)) => {
-                    commands.push(Command::from(encoded));
-                    accepted.push(proposal.sequence);
-                }
+                Ok((encoded, _)) => received.push((sequence, encoded, None)),
                 Err(unfit) => {
                     tracing::error!(%unfit, "rejected a forwarded proposal that no member could apply");
-                    refused.push(refuse(proposal.sequence, pb::Refusal::Unfit));
+                    refused.push(refuse(sequence, pb::Refusal::Unfit));
                 }
+            }
+        }
+        inner.cache_bases(uncached).await;
+        for (sequence, encoded, deltas) in received {
+            if deltas.is_none_or(|txn| inner.may_append_deltas(&txn, term)) {
+                commands.push(Command::from(encoded));
+                accepted.push(sequence);
+            } else {
+                refused.push(refuse(sequence, pb::Refusal::Unfit));
             }
         }
         if accepted.is_empty() {
@@ -408,6 +416,30 @@ impl ProposerInner {
             && !self.version_gate.state.has_alarm(AlarmType::Corrupt)
     }
 
+    /// The bases that must be read from disk to encode this proposal's deltas.
+    fn uncached_bases(&self, proposal: &Proposal) -> Vec<Revision> {
+        match &proposal.command {
+            Some(proposal::Command::Txn(txn))
+                if txn.swapped_bytes() > 0 && self.version_gate.allows_deltas() =>
+            {
+                self.version_gate.state.store().uncached_bases(txn.bases())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Reads bases on the blocking pool. After a failure their values are logged whole.
+    async fn cache_bases(&self, revisions: Vec<Revision>) {
+        if revisions.is_empty() {
+            return;
+        }
+        let store = self.version_gate.state.store();
+        let read = tokio::task::spawn_blocking(move || store.cache_bases(&revisions));
+        if let Ok(Err(error)) = read.await {
+            tracing::warn!(%error, "failed to read the base of a delta");
+        }
+    }
+
     /// Whether this leader accepts deltas that another member has forwarded.
     fn may_append_deltas(&self, txn: &DeltaTxn, term: u64) -> bool {
         let verify = || self.version_gate.state.store().verify_deltas(txn);
@@ -434,6 +466,7 @@ impl ProposerInner {
         proposal: &mut Proposal,
         maybe_appended: &AtomicBool,
     ) -> Result<ApplyResult, Error> {
+        self.cache_bases(self.uncached_bases(proposal)).await;
         let mut encoded: Option<EncodedProposal> = None;
         loop {
             let epoch = self.waiters.epoch();

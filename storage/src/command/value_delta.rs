@@ -52,6 +52,11 @@ impl Txn {
         self.swaps().map(|swap| swap.put.value.len()).sum()
     }
 
+    /// The keys and mod revisions of the bases that [`DeltaTxn::of`] would ask for.
+    pub fn bases(&self) -> impl Iterator<Item = (&[u8], i64)> {
+        self.swaps().map(|swap| (&swap.put.key[..], swap.revision))
+    }
+
     fn swaps(&self) -> impl Iterator<Item = Swap<'_>> {
         (0..).zip(&self.success).filter_map(|(operation, op)| match &op.operation {
             Some(Operation::Put(put)) if put.value.len() >= MIN_VALUE_BYTES => {
@@ -111,6 +116,11 @@ impl DeltaTxn {
             return None;
         };
         Some((&put.key[..], txn.compare.get(delta.compare as usize)?.required_revision(&put.key)?))
+    }
+
+    /// The keys and mod revisions of all bases.
+    pub fn bases(&self) -> impl Iterator<Item = (&[u8], i64)> {
+        self.deltas.iter().filter_map(|delta| self.base_of(delta))
     }
 
     /// The total size of the values.

@@ -1,14 +1,46 @@
 //! The bases of value deltas (`command/value_delta.rs`): current values, by key and mod revision.
 //!
-//! Only apply reads a base from disk. A proposer without a cached one sends the whole value.
+//! Encoding and verifying never wait for the disk: their callers cache the bases first, on another
+//! thread. Only apply reads a base that the cache does not keep.
 
 use super::Store;
-use super::item::PackedKv;
+use super::item::{KvMeta, PackedKv};
 use crate::command::{DeltaTxn, Txn};
 use crate::error::StorageError;
+use crate::types::Revision;
 use bytes::Bytes;
 
 impl Store {
+    /// The revisions of those `bases` that are current and only on disk, and fit in the cache.
+    pub fn uncached_bases<'k>(
+        &self,
+        bases: impl Iterator<Item = (&'k [u8], i64)>,
+    ) -> Vec<Revision> {
+        bases
+            .filter_map(|(key, revision)| self.base(key, revision))
+            .filter(|item| item.resident().is_none())
+            .filter(|item| self.index.read().budget.admits_write(item.value_len()))
+            .map(|item| item.revision())
+            .collect()
+    }
+
+    /// Reads these values from disk, and caches those that are still current like new writes.
+    pub fn cache_bases(&self, revisions: &[Revision]) -> Result<(), StorageError> {
+        if revisions.is_empty() {
+            return Ok(());
+        }
+        self.log.visit(revisions, &mut |_, record| {
+            let meta = KvMeta {
+                revision: record.revision,
+                create_revision: record.create_revision,
+                version: record.version,
+                lease: record.lease,
+            };
+            let item = PackedKv::put(record.key, &meta, record.value);
+            self.index.write().admit(&item);
+        })
+    }
+
     /// Encodes a compare-and-swap against the cached values; `None` if that saves little.
     pub fn encode_deltas(&self, txn: &Txn) -> Option<DeltaTxn> {
         // The entry that is being applied may change a key again.
@@ -33,12 +65,13 @@ impl Store {
 
     /// Whether [`Self::expand_deltas`] would read the disk.
     pub(crate) fn lacks_cached_base(&self, txn: &DeltaTxn) -> bool {
-        let bases = txn.deltas.iter().filter_map(|delta| txn.base_of(delta));
-        bases.filter_map(|(key, at)| self.base(key, at)).any(|item| item.resident().is_none())
+        txn.bases().filter_map(|(key, at)| self.base(key, at)).any(|item| item.resident().is_none())
     }
 
     /// The plain txn; `None` if a value fails its verification. Only for apply, before the entry.
     pub(crate) fn expand_deltas(&self, txn: DeltaTxn) -> Result<Option<Txn>, StorageError> {
+        // Watchers then get `prev_kv` from the cache.
+        self.cache_bases(&self.uncached_bases(txn.bases()))?;
         let mut values = Vec::with_capacity(txn.deltas.len());
         for delta in &txn.deltas {
             let Some((key, revision)) = txn.base_of(delta) else { return Ok(None) };

@@ -73,11 +73,6 @@ impl KeyIndex {
         }
         let was_live = replaced.as_ref().is_some_and(|replaced| !replaced.tombstone());
         self.recent.push(record.revision, item, replaced);
-        while let Some(oldest) = self.large_writes.pop_excess(self.budget) {
-            self.tree.update(oldest.key(), |entry| {
-                assert_eq!(entry.evict().revision(), oldest.revision(), "it is the current value");
-            });
-        }
         self.changes += 1;
         self.applied_crcs.push(record);
         if was_live == record.tombstone {
@@ -111,20 +106,23 @@ impl KeyIndex {
         (record, before)
     }
 
-    /// Caches a value that a reader has loaded from disk, if it is its key's newest.
+    /// Caches a value that was loaded from disk, if it is its key's newest.
     pub fn admit(&mut self, item: &PackedKv) {
-        let resident = &mut self.resident;
-        self.tree.update(item.key(), |entry| {
-            if entry.admit(item) {
-                resident.add(&entry.item);
-            }
-        });
+        if self.tree.update(item.key(), |entry| entry.admit(item)) == Some(true) {
+            self.resident.add(item);
+            self.large_writes.add(item);
+        }
         self.evict();
     }
 
     /// Evicts values until the budget is met. Usually this scans a few keys per change, and more
     /// after a stretch of keys without cached values.
     fn evict(&mut self) {
+        while let Some(oldest) = self.large_writes.pop_excess(self.budget) {
+            self.tree.update(oldest.key(), |entry| {
+                assert_eq!(entry.evict().revision(), oldest.revision(), "it is the current value");
+            });
+        }
         for passed in 0..CLOCK_LEAVES {
             if !self.resident.exceeds(self.budget, passed > 0) {
                 return;

@@ -35,11 +35,13 @@ fn budgeted_bytes(item: &PackedKv) -> u64 {
     item.resident().filter(|bytes| item.was_read() || !is_large(*bytes)).unwrap_or(0) as u64
 }
 
-/// The cached large values that are current and were only written, oldest first. The next update
-/// of such a key usually follows soon, and needs the value as its delta's base and as `prev_kv`.
+/// The cached large values that are current, and were only written or loaded for an update. The
+/// update of such a key needs the value as its delta's base and as `prev_kv`.
 #[derive(Debug, Default)]
 pub struct LargeWrites {
-    items: BTreeMap<Revision, PackedKv>,
+    /// By serial number, so oldest first.
+    items: BTreeMap<u64, PackedKv>,
+    serials: BTreeMap<Revision, u64>,
     bytes: usize,
 }
 
@@ -53,13 +55,18 @@ impl LargeWrites {
     pub fn add(&mut self, item: &PackedKv) {
         if Self::counts(item) {
             self.bytes += item.as_ref().len();
-            self.items.insert(item.revision(), item.clone());
+            let serial = self.items.last_key_value().map_or(0, |(last, _)| last + 1);
+            self.items.insert(serial, item.clone());
+            self.serials.insert(item.revision(), serial);
         }
     }
 
     /// Removes an item that was superseded.
     pub fn remove(&mut self, item: &PackedKv) {
-        if Self::counts(item) && self.items.remove(&item.revision()).is_some() {
+        if Self::counts(item)
+            && let Some(serial) = self.serials.remove(&item.revision())
+        {
+            self.items.remove(&serial);
             self.bytes -= item.as_ref().len();
         }
     }
@@ -70,6 +77,7 @@ impl LargeWrites {
             return None;
         }
         let (_, oldest) = self.items.pop_first()?;
+        self.serials.remove(&oldest.revision());
         self.bytes -= oldest.as_ref().len();
         Some(oldest)
     }

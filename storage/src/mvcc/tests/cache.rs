@@ -73,3 +73,20 @@ fn recent_changes_equal_the_frames() {
         }
     }
 }
+
+#[test]
+fn a_base_from_disk_is_read_once_and_does_not_count_as_read() {
+    let mut fixture = Fixture::new(BUDGET_BYTES);
+    for key in 0..300 {
+        put_unmodelled(&mut fixture, key, &"v".repeat(12_000));
+    }
+    let bases = [(&b"k0"[..], 2), (&b"k1"[..], 2), (&b"k299"[..], 301)];
+    let uncached = fixture.store.uncached_bases(bases.into_iter());
+    assert_eq!(uncached, [Revision::new(2, 0)]);
+    fixture.store.cache_bases(&uncached).expect("readable");
+    put_unmodelled(&mut fixture, 300, &"v".repeat(12_000));
+    put_unmodelled(&mut fixture, 0, &"w".repeat(12_000));
+    let previous = fixture.store.values_at(&[("k0".into(), 302)]).expect("readable");
+    assert_eq!(previous[0].as_ref().expect("it existed").value, "v".repeat(12_000));
+    assert_eq!((fixture.frames.reads(), fixture.store.resident_bytes()), (1, 0));
+}
