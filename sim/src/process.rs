@@ -41,7 +41,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program in a host's directory. Its first output is [`Output::Started`].
+    /// Starts a program in a host's directory. Its first output is [`Output::Started`]. As with
+    /// `env`, leading arguments of the form `NAME=value` are its environment.
     pub fn spawn(
         program: &str,
         arguments: &[String],
@@ -52,7 +53,11 @@ impl Process {
         ours.set_read_timeout(Some(TURN_TIMEOUT))?;
         std::fs::create_dir_all(directory)?;
         let mut command = Command::new(Path::new("..").join(program));
-        command.args(arguments).current_dir(directory).stdin(Stdio::null()).env_clear();
+        let variables = arguments
+            .iter()
+            .map_while(|argument| argument.split_once('=').filter(|_| !argument.starts_with('-')));
+        command.args(&arguments[variables.clone().count()..]).env_clear().envs(variables);
+        command.current_dir(directory).stdin(Stdio::null());
         // jemalloc's own threads wait inside libc, where the scheduler can't see them.
         command.env("_RJEM_MALLOC_CONF", "background_thread:false");
         command.env("LD_PRELOAD", Path::new("..").join(PRELOAD_LINK)).env("TZ", "UTC");

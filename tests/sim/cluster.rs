@@ -20,6 +20,8 @@ pub type Seats = BTreeSet<usize>;
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+/// So small that a short run fills, cleans and unlinks segments.
+const SEGMENT_BYTES: [u64; 3] = [1 << 10, 8 << 10, 128 << 10];
 
 /// The place of one member.
 #[derive(Default)]
@@ -240,8 +242,9 @@ impl Cluster {
         }
         let mut drawn = draw_member_flags(&self.world, &mut self.random.borrow_mut());
         drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
-        println!("start {} with {}", name(seat), drawn.join(" "));
-        let flags = [self.fixed_flags(seat), drawn].concat();
+        let segments = format!("RUSD_TEST_SEGMENT_BYTES={}", self.pick(&SEGMENT_BYTES));
+        println!("start {} with {segments} {}", name(seat), drawn.join(" "));
+        let flags = [vec![segments], self.fixed_flags(seat), drawn].concat();
         state.is_running.set(true);
         state.is_paused.set(false);
         state.may_exit.set(is_fatal(state.disk.get()));

@@ -23,7 +23,7 @@ const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
 const COVERAGE_SEEDS_MIN: usize = 300;
 
 /// The flags that are left out for a server that lacks them.
-const OPTIONAL_FLAGS: [&str; 1] = ["--rusd-compression"];
+const OPTIONAL_FLAGS: [&str; 2] = ["--rusd-compression", "--rusd-storage-format"];
 
 /// The rare paths, each with a phrase of the timeline that shows it.
 const RARE_PATHS: &[(&str, &str)] = &[
@@ -47,7 +47,9 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("storage failure", "storage failed"),
     ("journal failure", "journal write failed"),
     ("NOSPACE alarm", "no space for further writes"),
-    ("storage format converted", "converting the storage format"),
+    ("storage format converted", "storage format converted"),
+    ("delta logged", "the Raft log holds compare-and-swap deltas"),
+    ("deltas purged", "purged all deltas from the Raft log"),
     ("defragmentation", "] defragmented"),
     ("journal replayed", "replaying the journal"),
     ("snapshot transfer failed", "failed to send database snapshot"),

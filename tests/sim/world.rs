@@ -28,6 +28,8 @@ pub struct World {
     pub has_mixed_timeouts: bool,
     /// The flags that all members share.
     pub flags: Vec<String>,
+    /// The storage formats of which a member gets one at each start.
+    pub formats: &'static [u32],
     pub load: Load,
     pub faults: Vec<Fault>,
     pub changes: Vec<Change>,
@@ -53,6 +55,16 @@ pub fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 
 impl World {
     pub fn draw(random: &mut StdRng) -> Self {
+        let world = Self::draw_in_format_3(random);
+        // The log has deltas only while all members have format 3.
+        match random.random_range(0..10) {
+            0..6 => world,
+            6..8 => Self { formats: &[1, 2, 3, 3, 3, 3, 3, 3], ..world },
+            _ => Self { formats: &[1, 2, 2, 3], ..world },
+        }
+    }
+
+    fn draw_in_format_3(random: &mut StdRng) -> Self {
         let members = pick(random, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
         let changes = match random.random_bool(0.5) {
             true => subset(random, membership::CHANGES),
@@ -84,6 +96,7 @@ impl World {
             election_timeout: Duration::from_millis(election_millis),
             has_mixed_timeouts: false,
             flags,
+            formats: &[3],
             load: Load {
                 clients: random.random_range(1..=6),
                 value_bytes_max: pick(random, &[0, 0, 2000, 70_000]),
@@ -125,8 +138,8 @@ impl World {
         println!("{} members for {:?} with {}", self.members, self.duration, self.flags.join(" "));
         println!("{:?}, faults {:?}, changes {:?}", self.load, self.faults, self.changes);
         println!(
-            "early faults: {}, slow transfer: {:?}",
-            self.has_early_faults, self.slow_transfer
+            "early faults: {}, slow transfer: {:?}, storage formats {:?}",
+            self.has_early_faults, self.slow_transfer, self.formats
         );
         for (seat, Hardware { machine, sync_time, .. }) in self.seats.iter().enumerate() {
             let latencies: Vec<_> =
@@ -157,12 +170,14 @@ impl Hardware {
 /// purges the log, sends snapshots and reads values from disk.
 pub fn draw_member_flags(world: &World, random: &mut StdRng) -> Vec<String> {
     let (count, kept) = pick(random, &[(5, 1), (20, 5), (50, 10), (10_000, 5000)]);
+    let format = pick(random, world.formats);
     let mut flags = vec![
         format!("--snapshot-count={count}"),
         format!("--snapshot-catchup-entries={kept}"),
         format!("--compaction-batch-limit={}", pick(random, &[2, 1000])),
         format!("--rusd-memory-budget={}", pick(random, &[1, 64 << 20])),
-        format!("--rusd-compression={}", pick(random, &["lz4", "lz4", "lz4", "none"])),
+        format!("--rusd-compression={}", if format == 1 { "none" } else { "lz4" }),
+        format!("--rusd-storage-format={format}"),
         format!("--initial-election-tick-advance={}", random.random_bool(0.7)),
     ];
     if world.has_mixed_timeouts {
