@@ -1,4 +1,4 @@
-//! Compressed storage in a cluster: members with different formats, online conversion, the quota,
+//! Storage formats in a cluster: members with different formats, online conversion, the quota,
 //! and the log that is retained for a restarting member.
 
 use crate::cluster::metrics::value as metric;
@@ -6,7 +6,8 @@ use crate::cluster::operator::{CALM, QUICK, retry, wait_equal};
 use crate::cluster::writer::Writer;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
+use crate::harness::process::run;
+use crate::harness::{TEST_TIMEOUT, eventually};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -28,16 +29,19 @@ async fn put_all(cluster: &Cluster, member: usize, numbers: std::ops::Range<usiz
 async fn wait_format(cluster: &Cluster, member: usize, format: &str) {
     let path = cluster.members[member].data_dir.join("member/FORMAT");
     eventually(format, || async {
-        (std::fs::read_to_string(&path).ok()? == format!("{format} journal\n")).then_some(())
+        let is_stored = std::fs::read_to_string(&path).ok()? == format!("{format} journal\n");
+        let reported = metric(cluster, member, "rusd_storage_format").await;
+        (is_stored && reported == format.parse().ok()).then_some(())
     })
     .await;
-    assert_eq!(metric(cluster, member, "rusd_storage_format").await, format.parse().ok());
 }
 
 async fn restart_with(cluster: &mut Cluster, member: usize, flag: Option<&str>) {
     cluster.kill(member);
     let flags = &mut cluster.members[member].flags;
-    flags.retain(|flag| !flag.starts_with("--rusd-compression"));
+    flags.retain(|flag| {
+        !flag.starts_with("--rusd-compression") && !flag.starts_with("--rusd-storage-format")
+    });
     flags.extend(flag.map(str::to_owned));
     cluster.start(member);
     cluster.wait_ready(member).await;
@@ -55,6 +59,11 @@ async fn members_convert_one_by_one_under_writes() {
         (1, Some("--rusd-compression=lz4"), "2"),
         (1, None, "2"),
         (0, Some("--rusd-compression=none"), "1"),
+        (1, Some("--rusd-storage-format=3"), "3"),
+        (2, Some("--rusd-storage-format=3"), "3"),
+        (1, Some("--rusd-compression=lz4"), "3"),
+        (1, Some("--rusd-storage-format=2"), "2"),
+        (2, Some("--rusd-storage-format=1"), "1"),
     ] {
         restart_with(&mut cluster, member, flag).await;
         wait_format(&cluster, member, format).await;
@@ -69,11 +78,11 @@ async fn members_convert_one_by_one_under_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_with_different_formats_exchange_snapshots() {
-    for (senders, receiver) in [("lz4", "none"), ("none", "lz4")] {
+    for (senders, receiver) in [("2", "1"), ("1", "3"), ("3", "2")] {
         let purge = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
         let mut cluster = Cluster::prepare(3, &[&QUICK[..], &purge].concat());
-        for (member, compression) in [senders, senders, receiver].into_iter().enumerate() {
-            cluster.members[member].flags.push(format!("--rusd-compression={compression}"));
+        for (member, format) in [senders, senders, receiver].into_iter().enumerate() {
+            cluster.members[member].flags.push(format!("--rusd-storage-format={format}"));
         }
         cluster.start_all();
         cluster.wait_all().await;
@@ -86,7 +95,25 @@ async fn members_with_different_formats_exchange_snapshots() {
         cluster.wait_ready(2).await;
         wait_equal(&cluster, &[0, 1, 2]).await;
         assert!(cluster.log(2).contains("snapshot installed"), "{}", cluster.log(2));
-        wait_format(&cluster, 2, if receiver == "lz4" { "2" } else { "1" }).await;
+        wait_format(&cluster, 2, receiver).await;
+    }
+}
+
+#[test]
+fn unknown_and_contradictory_formats_are_refused() {
+    for (format, compression, expected) in [
+        ("4", "lz4", "must be 1, 2 or 3, not 4"),
+        ("4294967299", "lz4", "must be 1, 2 or 3, not 4294967299"),
+        ("three", "lz4", "invalid value"),
+        ("1", "lz4", "contradicts --rusd-storage-format=1"),
+        ("2", "none", "contradicts --rusd-storage-format=2"),
+        ("3", "none", "contradicts --rusd-storage-format=3"),
+    ] {
+        let format = format!("--rusd-storage-format={format}");
+        let cluster = Cluster::prepare(1, &[&format, &format!("--rusd-compression={compression}")]);
+        let ended = run(cluster.command(0), TEST_TIMEOUT);
+        assert!(ended.code > Some(0) && ended.stderr.contains(expected), "{format}: {ended:?}");
+        assert!(!cluster.members[0].data_dir.join("member").exists(), "{format}");
     }
 }
 

@@ -9,6 +9,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::process::{RunOutput, run};
 use crate::harness::{TEST_TIMEOUT, eventually, rusd, skipped};
 use rusd::backup::continuous::generate_key;
+use rusd::pb::etcdserverpb::DefragmentRequest;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -31,6 +32,7 @@ async fn content(cluster: &Cluster) -> String {
     format!("{:#?}\n", read_contents(&Client::long_timeout(&cluster.members[0].client_url())).await)
 }
 
+/// Each keeps its format, and is then converted to format 3 and back.
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_of_former_releases_open() {
     let files = std::fs::read_dir(stores())
@@ -48,11 +50,26 @@ async fn stores_of_former_releases_open() {
     for archive in archives {
         let mut cluster = Cluster::prepare(1, &[]);
         tar(&["-xzf"], &archive, cluster.root(), "m0");
+        let path = cluster.members[0].data_dir.join("member/FORMAT");
+        let format = || std::fs::read_to_string(&path).expect("it reads").replace(" journal", "");
+        let original = format();
         cluster.start_all();
         cluster.wait_all().await;
         let expected = std::fs::read_to_string(archive.with_extension("").with_extension("txt"))
             .expect("what was in it");
         assert_eq!(content(&cluster).await, expected, "{archive:?}");
+        assert_eq!(format(), original, "{archive:?}");
+        // The last start reads what the conversion back has written.
+        for target in ["3", original.trim(), original.trim()] {
+            cluster.kill(0);
+            cluster.members[0].flags.push(format!("--rusd-storage-format={target}"));
+            cluster.start_all();
+            cluster.wait_all().await;
+            let mut client = Client::long_timeout(&cluster.members[0].client_url());
+            client.maintenance.defragment(DefragmentRequest {}).await.expect("it converts");
+            eventually(target, || async { (format().trim() == target).then_some(()) }).await;
+            assert_eq!(content(&cluster).await, expected, "{archive:?} in format {target}");
+        }
     }
 }
 

@@ -53,16 +53,18 @@ async fn agree(world: &World, leader: usize, mark: u8) {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 }
 
-/// The member's stores with their sizes in bytes: the current one, and one that is being
-/// filled by a snapshot.
-fn stores(directory: &Path) -> Vec<(String, u64)> {
+/// The member's directories with this prefix, and their bytes: the current one, and one that is
+/// being filled by a snapshot.
+fn stores(directory: &Path, prefix: &str) -> Vec<(String, u64)> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let named =
         entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
-    let size =
-        |path: &Path| std::fs::metadata(path.join("db")).map_or(0, |file| file.blocks() * 512);
+    let size = |path: &Path| {
+        let files = std::fs::read_dir(path).into_iter().flatten().flatten();
+        files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
+    };
     named
-        .filter(|(name, _)| name.starts_with("db-"))
+        .filter(|(name, _)| name.starts_with(prefix))
         .map(|(name, path)| (name, size(&path)))
         .collect()
 }
@@ -127,12 +129,12 @@ fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
         world.cluster.kill(follower);
         write(&world, leader, b'b').await;
         let directory = world.cluster.members[follower].data_dir.join("member");
-        let before = stores(&directory);
+        let before = stores(&directory, "state-");
         assert_eq!(before.len(), 1, "{before:?}");
         world.shims[follower].slow(Duration::from_millis(200));
         world.cluster.start(follower);
         let begun = || {
-            stores(&directory)
+            stores(&directory, "state-")
                 .into_iter()
                 .any(|(name, bytes)| name != before[0].0 && bytes > PART_BYTES)
         };
@@ -156,7 +158,10 @@ fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
         );
         // The full disk may also have made the member begin a smaller copy, which ends by itself.
         eventually("that no partial store is left behind", || async {
-            (stores(&directory).len() == 1).then_some(())
+            ["db-", "state-"]
+                .iter()
+                .all(|prefix| stores(&directory, prefix).len() == 1)
+                .then_some(())
         })
         .await;
     });

@@ -135,6 +135,10 @@ fn members_recover_from_crashes_during_purge_and_compaction() {
         }
         let trial = Trial::begin(&world, LOAD);
         let compacting = compact_all_the_time(&world, &trial);
+        for member in &mut world.cluster.members {
+            // From its next start on, it also cleans and unlinks segments.
+            member.environment.push(("RUSD_TEST_SEGMENT_BYTES".into(), "32768".into()));
+        }
         let mut random = StdRng::seed_from_u64(2);
         for round in 0..8 {
             let member = round % 3;

@@ -59,9 +59,9 @@ async fn later_formats_are_refused() {
     let format = store.file("FORMAT").display().to_string();
     store.refused_untouched(
         "a later storage format",
-        &[&format, "format \"3\"", "knows up to 2", OLDER],
+        &[&format, "format \"4\"", "knows up to 3", OLDER],
         |store| {
-            std::fs::write(store.file("FORMAT"), "3\n").expect("it writes");
+            std::fs::write(store.file("FORMAT"), "4\n").expect("it writes");
         },
     );
     let identity = store.file("identity.json").display().to_string();

@@ -37,37 +37,41 @@ async fn rejected_or_intact(
 
 #[tokio::test]
 async fn a_database_that_was_cut_is_refused() {
-    let mut store = Store::filled().await;
-    let size = std::fs::metadata(store.file("db-1/db")).expect("a file").len() as usize;
-    for cut in [0, 1, 512, size / 4, size / 2, size - size / 4, size - 5000, size - 1] {
-        let refused =
-            rejected_or_intact(&mut store, &format!("cut to {cut} of {size} bytes"), |bytes| {
-                bytes.truncate(cut)
-            })
-            .await;
-        // The file ends with metadata of sled that no key needs.
-        assert!(refused || cut + 5000 >= size, "{cut}");
+    for format in [2, 3] {
+        let mut store = Store::in_format(format).await;
+        let size = std::fs::metadata(store.file("db-1/db")).expect("a file").len() as usize;
+        for cut in [0, 1, 512, size / 4, size / 2, size - size / 4, size - 5000, size - 1] {
+            let refused =
+                rejected_or_intact(&mut store, &format!("cut to {cut} of {size} bytes"), |bytes| {
+                    bytes.truncate(cut)
+                })
+                .await;
+            // The file ends with metadata of sled that no key needs.
+            assert!(refused || cut + 5000 >= size, "{cut}");
+        }
+        store.restore();
+        store.assert_intact("after all refusals").await;
     }
-    store.restore();
-    store.assert_intact("after all refusals").await;
 }
 
 #[tokio::test]
 async fn flipped_bits_of_a_database_are_refused_or_harmless() {
-    let mut store = Store::filled().await;
-    let size = std::fs::metadata(store.file("db-1/db")).expect("a file").len() as usize;
-    let mut refused = 0;
-    for part in 0..24 {
-        let at = part * size / 24 + part * 37 % 512;
-        let case = format!("bit {} of byte {at} of {size} flipped", part % 8);
-        refused += usize::from(
-            rejected_or_intact(&mut store, &case, |bytes| bytes[at] ^= 1 << (part % 8)).await,
-        );
+    for format in [2, 3] {
+        let mut store = Store::in_format(format).await;
+        let size = std::fs::metadata(store.file("db-1/db")).expect("a file").len() as usize;
+        let mut refused = 0;
+        for part in 0..24 {
+            let at = part * size / 24 + part * 37 % 512;
+            let case = format!("bit {} of byte {at} of {size} flipped", part % 8);
+            refused += usize::from(
+                rejected_or_intact(&mut store, &case, |bytes| bytes[at] ^= 1 << (part % 8)).await,
+            );
+        }
+        // Most of the file consists of values, so most damages must be found.
+        assert!(refused >= 8, "{refused} of 24");
+        store.restore();
+        store.assert_intact("after all refusals").await;
     }
-    // Most of the file consists of values, so most damages must be found.
-    assert!(refused >= 8, "{refused} of 24");
-    store.restore();
-    store.assert_intact("after all refusals").await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-const INSPECTIONS: [&[&str]; 5] = [
+pub const INSPECTIONS: [&[&str]; 5] = [
     &["snapshot", "status", "DIR"],
     &["snapshot", "check", "DIR"],
     &["snapshot", "get", "DIR", "--prefix=", "--keys-only"],
@@ -20,7 +20,7 @@ const INSPECTIONS: [&[&str]; 5] = [
     &["utl", "hashkv", "DIR"],
 ];
 
-fn offline(args: &[&str], directory: &Path) -> RunOutput {
+pub fn offline(args: &[&str], directory: &Path) -> RunOutput {
     let mut command = Command::new(rusd());
     command.args(
         args.iter().map(|word| if *word == "DIR" { directory.as_os_str() } else { word.as_ref() }),
@@ -44,20 +44,22 @@ fn inspect(case: &str, directory: &Path, is_intact: bool) {
 
 #[tokio::test]
 async fn inspections_change_nothing() {
-    let mut store = Store::filled().await;
-    inspect("after a clean stop", store.data_dir(), true);
-    let flip = |bytes: &mut Vec<u8>| {
-        let at = bytes.windows(7).position(|key| key == b"key-060").expect("it is stored");
-        bytes[at] ^= 1;
-    };
-    alter(&store.file("db-1/db"), flip);
-    inspect("with a flipped bit", store.data_dir(), false);
-    store.restore();
-    store.cluster.start(0);
-    store.cluster.wait_ready(0).await;
-    store.cluster.kill(0);
-    inspect("after a kill", store.data_dir(), true);
-    store.assert_intact("after the inspections").await;
+    for format in [2, 3] {
+        let mut store = Store::in_format(format).await;
+        inspect("after a clean stop", store.data_dir(), true);
+        let flip = |bytes: &mut Vec<u8>| {
+            let at = bytes.windows(7).position(|key| key == b"key-060").expect("it is stored");
+            bytes[at] ^= 1;
+        };
+        alter(&store.file("db-1/db"), flip);
+        inspect("with a flipped bit", store.data_dir(), false);
+        store.restore();
+        store.cluster.start(0);
+        store.cluster.wait_ready(0).await;
+        store.cluster.kill(0);
+        inspect("after a kill", store.data_dir(), true);
+        store.assert_intact("after the inspections").await;
+    }
 }
 
 /// Its disk benchmark uses an unnamed temporary file.

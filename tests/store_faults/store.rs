@@ -23,7 +23,16 @@ pub struct Store {
 impl Store {
     /// Fills a member, stops it, and copies its data dir.
     pub async fn filled() -> Self {
-        let mut cluster = Cluster::running(1, &[]).await;
+        Self::in_format(3).await
+    }
+
+    /// Like [`Self::filled`]. In format 3 each full frame has its own segment.
+    pub async fn in_format(format: u32) -> Self {
+        let mut cluster = Cluster::prepare(1, &[&format!("--rusd-storage-format={format}")]);
+        cluster.members[0].environment.push(("RUSD_TEST_SEGMENT_BYTES".into(), "32768".into()));
+        cluster.start_all();
+        cluster.wait_all().await;
+        cluster.members[0].flags.retain(|flag| !flag.starts_with("--rusd-storage-format"));
         let client = Client::long_timeout(&cluster.members[0].client_url());
         for number in 0..KEYS {
             client.put(key(number), value(number)).await.expect("a put");
