@@ -362,6 +362,32 @@ fn entry(at: LogPosition) -> Entry {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_append_stream_acknowledges_each_position_once() {
+    use rusd_network::pb::append_response::Outcome;
+    let cluster = Cluster::running(3, &[]).await;
+    let outcomes = eventually("a stream in the current term", || async {
+        let (leader, term) = leadership(&cluster).await;
+        let follower = channel(&cluster.members[(leader + 1) % 3].peer_url(), TEST_TIMEOUT);
+        let peer = FakePeer {
+            client: RaftInternalClient::new(follower),
+            caller: identity(&cluster, leader),
+        };
+        let vote = Some(Vote { term, ..false_vote(&peer.caller) });
+        let empty = move |previous| AppendRequest { vote, previous, ..AppendRequest::default() };
+        let missing = Some(LogPosition { term, index: 1 << 40 });
+        let request = peer.request(stream::iter([None, None, None, missing].map(empty)));
+        let mut responses = peer.client.clone().append_entries(request).await.ok()?.into_inner();
+        let mut outcomes = Vec::new();
+        while let Some(response) = responses.message().await.ok()? {
+            outcomes.push(response.outcome());
+        }
+        (outcomes.last() == Some(&Outcome::Conflict)).then_some(outcomes)
+    })
+    .await;
+    assert_eq!(outcomes, [Outcome::Success, Outcome::Conflict]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn malformed_appends_are_refused() {
     let (mut cluster, revision, before) = running().await;
     let fake_peer = peer(&cluster);
