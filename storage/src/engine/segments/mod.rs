@@ -28,7 +28,7 @@ use super::frame::Header;
 use super::space::free_bytes;
 use super::store_path::StorePath;
 use crate::error::StorageError;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use record::SegmentFile;
 use std::collections::BTreeMap;
@@ -183,8 +183,8 @@ impl Segments {
         let segment = table.segment_of(&file);
         assert_eq!(segment.bytes, end, "two threads have appended to a segment");
         segment.is_synced = false;
-        let record = segment.next_record(bytes.len() as u64);
-        segment.push(&record, &bytes[..record::PREFIX_BYTES], Some(id));
+        let record = segment.next_record(*bytes.first_chunk().expect("a record has a frame"));
+        segment.push(&record, Some(id));
         Ok(record)
     }
 
@@ -287,15 +287,16 @@ impl Segment {
         Self { file, bytes: 0, live_bytes: 0, checksum: 0, frames: Vec::new(), is_synced: false }
     }
 
-    fn next_record(&self, bytes: u64) -> Record {
+    fn next_record(&self, prefix: [u8; record::PREFIX_BYTES]) -> Record {
+        let bytes = prefix.as_slice().get_u64_le();
         let file = Arc::clone(&self.file);
-        Record { file, offset: self.bytes, bytes, ordinal: self.frames.len() }
+        Record { file, offset: self.bytes, bytes, ordinal: self.frames.len(), prefix }
     }
 
-    fn push(&mut self, record: &Record, prefix: &[u8], frame: Option<u64>) {
+    fn push(&mut self, record: &Record, frame: Option<u64>) {
         self.bytes += record.bytes;
         self.live_bytes += frame.map_or(0, |_| record.bytes);
-        self.checksum = crc32c::crc32c_append(self.checksum, prefix);
+        self.checksum = crc32c::crc32c_append(self.checksum, &record.prefix);
         self.frames.push(frame);
     }
 }

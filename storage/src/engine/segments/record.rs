@@ -27,6 +27,8 @@ pub struct Record {
     pub(super) bytes: u64,
     /// How many records precede it.
     pub(super) ordinal: usize,
+    /// Tells it from a valid record of another store that has overwritten it.
+    pub(super) prefix: [u8; PREFIX_BYTES],
 }
 
 /// An open segment.
@@ -91,6 +93,9 @@ impl Record {
                 _ => self.file.failed("read", error),
             }
         })?;
+        if !bytes.starts_with(&self.prefix) {
+            return Err(self.damaged(BadFrame::Checksum));
+        }
         decode(bytes.into(), self.file.number).map_err(|bad| self.damaged(bad))
     }
 

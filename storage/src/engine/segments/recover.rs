@@ -9,7 +9,6 @@ use crate::engine::body::StoredPart;
 use crate::engine::files::{failed, sync_directory};
 use crate::engine::frame::Header;
 use crate::error::StorageError;
-use bytes::Buf;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -102,12 +101,12 @@ fn scan(file: SegmentFile, entry: &Entry, visit: Visit<'_>) -> Result<Segment, S
             let read = file.file.read_exact_at(&mut prefix, segment.bytes);
             read.map_err(|error| file.failed("read", error))?;
         }
-        let record = segment.next_record(prefix.as_slice().get_u64_le());
+        let record = segment.next_record(prefix);
         if !possible.contains(&record.bytes) {
             return Err(record.damaged("its length is impossible"));
         }
         let frame = is_live.then(|| record.read()).transpose()?;
-        segment.push(&record, &prefix, frame.as_ref().map(|(header, _)| header.id));
+        segment.push(&record, frame.as_ref().map(|(header, _)| header.id));
         frame.map_or(Ok(()), |(header, parts)| visit(&record, header, parts))?;
     }
     if (segment.bytes, segment.checksum) != (entry.bytes, entry.checksum) {
