@@ -39,16 +39,17 @@ pub fn allocate(file: &File, end: u64, bytes: u64) -> io::Result<()> {
 }
 
 /// Asks btrfs to overwrite the blocks of an empty file in place. Otherwise every write needs new
-/// blocks, and fails on a full disk although the file has enough. Other file systems refuse this.
-pub fn disable_copy_on_write(file: &File) {
+/// blocks, and fails on a full disk although the file has enough. Other file systems refuse this,
+/// and the result is false.
+pub fn disable_copy_on_write(file: &File) -> bool {
     const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
     let mut flags: libc::c_int = 0;
     // SAFETY: both calls get a descriptor that `file` keeps open, and a pointer to an int.
     #[allow(unsafe_code)]
     unsafe {
-        if libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) == 0 {
+        libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) == 0 && {
             flags |= FS_NOCOW_FL;
-            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags);
+            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) == 0
         }
     }
 }

@@ -44,6 +44,8 @@ pub const KEY: &str = "segments";
 const STATE_DIVISOR: u64 = 32;
 /// They grow by at most this factor, so that the survivors of one fit on a low disk.
 const GROWTH_MAX: u64 = 8;
+/// btrfs keeps a shorter file in its metadata, where it cannot grow into its preallocated blocks.
+const BTRFS_BYTES_MIN: u64 = 8 << 10;
 
 /// The segments of one state. Only the inserting thread changes them.
 pub struct Segments {
@@ -154,7 +156,9 @@ impl Segments {
         let mut options = File::options();
         let file =
             options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        disable_copy_on_write(&file);
+        if disable_copy_on_write(&file) {
+            file.set_len(BTRFS_BYTES_MIN)?;
+        }
         keep_owner(&path);
         if allocated > 0 {
             // A failed preallocation keeps the blocks that it got.

@@ -3,10 +3,10 @@
 
 use super::manifest::{self, Entry};
 use super::record::{self, PREFIX_BYTES, Record, SegmentFile};
-use super::{Segment, Segments, remove_file};
+use super::{BTRFS_BYTES_MIN, Segment, Segments, remove_file};
 use crate::engine::Options;
 use crate::engine::body::StoredPart;
-use crate::engine::files::{failed, sync_directory};
+use crate::engine::files::{disable_copy_on_write, failed, sync_directory};
 use crate::engine::frame::Header;
 use crate::error::StorageError;
 use std::fs::{self, File};
@@ -72,6 +72,8 @@ impl Segments {
             }
         }
         let (last, end) = self.table.lock().end();
+        let is_padded = end < BTRFS_BYTES_MIN && disable_copy_on_write(&last.file);
+        let end = if is_padded { BTRFS_BYTES_MIN } else { end };
         if last.file.metadata().map_err(|error| last.failed("read", error))?.len() > end {
             last.file.set_len(end).map_err(|error| last.failed("truncate", error))?;
             // The kernel may still have to report a failed write of the part that is gone.
