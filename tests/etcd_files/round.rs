@@ -158,7 +158,7 @@ async fn a_restore_may_bump_the_revision() {
     assert_eq!(with_revision(ours, 0).leases, with_revision(etcd, 0).leases);
 }
 
-/// Values of 1,400 bytes waste almost a third of bbolt's pages.
+/// bbolt's pages make the file larger than the size that rusd reports.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_accepts_writes_with_the_quota_that_an_export_names() {
     let source = Cluster::running(1, &[]).await;

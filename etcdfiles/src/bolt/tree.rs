@@ -10,7 +10,7 @@
 //! | a branch has at least two children | bbolt panics once a deletion empties the only one |
 //! | a branch's key for a child is its first key | a rewritten child is inserted twice |
 //! | only an empty bucket's root has no elements | readers find a page without a first key |
-//! | a leaf fits in a page or has at most four elements | the first deletion splits it many ways |
+//! | a leaf fits in a page or has at most five elements | the first deletion splits it many ways |
 //!
 //! The same code sizes a tree and writes it, so both passes produce the same pages.
 
@@ -184,6 +184,9 @@ impl Leaf {
         count == 0
             || self.used() + size < PAGE_BYTES
             || (count < MAX_UNSPLIT_ELEMENTS && self.used() < LEAF_BYTES_MAX)
+            // One more may fill the last page: a deletion then leaves a leaf that is not split.
+            || (count == MAX_UNSPLIT_ELEMENTS
+                && self.used() + size < self.used().next_multiple_of(PAGE_BYTES))
     }
 
     fn push(&mut self, flags: u32, key: &[u8], value: Value<'_>) {
@@ -290,7 +293,7 @@ mod tests {
             };
             let used = HEADER_BYTES + (0..page.len()).map(size).sum::<usize>();
             assert!(
-                page.len() <= MAX_UNSPLIT_ELEMENTS || (used as u64) < PAGE_BYTES,
+                page.len() - 1 <= MAX_UNSPLIT_ELEMENTS || (used as u64) < PAGE_BYTES,
                 "leaf {id} has {} elements of {used} bytes",
                 page.len()
             );
@@ -307,6 +310,13 @@ mod tests {
             check(source, child.id)
         });
         children.sum()
+    }
+
+    #[test]
+    fn a_fifth_element_fills_the_last_page_of_a_leaf() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (source, _) = written(&directory.path().join("db"), 500, 17, |_| 1450);
+        assert!(source.pages < 210, "{} pages for 100 leaves of two", source.pages);
     }
 
     #[test]
