@@ -7,6 +7,7 @@ use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::harness::process::line;
+use crate::harness::swaps::{delta_bytes, swap_at};
 use rusd::pb::etcdserverpb::{self as pb, AuthenticateRequest, watch_request::RequestUnion};
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Streaming};
@@ -171,4 +172,19 @@ async fn a_snapshot_keeps_valid_tokens_and_no_revoked_one() {
     assert_eq!(WatchStream::open(&client, &root).await.create().await, Ok(false));
     let root = log_in(&client, "root").await;
     assert_eq!(WatchStream::open(&client, &root).await.create().await, Ok(true));
+}
+
+/// The size of its delta would tell the user how much of the value it has guessed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denied_update_is_not_encoded_against_the_value() {
+    let cluster = Cluster::running(1, &[]).await;
+    let mut client = Client::long_timeout(&cluster.members[0].client_url());
+    client.kv.txn(swap_at(0)).await.expect("it is created at revision 2");
+    etcdctl(&cluster.endpoints(), "user add guest:pw");
+    enable_auth(&cluster);
+    for (user, is_allowed) in [("guest", false), ("root", true)] {
+        let token = log_in(&client, user).await;
+        assert_eq!(client.kv.txn(with_token(&token, swap_at(2))).await.is_ok(), is_allowed);
+        assert_eq!(delta_bytes(&cluster, 0).await > 0.0, is_allowed, "{user}");
+    }
 }

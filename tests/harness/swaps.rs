@@ -15,22 +15,26 @@ pub fn pod(version: i64) -> Vec<u8> {
     format!("{}{version}{}", incompressible(1, 6000), incompressible(2, 6000)).into()
 }
 
+/// Updates [`KEY`] if it has this mod revision.
+pub fn swap_at(revision: i64) -> TxnRequest {
+    let compare = Compare {
+        key: KEY.into(),
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let put = PutRequest { key: KEY.into(), value: pod(revision).into(), ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    TxnRequest { compare: vec![compare], success, failure: Vec::new() }
+}
+
 /// Updates [`KEY`] through a member, with retries, and returns its new value.
 pub async fn swap(cluster: &Cluster, member: usize) -> Vec<u8> {
     eventually("a compare-and-swap", || async {
         let mut kv = cluster.client(member).kv;
         let read = kv.range(RangeRequest { key: KEY.into(), ..Default::default() }).await.ok()?;
         let revision = read.into_inner().kvs.first().map_or(0, |kv| kv.mod_revision);
-        let compare = Compare {
-            key: KEY.into(),
-            target: CompareTarget::Mod as i32,
-            target_union: Some(TargetUnion::ModRevision(revision)),
-            ..Default::default()
-        };
-        let put = PutRequest { key: KEY.into(), value: pod(revision).into(), ..Default::default() };
-        let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-        let txn = TxnRequest { compare: vec![compare], success, failure: Vec::new() };
-        kv.txn(txn).await.ok()?.into_inner().succeeded.then(|| pod(revision))
+        kv.txn(swap_at(revision)).await.ok()?.into_inner().succeeded.then(|| pod(revision))
     })
     .await
 }

@@ -30,8 +30,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use rusd_network::{ForwardFailures, Forwarder, pb};
 use rusd_storage::Revision;
+use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::{
-    AlarmType, ApplyResult, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal, Response,
+    AlarmType, ApplyResult, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal, Response, Txn,
     is_delta_txn, proposal,
 };
 use rusd_storage::engine::Engine;
@@ -418,14 +419,17 @@ impl ProposerInner {
 
     /// The bases that must be read from disk to encode this proposal's deltas.
     fn uncached_bases(&self, proposal: &Proposal) -> Vec<Revision> {
-        match &proposal.command {
-            Some(proposal::Command::Txn(txn))
-                if txn.swapped_bytes() > 0 && self.version_gate.allows_deltas() =>
-            {
-                self.version_gate.state.store().uncached_bases(txn.bases())
-            }
-            _ => Vec::new(),
-        }
+        let txn = self.swap_of(proposal).filter(|_| self.version_gate.allows_deltas());
+        txn.map_or(Vec::new(), |txn| self.version_gate.state.store().uncached_bases(txn.bases()))
+    }
+
+    /// The proposal's txn, if it has values to encode and its user may read their bases. The size
+    /// of a delta shows in the metrics, and tells how much of the base was guessed.
+    fn swap_of<'p>(&self, proposal: &'p Proposal) -> Option<&'p Txn> {
+        let Some(command @ proposal::Command::Txn(txn)) = &proposal.command else { return None };
+        let state = &self.version_gate.state;
+        let precheck = || state.precheck_auth(&proposal.user, proposal.auth_revision, command);
+        (txn.swapped_bytes() > 0 && precheck() == AuthPrecheck::Allowed).then_some(txn)
     }
 
     /// Reads bases on the blocking pool. After a failure their values are logged whole.
@@ -448,11 +452,8 @@ impl ProposerInner {
 
     /// The proposal with its values as deltas, if that is allowed and worthwhile.
     fn with_deltas(&self, proposal: &Proposal) -> Option<Proposal> {
-        let Some(proposal::Command::Txn(txn)) = &proposal.command else { return None };
+        let txn = self.swap_of(proposal).filter(|_| self.allows_deltas(proposal.term))?;
         let bytes = txn.swapped_bytes() as u64;
-        if bytes == 0 || !self.allows_deltas(proposal.term) {
-            return None;
-        }
         let txn = run_sized(bytes, || self.version_gate.state.store().encode_deltas(txn))?;
         let command = Some(proposal::Command::DeltaTxn(txn));
         Some(Proposal { user: proposal.user.clone(), command, ..*proposal })
