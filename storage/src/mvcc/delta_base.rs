@@ -51,7 +51,7 @@ impl Store {
     }
 
     /// Whether another member's deltas are sure to apply: each expands against a cached base, or
-    /// its compare can never hold again. So a member whose state has diverged stops no other.
+    /// its compare can never hold again. So a follower whose state has diverged stops no other.
     pub fn verify_deltas(&self, txn: &DeltaTxn) -> bool {
         let published = self.revision();
         txn.deltas.iter().all(|delta| {

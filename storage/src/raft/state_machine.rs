@@ -178,7 +178,9 @@ impl StateMachine {
             .add(encoded.deltas.iter().map(|delta| delta.encoded_len() as u64).sum());
         store.expand_deltas(encoded)?.ok_or_else(|| {
             let what = format!("base of the delta in log entry {}", at.index);
-            let detail = "checksum mismatch: the stored value differs from the leader's";
+            let detail = "checksum mismatch: the stored value differs from the leader's. If other members \
+                          stop at this entry too, the leader is the damaged one: keep it running, \
+                          and read docs/disaster-recovery.md instead of the following";
             damaged(&self.engine.directory(), &what, detail)
         })
     }
