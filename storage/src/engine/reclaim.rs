@@ -27,7 +27,10 @@ impl Engine {
             Ok(())
         } else if self.has_segments() {
             // Going further than necessary saves syncs.
-            self.clean_segments(self.tolerated_garbage() / 4 * 3)
+            let tolerated = self.tolerated_garbage();
+            self.clean_segments(
+                tolerated - (tolerated / 4).min(4 * self.shared().options.segment_bytes),
+            )
         } else {
             self.relocate(&|_| ())
         };
@@ -44,6 +47,11 @@ impl Engine {
                 Some(segments) => garbage(&segments.usage()) > self.tolerated_garbage(),
                 None => self.is_low() && self.is_copy_promising(),
             }
+    }
+
+    /// Whether [`Self::reclaim`] may block for as long as a defragmentation.
+    pub fn may_reclaim_block(&self) -> bool {
+        self.shared().cleaning.is_locked() || self.is_low() && !self.has_segments()
     }
 
     /// Reclaims nearly all unused space. It blocks only the caller.

@@ -26,6 +26,11 @@ impl GcAssist {
         Self { quota_bytes, base_bytes: None }
     }
 
+    /// An installed snapshot is no growth.
+    pub(super) fn reset(&mut self) {
+        self.base_bytes = None;
+    }
+
     /// The steps that are due for the growth since the last ones.
     pub(super) fn steps_due(&mut self, state: &State) -> u64 {
         let held = state.held_bytes();

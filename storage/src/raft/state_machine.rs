@@ -90,6 +90,9 @@ impl StateMachine {
     /// Reports that a batch is published up to `applied`, and helps GC if that is behind.
     fn end_batch(&mut self, applied: LogPosition) {
         self.advanced(applied);
+        if self.engine.may_reclaim_block() {
+            return;
+        }
         let steps = self.assist.steps_due(&self.state);
         if steps > 0 {
             run_blocking(|| self.assist.run(&self.state, steps));
@@ -413,6 +416,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.sink.token_changed(at, change);
         }
         self.state.replace(parts);
+        self.assist.reset();
         self.taken.lock().take();
         self.sole.changing(at.index);
         self.sole.applied(at, || self.membership().membership().clone());
