@@ -56,10 +56,8 @@ pub async fn run(server: &Server) {
         };
         // The copy must be made while it still fits.
         last = last.filter(|last| !is_tight || last.failed || last.ineffective);
-        // An older release must not find deltas in a converted directory. They are being purged.
-        let awaits_purge = published_protocol(&server.engine) < DELTAS_SINCE
-            && server.state.delta_entries().last().is_some();
-        if !(is_due || (server.engine.needs_conversion() && !awaits_purge))
+        if !(is_due || server.engine.needs_conversion())
+            || awaits_delta_purge(server)
             || last.as_ref().is_some_and(|last| last.at.elapsed() < last.delay(is_busy, before))
         {
             continue;
@@ -106,6 +104,13 @@ pub async fn run(server: &Server) {
             was_busy,
         });
     }
+}
+
+/// An older release must not find deltas in a converted directory, and every copy converts it.
+fn awaits_delta_purge(server: &Server) -> bool {
+    server.engine.needs_conversion()
+        && published_protocol(&server.engine) < DELTAS_SINCE
+        && server.state.delta_entries().last().is_some()
 }
 
 /// Outcome of the last background defragmentation.
@@ -217,6 +222,13 @@ async fn wait_for_queued_frees(engine: &Engine) {
 /// # Errors
 /// The disk has failed or is full, or the store is out of service.
 pub async fn defragment(server: &Server) -> Result<(), Error> {
+    let began = Instant::now();
+    while awaits_delta_purge(server) {
+        if began.elapsed() > server.config.request_timeout() {
+            return Err(Error::Timeout);
+        }
+        tokio::time::sleep(PURGE_RETRY_DELAY).await;
+    }
     wait_for_queued_frees(&server.engine).await;
     let before = server.engine.usage();
     trim_log(server).await;
