@@ -63,11 +63,15 @@ impl Engine {
         self.relocate(throttle)
     }
 
-    /// It shrinks as the disk fills, so that garbage does not make the disk low.
+    /// It shrinks as the disk fills, so that garbage does not make the disk low. On a full one it
+    /// must leave enough of the reserve for the survivors of a segment.
     fn tolerated_garbage(&self) -> u64 {
         let segment = self.shared().options.segment_bytes;
         let usual = self.state_bytes() / GARBAGE_DIVISOR + 2 * segment;
-        self.shared().disk_watch.spare_bytes().map_or(usual, |spare| usual.min(spare.max(segment)))
+        self.shared()
+            .disk_watch
+            .spare_bytes()
+            .map_or(usual, |spare| usual.min(spare.max(segment / 2)))
     }
 
     /// Empties segments, the emptiest first, until at most `goal` bytes of garbage are left.
@@ -88,8 +92,10 @@ impl Engine {
             }
             let sealing =
                 if Some(victim.number) == last { shared.options.segment_bytes } else { 0 };
-            let fits =
-                || self.free_bytes().is_none_or(|free| free >= victim.live_bytes.max(sealing));
+            let fits = || {
+                let needed = victim.live_bytes.saturating_sub(segments.preallocated_bytes());
+                self.free_bytes().is_none_or(|free| free >= needed.max(sealing))
+            };
             if !fits() && queued.take().is_some() {
                 self.sync_now()?;
             }

@@ -251,6 +251,12 @@ impl Segments {
         self.table.lock().segments.values().map(of).collect()
     }
 
+    /// How many bytes can be appended without new blocks.
+    pub fn preallocated_bytes(&self) -> u64 {
+        let table = self.table.lock();
+        table.allocated.saturating_sub(table.end().1)
+    }
+
     /// The size of all files.
     pub fn file_bytes(&self) -> u64 {
         self.table.lock().bytes()
