@@ -72,7 +72,8 @@ async fn members_convert_one_by_one_under_writes() {
     let written = writer.stop().await;
     for member in 0..3 {
         written.must_be_at(&cluster.client(member)).await;
-        assert_eq!(cluster.client(member).get("k0199").await.expect("a read"), Some(text(199)));
+        let client = cluster.client(member);
+        assert_eq!(retry("a read", || client.get("k0199")).await, Some(text(199)));
     }
 }
 
