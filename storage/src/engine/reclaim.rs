@@ -23,6 +23,10 @@ const THOROUGH_GARBAGE_DIVISOR: u64 = 32;
 impl Engine {
     /// Reclaims space if that is due. It blocks. A damaged segment takes the store out of service.
     pub fn reclaim(&self) {
+        if self.is_low() && !self.has_segments() && self.shared().is_open.load(Ordering::Relaxed) {
+            // Queued frames would take the space of the copy unseen.
+            let _ = self.sync_now();
+        }
         let result = if !self.needs_reclaim() {
             Ok(())
         } else if self.has_segments() {

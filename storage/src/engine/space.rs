@@ -48,10 +48,11 @@ impl Space {
     }
 
     /// Like [`Self::low`], for a store that can reclaim space only by copying these frames.
+    /// Garbage collection may grow the file by a quarter of them before a copy is worthwhile.
     pub fn low_with_copy(self, frame_bytes: u64) -> u64 {
         match frame_bytes {
             0 => self.low(),
-            _ => self.low().max(self.for_copy(frame_bytes) + self.low() / 2),
+            _ => self.low() + self.for_copy(frame_bytes) + frame_bytes / 4,
         }
     }
 }
