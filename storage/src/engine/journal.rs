@@ -9,8 +9,8 @@
 //! It uses direct I/O where the file system supports it (`direct.rs`).
 //!
 //! Only appended entries and votes are logged; the Db is synced before any other operation. So the
-//! Db holds a prefix of the journal, and replay only adds the rest. Or it holds all of the journal
-//! and part of a bulk append, which bypasses the journal and ends its epoch (`writer.rs`).
+//! Db holds a prefix of the journal, and replay only adds the rest. After a crash of an earlier
+//! release it may also hold all of the journal, and more.
 //!
 //! | bytes of a record | content |
 //! |---|---|

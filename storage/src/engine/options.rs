@@ -48,9 +48,6 @@ pub struct Options {
     /// Group commit delay, measured from the start of the previous batch. It is skipped under low
     /// concurrency.
     pub coalesce: Duration,
-    /// Bulk appends bypass the journal only if the last sync took less than this. A sync of the Db
-    /// waits for the disk twice, which on a slow one costs more than the journal's copy.
-    pub fast_sync: Duration,
     /// Lets a purge go beyond what the state covers, and entries be applied in any order. Only for
     /// tests: openraft's own suite does both.
     pub any_order: bool,
@@ -71,8 +68,8 @@ pub struct Options {
     pub cuts: FindCuts,
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
-    /// The journal's own directory, if it has one. The previous run's journal is looked for there,
-    /// and bulk appends don't bypass it. See [`super::Engine::enable_journal`].
+    /// The journal's own directory, if it has one. The previous run's journal is looked for there.
+    /// See [`super::Engine::enable_journal`].
     pub journal_dir: Option<PathBuf>,
     /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
     /// writes. This member must never again vote in a cluster with others.
@@ -107,7 +104,6 @@ impl Default for Options {
             cache_bytes: 4 << 20,
             tail_bytes_max: 4 << 20,
             coalesce: GROUP_COMMIT_DELAY,
-            fast_sync: Duration::from_millis(4),
             any_order: false,
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,

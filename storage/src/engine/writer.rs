@@ -4,12 +4,11 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | a bulk append, and the journal is on the same, fast disk | the Db | before the sync |
 //! | only appends, and fits in the journal | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
 //! Journaled entries are buffered until they fill a frame. A large batch is instead compressed into
-//! frames first, which the Db then stores, as does the journal unless it is bypassed.
+//! frames first, which both the journal and the Db then store.
 //!
 //! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
 //! finishes a defragmentation, and `disk_full.rs` handles a full disk.
@@ -38,7 +37,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The writer stops waiting for more entries once this many are queued. In measurements a longer
 /// wait cost more than the larger batch saved.
@@ -49,9 +48,6 @@ const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
-/// A batch that would take this many bytes of the journal is a bulk append. The Db needs a sync
-/// after a few of them anyway, and the journal's copy would be a quarter of all bytes written.
-const BULK_APPEND_BYTES: usize = 32 << 10;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -68,8 +64,6 @@ pub struct Writer {
     pub(super) unsynced: usize,
     /// Whether this batch has checked the headroom. One that only the journal takes need not.
     is_space_checked: bool,
-    /// How long the last sync of the journal or the Db took.
-    last_sync: Duration,
     /// The entries buffered for the next frame.
     pub(super) packed: LogFrameBuilder,
     /// The job number of the first append in `packed`.
@@ -109,7 +103,6 @@ impl Writer {
             state_upto,
             unsynced: 0,
             is_space_checked: false,
-            last_sync: Duration::ZERO,
             packed: LogFrameBuilder::default(),
             packed_from: 0,
             appending: 0,
@@ -181,7 +174,7 @@ impl Writer {
         }
         let begun = Instant::now();
         self.compress_large_batch();
-        self.acknowledged = !self.bypasses_journal() && self.commit_to_journal()?;
+        self.acknowledged = self.commit_to_journal()?;
         let mut last = None;
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
@@ -216,8 +209,7 @@ impl Writer {
         } else if self.waiting.is_empty() {
             Ok(())
         } else {
-            // The journal's next record must not follow older ones across this batch.
-            if self.journal.as_ref().is_some_and(|file| file.has_records() || file.is_lost()) {
+            if self.journal.as_ref().is_some_and(Journal::is_lost) {
                 self.renew_journal()?;
             } else {
                 self.sync()?;
@@ -254,16 +246,6 @@ impl Writer {
         self.shared.directory.format().compresses()
     }
 
-    /// Whether this batch is a bulk append that only the Db stores. A journal elsewhere may be on a
-    /// faster disk. A batch with a vote never qualifies: after a crash in the middle of it, replay
-    /// would restore the journal's older vote.
-    fn bypasses_journal(&self) -> bool {
-        self.pending.iter().map(Job::journal_bytes).sum::<usize>() >= BULK_APPEND_BYTES
-            && self.pending.iter().all(|job| job.is_append_only() && !matches!(job, Job::Vote(..)))
-            && self.shared.options.journal_dir.is_none()
-            && self.last_sync < self.shared.options.fast_sync
-    }
-
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
     /// that is impossible: the Db then holds all earlier acknowledged writes, and must be synced
     /// for this batch too.
@@ -287,8 +269,7 @@ impl Writer {
         self.shared.metrics.syncing();
         let written =
             journal.write(*self.shared.committed.lock(), self.shared.options.without_sync);
-        self.last_sync = begun.elapsed();
-        self.shared.metrics.fdatasynced(self.last_sync);
+        self.shared.metrics.fdatasynced(begun.elapsed());
         match written {
             Ok(record) => {
                 self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
@@ -500,8 +481,7 @@ impl DbWriter for Writer {
         self.shared.metrics.syncing();
         self.disk.sync()?;
         self.unsynced = 0;
-        self.last_sync = begun.elapsed();
-        self.shared.metrics.fdatasynced(self.last_sync);
+        self.shared.metrics.fdatasynced(begun.elapsed());
         Ok(())
     }
 

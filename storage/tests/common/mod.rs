@@ -142,10 +142,8 @@ impl Member {
         Self::with_options(directory, options).expect("the store opens")
     }
 
-    pub fn with_options(directory: &Path, mut options: Options) -> Result<Self, String> {
+    pub fn with_options(directory: &Path, options: Options) -> Result<Self, String> {
         let answers = Arc::new(ResultCollector::default());
-        // The write path must not depend on the speed of this machine's disk.
-        options.engine.fast_sync = std::time::Duration::MAX;
         let opened = open(directory, options, answers.clone())
             .map_err(|error| format!("it does not open: {error}"))?;
         // As in production, each journal of a store gets a unique id.

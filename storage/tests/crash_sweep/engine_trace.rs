@@ -51,8 +51,6 @@ pub struct Tracer {
     shape: TraceOptions,
     /// `None` only between closing the engine and opening it again.
     engine: Option<Engine>,
-    /// Whether bulk appends bypass the journal. It alternates with each start.
-    bypasses_journal: bool,
     rng: Rng,
     steps: Vec<Step>,
     log: Log,
@@ -73,7 +71,6 @@ pub fn options(directory: &Path) -> Options {
         tail_bytes_max: 50_000,
         segment_bytes: 32 << 10,
         coalesce: Duration::ZERO,
-        fast_sync: Duration::MAX,
         cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
         ..Options::default()
     }
@@ -97,7 +94,6 @@ pub fn trace(
     let mut tracer = Tracer {
         shape,
         engine: Some(engine),
-        bypasses_journal: true,
         rng: Rng::new(seed),
         steps: Vec::new(),
         log,
@@ -340,12 +336,8 @@ impl Tracer {
     pub fn reopen(&mut self, format: Option<StorageFormat>) {
         self.sync();
         let directory = &self.engine().directory();
-        self.bypasses_journal = !self.bypasses_journal;
-        let options = Options {
-            format,
-            journal_dir: (!self.bypasses_journal).then(|| directory.join(JOURNAL)),
-            ..options(directory)
-        };
+        let options =
+            Options { format, journal_dir: Some(directory.join(JOURNAL)), ..options(directory) };
         self.engine().close().expect("a healthy disk");
         let mut ids = BTreeMap::new();
         // The old engine must be dropped first, because it holds the lock of the directory.

@@ -8,7 +8,6 @@ use rusd_storage::{LogPosition, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 fn entry(index: u64) -> LogEntry {
     LogEntry { position: LogPosition { term: 1, index }, body: vec![index as u8; 100].into() }
@@ -24,7 +23,7 @@ fn open(
     directory: &Path,
     journal_dir: Option<PathBuf>,
 ) -> Result<(Engine, Recovered), StorageError> {
-    let options = Options { journal_dir, fast_sync: Duration::MAX, ..Options::default() };
+    let options = Options { journal_dir, ..Options::default() };
     Engine::open(directory, options, &mut |_| Ok(()))
 }
 
@@ -303,7 +302,6 @@ fn what_a_start_that_ended_early_has_left_is_removed() {
 #[test]
 fn entries_are_readable_before_and_after_they_fill_a_frame() {
     let directory = tempfile::tempdir().expect("a directory");
-    // With a directory of its own, the journal is offered every append.
     let journal_dir = Some(directory.path().into());
     let options = Options { tail_bytes_max: 1000, journal_dir, ..Options::default() };
     let (engine, _) =
@@ -339,17 +337,14 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
 
 /// Small appends before and after it must still be replayed in order.
 #[test]
-fn a_bulk_append_bypasses_only_a_journal_on_the_same_fast_disk() {
-    let bulk = LogEntry { body: incompressible(1, 40_000).into(), ..entry(1) };
-    let entries = [entry(0), bulk, entry(2)];
-    for (is_elsewhere, is_slow) in [(false, false), (true, false), (false, true)] {
+fn a_large_append_is_journaled_if_it_fits() {
+    for (is_elsewhere, bytes) in [(false, 40_000), (true, 40_000), (false, 3 << 20)] {
+        let bulk = LogEntry { body: incompressible(1, bytes).into(), ..entry(1) };
+        let entries = [entry(0), bulk, entry(2)];
         let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let disk = if is_elsewhere { other.path() } else { directory.path() };
-        let options = Options {
-            journal_dir: is_elsewhere.then(|| disk.into()),
-            fast_sync: if is_slow { Duration::from_nanos(1) } else { Duration::MAX },
-            ..Options::default()
-        };
+        let options =
+            Options { journal_dir: is_elsewhere.then(|| disk.into()), ..Options::default() };
         let (engine, _) =
             Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
         engine.enable_journal(disk, 7).expect("a journal");
@@ -361,20 +356,17 @@ fn a_bulk_append_bypasses_only_a_journal_on_the_same_fast_disk() {
         }
         let journal = std::fs::read(disk.join("rusd-0000000000000007.journal")).expect("it reads");
         let sample = &entries[1].body[20_000..20_032];
-        assert_eq!(
-            journal.windows(sample.len()).any(|bytes| bytes == sample),
-            is_elsewhere || is_slow
-        );
+        assert_eq!(journal.windows(sample.len()).any(|bytes| bytes == sample), bytes < 1 << 20);
     }
 }
 
 #[test]
-fn a_deleted_journal_is_replaced_while_all_appends_bypass_it() {
+fn a_deleted_journal_is_replaced_while_no_append_fits_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let (engine, _) = open(directory.path(), None).expect("a new store");
     engine.enable_journal(directory.path(), 7).expect("a journal");
     std::fs::remove_file(directory.path().join("rusd-0000000000000007.journal")).expect("removed");
-    let bulk = vec![LogEntry { body: incompressible(1, 40_000).into(), ..entry(0) }];
+    let bulk = vec![LogEntry { body: incompressible(1, 3 << 20).into(), ..entry(0) }];
     wait(|done| engine.append(bulk.clone(), done));
     let store = copy(directory.path()).expect("copied");
     let (killed, _) = open(store.path(), None).expect("it opens");
