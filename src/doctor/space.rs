@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// In format 3 a volume holds this share of the quota: the state with a sixteenth of garbage in its
-/// frames and a fifth in its segments, an eighth as log, and a snapshot that is being received.
+/// frames and an eighth in its segments, an eighth as log, and a snapshot that is being received.
 const SEGMENTED_PERCENT: u64 = 250;
 /// In formats 1 and 2 a copy takes 125, which leaves sled's file room to double between copies.
 const SLED_PERCENT: u64 = 400;

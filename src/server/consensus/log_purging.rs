@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A snapshot is due after this many bytes of log, regardless of `--snapshot-count`.
-const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
+const SNAPSHOT_LOG_BYTES: u64 = 16 << 20;
 /// Log beyond both this size and an eighth of the state is not retained for absent members:
 /// replaying it would take as long as a snapshot transfer.
 const MIN_RETENTION_BYTES: u64 = 16 << 20;
@@ -93,7 +93,7 @@ impl LogPurger {
         // openraft starts with a snapshot of the applied state but reports it slightly later. Until
         // then its index is 0, and a log that starts at 2^32 would appear that long.
         let mut last = self.consensus.applied_index();
-        let mut bytes = self.engine.usage().frame_bytes;
+        let mut bytes = self.engine.log_bytes();
         while self.consensus.stopping().run_until_cancelled(tick::next()).await.is_some() {
             let applied = self.consensus.applied_index();
             // The leader may have sent a snapshot.
@@ -120,7 +120,7 @@ impl LogPurger {
             if self.exceeds_retention() && self.consensus.purge_log().await.is_err() {
                 return;
             }
-            let now = self.engine.usage().frame_bytes;
+            let now = self.engine.log_bytes();
             bytes = bytes.min(now);
             let due =
                 entries >= self.count.max(1) || (entries > 0 && now - bytes >= SNAPSHOT_LOG_BYTES);

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 /// Freed frames may take this share of the live ones' space, plus two small segments. Less would
 /// move more survivors.
-const GARBAGE_DIVISOR: u64 = 5;
+const GARBAGE_DIVISOR: u64 = 8;
 /// The same for a defragmentation.
 const THOROUGH_GARBAGE_DIVISOR: u64 = 32;
 
