@@ -180,18 +180,12 @@ impl Directory {
     /// so opening is refused; otherwise the Db could be taken for a partial one and removed.
     fn refuse_leftovers(&self) -> Result<(), StorageError> {
         let entries = fs::read_dir(&self.path).map_err(failed("list", &self.path))?;
-        for entry in entries.flatten() {
-            let name = entry.file_name();
-            if name == "CURRENT" || number_of(&entry).is_some() {
-                let detail = "the FORMAT file is missing".to_string();
-                return Err(StorageError::Damaged {
-                    path: entry.path(),
-                    what: "storage format".into(),
-                    detail,
-                });
-            }
-        }
-        Ok(())
+        let is_leftover =
+            |entry: &fs::DirEntry| entry.file_name() == "CURRENT" || number_of(entry).is_some();
+        let first = entries.flatten().filter(is_leftover).map(|entry| entry.path()).min();
+        let Some(path) = first else { return Ok(()) };
+        let detail = "the FORMAT file is missing".into();
+        Err(StorageError::Damaged { path, what: "storage format".into(), detail })
     }
 
     fn read_pointer(&self) -> Result<u64, StorageError> {
