@@ -25,12 +25,21 @@ pub struct Chooser {
     value_bytes_max: usize,
     /// The values that the client believes the keys to have.
     known: BTreeMap<String, Version>,
+    /// The key of the previous operation, if that wrote the key's shared text.
+    shared_key: Option<String>,
 }
 
 impl Chooser {
     /// The chooser of one client.
     pub fn new(random: StdRng, client: usize, value_bytes_max: usize) -> Self {
-        Self { random, client, sequence: 0, value_bytes_max, known: BTreeMap::new() }
+        Self {
+            random,
+            client,
+            sequence: 0,
+            value_bytes_max,
+            known: BTreeMap::new(),
+            shared_key: None,
+        }
     }
 
     /// A number below `end`.
@@ -51,6 +60,7 @@ impl Chooser {
             let padding = self.random.random_range(SHARED_PADDING_BYTES).min(self.value_bytes_max);
             value.push('.');
             value.push_str(&incompressible(key, padding));
+            self.shared_key = Some(key.into());
         }
         value
     }
@@ -63,6 +73,9 @@ impl Chooser {
     /// Chooses the next operation. `newest` is the newest revision that any client has seen, and
     /// `compactable` the newest that may be compacted.
     pub fn choose(&mut self, newest: i64, compactable: i64) -> Call {
+        if let Some(swap) = self.shared_key.take().and_then(|key| self.swap(key)) {
+            return swap;
+        }
         let group = self.below(GROUPS);
         let slot = self.below(SLOTS);
         let one = key(group, slot);
@@ -86,6 +99,14 @@ impl Chooser {
             }
             _ => self.whole(0, true),
         }
+    }
+
+    /// Updates a key at the revision that the client knows. Only a fresh one is likely to match.
+    fn swap(&mut self, key: String) -> Option<Call> {
+        let Version { mod_revision: revision, value, .. } = self.known.get(&key).cloned()?;
+        let success = vec![self.put(key.clone())];
+        let compares = vec![Compare::ModRevision { key, revision, believed: Some(value) }];
+        Some(Call::Write { plain: false, compares, success, failure: Vec::new() })
     }
 
     fn txn(&mut self, group: usize, one: String) -> Call {
