@@ -14,6 +14,8 @@ use rusd::pb::etcdserverpb::DeleteRangeRequest;
 
 const DISK_MIB: u32 = 200;
 const VALUE_BYTES: usize = 20_000;
+/// Fewer puts of this size fill a disk.
+const FILL_BYTES: usize = 100_000;
 /// Far more than the disks can hold.
 const PUTS_MAX: usize = 40_000;
 
@@ -48,7 +50,7 @@ fn all_run(cluster: &mut Cluster) {
 /// Puts values until there is no space, and returns how many succeeded.
 async fn fill(client: &Client, round: usize) -> usize {
     for number in 0..PUTS_MAX {
-        let value = incompressible((round, number), VALUE_BYTES);
+        let value = incompressible((round, number), FILL_BYTES);
         match client.put(format!("r{round}/{number:06}"), value).await {
             Ok(_) => {}
             Err(error) if is_refused(&error) => return number,
@@ -72,11 +74,11 @@ async fn members_survive_full_disks_and_recover_in_place() {
         (0..3).map(|member| Client::long_timeout(&cluster.members[member].client_url())).collect();
     for round in 0..3 {
         let puts = fill(&clients[round], round).await;
-        println!("round {round}: {puts} values of {VALUE_BYTES} bytes");
-        assert!(puts * VALUE_BYTES > 20 << 20, "only {puts} had room");
+        println!("round {round}: {puts} values of {FILL_BYTES} bytes");
+        assert!(puts * FILL_BYTES > 20 << 20, "only {puts} had room");
         all_run(&mut cluster);
         let value = clients[0].get(format!("r{round}/{:06}", puts - 1)).await.expect("a read");
-        assert_eq!(value.expect("the last one that was acknowledged").len(), VALUE_BYTES);
+        assert_eq!(value.expect("the last one that was acknowledged").len(), FILL_BYTES);
         delete_all(&clients[2]).await;
         for client in &clients {
             compact(client).await;
