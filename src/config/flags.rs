@@ -159,7 +159,7 @@ mod tests {
                 flag.name
             );
         }
-        assert_eq!(seen.len(), 132);
+        assert_eq!(seen.len(), 133);
         for (name, old) in LEGACY_FLAGS {
             assert!(seen.insert(name), "{name} is there twice");
             match old {
