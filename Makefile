@@ -40,7 +40,7 @@ fault-stories: ## one scenario for each kind of fault on real processes: about t
 verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
 	scripts/lint-scripts.sh
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --features micro-benchmarks -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	@if ls .github/workflows/*.yml >/dev/null 2>&1; then tools/build.sh actionlint && tools/bin/actionlint; fi
 
@@ -165,7 +165,7 @@ bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
 bench-micro: build ## criterion micro-benches of the storage
-	$(CARGO) bench --bench storage
+	$(CARGO) bench --bench storage --features micro-benchmarks
 	$(bench_tools)
 	tools/bin/bench -micro target/criterion
 

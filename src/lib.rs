@@ -1,31 +1,32 @@
-//! rusd, a distributed key-value store compatible with etcd v3. This crate holds the server: client
-//! APIs, timers, policy, files and flags. `rusd-storage` holds the replicated state machine, and
-//! `rusd-network` the Raft transport between members.
+//! rusd, a distributed key-value store compatible with etcd v3.
 
 // An RPC's future nests those of all layers below it, down to the ReadIndex quorum check. The
 // compiler counts each layer against this limit.
 #![recursion_limit = "256"]
 
-pub mod access;
-pub mod backup;
+#[doc(hidden)]
 pub mod boot;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
-pub mod client_stats;
-pub mod config;
-pub mod doctor;
-pub mod grpc;
-pub mod http;
-pub mod identity;
-pub mod logging;
-pub mod memory_limit;
-pub mod metrics;
-pub mod names;
-pub mod pb;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod proxy;
-pub mod server;
-pub mod spans;
-pub mod watch;
 
-#[cfg(test)]
-#[path = "../tests/fuzz/mutate.rs"]
-mod mutate;
+#[doc(inline)]
+pub use rusd_api as pb;
+
+// Paths that released programs may use.
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use rusd_doctor as doctor;
+#[doc(hidden)]
+pub use {
+    rusd_backup as backup,
+    rusd_config::{self as config, memory_limit, names},
+    rusd_frontend::{grpc, http, metrics},
+    rusd_identity as identity,
+    rusd_logging::{self as logging, spans},
+    rusd_server::{self as server, access},
+    rusd_watch::{self as watch, client_stats},
+};

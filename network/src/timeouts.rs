@@ -32,7 +32,7 @@
 //!
 //! openraft has three settings, and uses each for several things. If they were H and E, it would
 //! drop a heartbeat's response after H, and a vote after a fraction of E. So they serve only as its
-//! RPC timeouts, and `src/server/consensus/{heartbeats,election}.rs` trigger heartbeats and
+//! RPC timeouts, and `crates/server/src/consensus/{heartbeats,election}.rs` trigger heartbeats and
 //! elections.
 //!
 //! | openraft's | value | what it limits |

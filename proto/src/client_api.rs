@@ -21,7 +21,7 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("etcd.descriptors.bin"), set.encode_to_vec())?;
     // Nested transactions decode into a depth-limited type. The descriptors for reflection, written
     // above, stay identical to etcd's.
-    let nested = (".etcdserverpb.NestedTxn", "crate::pb::NestedTxn");
+    let nested = (".etcdserverpb.NestedTxn", "crate::NestedTxn");
     for file in set.file.iter_mut().filter(|file| file.package() == "etcdserverpb") {
         for field in file
             .message_type
@@ -40,7 +40,7 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
         .out_dir(out)
         .bytes(".")
         .build_client(true)
-        .codec_path("crate::pb::Codec");
+        .codec_path("crate::Codec");
     builder.extern_path(nested.0, nested.1).compile_fds(set)?;
     Ok(())
 }

@@ -11,7 +11,7 @@
 //! | [`for_bootstrap`] | consensus | once peers are served | when done, or with openraft |
 //!
 //! Some long-lived tasks are spawned elsewhere: one per port (`listeners.rs`), one that closes
-//! streams without a leader (`src/grpc/middleware/prechecks.rs`), and the signal handlers
+//! streams without a leader (`crates/frontend/src/grpc/middleware/prechecks.rs`), and the signal handlers
 //! (`signals.rs`). Short-lived tasks are spawned where their work is.
 
 use super::new_cluster;

@@ -144,7 +144,8 @@ fn section<'a>(page: &'a str, title: &str) -> &'a str {
 fn alerts_use_existing_metrics_and_are_documented() {
     let (rules, page) = (read("docs/alerts.yml"), read("docs/monitoring.md"));
     let table = section(&page, "Alerts");
-    let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
+    let metrics: String =
+        sources("crates/frontend/src/metrics").into_iter().map(|(_, text)| text).collect();
     let words = rules.split(|character: char| !character.is_alphanumeric() && character != '_');
     let families = words.filter(|word| {
         ["etcd_", "grpc_server_", "rusd_"].iter().any(|start| word.starts_with(start))
@@ -163,7 +164,8 @@ fn alerts_use_existing_metrics_and_are_documented() {
 fn metrics_that_etcd_lacks_are_documented() {
     let page = read("docs/monitoring.md");
     let table = section(&page, "Metrics that etcd lacks");
-    let metrics: String = sources("src/metrics").into_iter().map(|(_, text)| text).collect();
+    let metrics: String =
+        sources("crates/frontend/src/metrics").into_iter().map(|(_, text)| text).collect();
     let ours: Vec<&str> = metrics
         .split('"')
         .filter(|text| text.starts_with("rusd_") && !text.contains(' '))

@@ -23,9 +23,9 @@ fn openraft_is_named_in_few_places() {
     let allowed = [
         "storage/src/raft/",
         "network/src/",
-        "src/server/consensus/",
-        "src/server/requests/propose.rs",
-        "src/server/requests/read.rs",
+        "crates/server/src/consensus/",
+        "crates/server/src/requests/propose.rs",
+        "crates/server/src/requests/read.rs",
     ];
     assert_eq!(users(&PRODUCT, "openraft::", &allowed), Vec::<String>::new());
 }
@@ -41,18 +41,18 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/boot/mod.rs",
         // One-off tasks: starting elections, proposing an entry, finishing a ReadIndex batch,
         // querying the status of peers.
-        "src/server/consensus/start.rs",
-        "src/server/leases/",
-        "src/server/overview.rs",
-        "src/server/requests/read.rs",
+        "crates/server/src/consensus/start.rs",
+        "crates/server/src/leases/",
+        "crates/server/src/overview.rs",
+        "crates/server/src/requests/read.rs",
         // Tests.
         "src/boot/arenas.rs",
-        "src/server/consensus/peer_diagnosis.rs",
-        "src/watch/tests",
+        "crates/server/src/consensus/peer_diagnosis.rs",
+        "crates/watch/src/tests",
     ];
     for word in ["tokio::spawn(", ".spawn("] {
         assert_eq!(
-            users(&["src/boot", "src/server", "src/watch"], word, &others),
+            users(&["src/boot", "crates/server/src", "crates/watch/src"], word, &others),
             Vec::<String>::new(),
             "{word}"
         );
@@ -75,7 +75,11 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
         users(
             &["src", "storage/src", "network/src"],
             "rusd_etcdfiles",
-            &["src/backup/", "src/boot/live_takeover.rs", "src/grpc/snapshot.rs"]
+            &[
+                "crates/backup/src/",
+                "src/boot/live_takeover.rs",
+                "crates/frontend/src/grpc/snapshot.rs"
+            ]
         ),
         Vec::<String>::new()
     );
@@ -215,7 +219,7 @@ fn the_top_level_layout_is_complete() {
         required.into_iter().filter(|name| !root().join(name).exists()).collect::<Vec<_>>(),
         [""; 0]
     );
-    assert!(!root().join("src/pb/generated").exists(), "build.rs generates the client API");
+    assert!(!root().join("crates/api/src/generated").exists(), "build.rs generates the client API");
     // Otherwise Cargo reruns it, and rebuilds the server, after every change in the repository.
     assert!(read("build.rs").contains("cargo::rerun-if-changed=proto/"));
 }

@@ -18,8 +18,9 @@ mod source;
 mod unused;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 7] = [
+const PRODUCT: [&str; 8] = [
     "src",
+    "crates",
     "ctl/src",
     "storage/src",
     "network/src",

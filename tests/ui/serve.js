@@ -8,7 +8,7 @@ import http from "node:http";
 import { extname } from "node:path";
 import { fileURLToPath } from "node:url";
 
-const UI_DIR = new URL("../../src/http/ui/", import.meta.url);
+const UI_DIR = new URL("../../crates/frontend/src/http/ui/", import.meta.url);
 /** @type {Record<string, string>} */
 const TYPES = { ".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8" };
 

@@ -10,18 +10,18 @@ import { configMap, message, object, pod } from "./objects.js";
 // Node needs a package.json to load the files as modules, and the UI directory has none.
 const dir = mkdtempSync(join(tmpdir(), "rusd-ui-"));
 process.on("exit", () => rmSync(dir, { recursive: true }));
-cpSync(new URL("../../src/http/ui", import.meta.url), dir, { recursive: true });
+cpSync(new URL("../../crates/frontend/src/http/ui", import.meta.url), dir, { recursive: true });
 writeFileSync(join(dir, "package.json"), '{"type":"module"}');
 
-/** @type {typeof import("../../src/http/ui/bytes.js")} */
+/** @type {typeof import("../../crates/frontend/src/http/ui/bytes.js")} */
 const { percentDecode, fromText, escapeBytes, percentEncode, unescapeBytes } = await import(join(dir, "bytes.js"));
-/** @type {typeof import("../../src/http/ui/diff.js")} */
+/** @type {typeof import("../../crates/frontend/src/http/ui/diff.js")} */
 const { diff } = await import(join(dir, "diff.js"));
-/** @type {typeof import("../../src/http/ui/layout.js")} */
+/** @type {typeof import("../../crates/frontend/src/http/ui/layout.js")} */
 const { layout } = await import(join(dir, "layout.js"));
-/** @type {typeof import("../../src/http/ui/treemap.js")} */
+/** @type {typeof import("../../crates/frontend/src/http/ui/treemap.js")} */
 const { squarify } = await import(join(dir, "treemap.js"));
-/** @type {typeof import("../../src/http/ui/groups.js")} */
+/** @type {typeof import("../../crates/frontend/src/http/ui/groups.js")} */
 const { grouped, part, spread } = await import(join(dir, "groups.js"));
 
 const SEED = Number(process.env.SEED ?? Date.now() % 1e6);

@@ -1,6 +1,6 @@
 {{- /*
 The MiB that a volume needs, if storage.size is less. The rule is that of `volume_bytes` in
-src/doctor/space.rs, whose test compares the three constants.
+crates/doctor/src/space.rs, whose test compares the three constants.
 */}}
 {{- define "rusd.neededVolumeMiB" -}}
 {{- $percent := 250 }}

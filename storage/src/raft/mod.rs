@@ -1,5 +1,5 @@
 //! openraft's storage traits, implemented on the engine and the state machine. Only this module,
-//! the network crate and `src/server` use openraft.
+//! the network crate and `crates/server/src` use openraft.
 
 mod defragment;
 mod divergence;

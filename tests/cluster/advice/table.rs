@@ -224,10 +224,11 @@ const REMEDY_PHRASES: &[&str] = &[
 /// Messages that only report what happened.
 const FACTS: &[&str] = &["the others are permanently removed", "was applied here"];
 
-/// Only server messages are scanned. CLI commands have their help, and `src/config` suggests
+/// Only server messages are scanned. CLI commands have their help, and `crates/config/src` suggests
 /// corrections itself.
 const CRATES: [&str; 5] = ["src", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
-const OTHER_TEXTS: [&str; 4] = ["src/cli", "src/config", "src/doctor", "src/metrics"];
+const OTHER_TEXTS: [&str; 4] =
+    ["src/cli", "crates/config/src", "crates/doctor/src", "crates/frontend/src/metrics"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,0 +1,230 @@
+//! In-place restore (`rusd restore`): the backup replaces a member's data, which is moved aside and
+//! never deleted.
+//!
+//! | before | after |
+//! |---|---|
+//! | `DATA/member`, if it exists | `DATA/member.before-restore`, unchanged |
+//! | `DATA/member.new`, built here, identity last | `DATA/member` |
+//!
+//! A takeover of etcd's data uses the same names, so the next start completes the two renames if
+//! they are interrupted. Nothing changes before the first one. The data dir itself is not renamed:
+//! it may be a mount point.
+
+use super::members::MemberChoice;
+use super::restore::{Restore, RestoreError, Restored};
+use super::source::{RecoveredSource, Source};
+use super::takeover::TakeOver;
+use rusd_identity as identity;
+use rusd_storage::REVISION_MAX;
+use rusd_storage::engine::{lock, sync_directory};
+use std::cmp::Ordering;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+/// Name under which the old data is kept; later restores append a number.
+const OLD_DATA_NAME: &str = "member.before-restore";
+
+impl Restore {
+    /// Restores into the data dir, and also returns where the old data was moved. `takeover`
+    /// describes that data dir as startup sees it. A `recovered` point is restored in place of the
+    /// snapshot file.
+    ///
+    /// # Errors
+    /// The member is running, the flags are another member's, the members are uncertain, or the
+    /// backup is unusable. Nothing has changed.
+    pub fn in_place(
+        &self,
+        takeover: &TakeOver,
+        choice: &MemberChoice,
+        recovered: Option<RecoveredSource<'_>>,
+    ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+        let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
+        if takeover.holds_etcd() {
+            return Err(RestoreError::Etcd(member));
+        }
+        let owner = owner(&member).map_err(failed("stat", &member))?;
+        let existed = self.data_dir.exists();
+        // While this directory exists, `begin` locks out other processes.
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&new)
+            .map_err(failed("create", &new))?;
+        let restored = match takeover.begin() {
+            // Another process holds the lock and uses the same directory.
+            Err(error) => Err(error.into()),
+            Ok(()) => {
+                let had_data = member.exists();
+                let restored = self.build(
+                    &member,
+                    &new,
+                    (if existed { &new } else { &self.data_dir }, owner),
+                    choice,
+                    recovered,
+                );
+                // If the old data was already moved, the backup is all that a start would find:
+                // keep it.
+                if restored.is_err() && (member.exists() || !had_data) {
+                    discard(&new)?;
+                }
+                restored
+            }
+        };
+        if restored.is_err() {
+            // Removes empty directories only.
+            let _ = fs::remove_dir(&new);
+            let _ = if existed { Ok(()) } else { fs::remove_dir(&self.data_dir) };
+        }
+        restored
+    }
+
+    /// `created` is the newly created path and its intended owner.
+    fn build(
+        &self,
+        member: &Path,
+        new: &Path,
+        created: (&Path, (u32, u32)),
+        choice: &MemberChoice,
+        recovered: Option<RecoveredSource<'_>>,
+    ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+        // Held to the end, so that no member starts on the data being replaced.
+        let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
+        let locked = lock_existing()?;
+        self.check_member_name(member)?;
+        let source = self.read(recovered)?;
+        let local_revision = compare_revision(choice.local.revision, &source)?;
+        let stored = choice.identity(
+            &self.flags(),
+            &self.token,
+            &source.contents()?.image,
+            local_revision,
+        )?;
+        // Discard the leftovers of an interrupted restore.
+        discard(new)?;
+        let restored = self.fill(new, &source, &stored)?;
+        chown_recursive(created.0, created.1)?;
+        // A member without data may have started meanwhile and created its directory.
+        let _newcomer = if locked.is_none() { lock_existing()? } else { None };
+        let aside = member.exists().then(|| free_name(&self.data_dir));
+        if let Some(aside) = &aside {
+            fs::rename(member, aside).map_err(failed("rename", member))?;
+        }
+        if let Err(error) = fs::rename(new, member) {
+            if let Some(aside) = &aside {
+                fs::rename(aside, member).map_err(failed("rename", aside))?;
+            }
+            return Err(failed("rename", new)(error));
+        }
+        // The backup is in place, so this is only a warning.
+        if let Err(error) = sync_directory(&self.data_dir) {
+            let path = self.data_dir.display();
+            tracing::warn!(%error, %path, "directory fsync failed: the backup is in place, but a machine crash may bring \
+                 the old data back; run sync");
+        }
+        Ok((restored, aside))
+    }
+
+    /// Rejects another member's data dir: with forgotten flags the result would be a single-member
+    /// cluster under another name. If the identity is unreadable, the flags are trusted.
+    fn check_member_name(&self, member: &Path) -> Result<(), RestoreError> {
+        let Ok(Some(stored)) = identity::load(member) else { return Ok(()) };
+        let own = stored.founders.into_iter().find(|founder| founder.id == stored.member_id);
+        match own.filter(|own| !own.name.is_empty() && own.name != self.name) {
+            Some(own) => Err(RestoreError::AnotherMembers {
+                path: member.into(),
+                theirs: own.name,
+                ours: self.name.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Compares `revision` with the backup's newest one.
+fn compare_revision(revision: i64, backup: &Source<'_>) -> Result<Ordering, RestoreError> {
+    let ends_by = |last: i64| backup.has_revisions_left(REVISION_MAX.saturating_sub(last));
+    Ok(if !ends_by(revision)? {
+        Ordering::Less
+    } else if revision > 1 && ends_by(revision - 1)? {
+        Ordering::Greater
+    } else {
+        Ordering::Equal
+    })
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
+    let path = path.to_owned();
+    move |error| RestoreError::Io { action, path, error }
+}
+
+/// Returns the owner and group of a path, or of its nearest existing ancestor. The restore may run
+/// as root, but the member does not.
+fn owner(path: &Path) -> io::Result<(u32, u32)> {
+    let path = std::path::absolute(path)?;
+    let metadata = path.ancestors().find_map(|above| fs::metadata(above).ok());
+    metadata
+        .map(|metadata| (metadata.uid(), metadata.gid()))
+        .ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// Changes the owner of a path recursively.
+fn chown_recursive(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
+    let metadata = fs::symlink_metadata(path).map_err(failed("stat", path))?;
+    if (metadata.uid(), metadata.gid()) != owner {
+        lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("chown", path))?;
+    }
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path).map_err(failed("list", path))? {
+            chown_recursive(&entry.map_err(failed("list", path))?.path(), owner)?;
+        }
+    }
+    Ok(())
+}
+
+fn free_name(data_dir: &Path) -> PathBuf {
+    let names = std::iter::once(OLD_DATA_NAME.to_owned())
+        .chain((2..).map(|number| format!("{OLD_DATA_NAME}.{number}")));
+    names
+        .map(|name| data_dir.join(name))
+        .find(|path| !path.exists())
+        .expect("some suffix is unused")
+}
+
+fn discard(path: &Path) -> Result<(), RestoreError> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_data_is_never_overwritten() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let name = |path: PathBuf| {
+            path.file_name().and_then(|name| name.to_str().map(str::to_owned)).expect("a name")
+        };
+        for expected in
+            ["member.before-restore", "member.before-restore.2", "member.before-restore.3"]
+        {
+            let free = free_name(directory.path());
+            fs::create_dir(&free).expect("it is free");
+            assert_eq!(name(free), expected);
+        }
+    }
+
+    #[test]
+    fn new_files_get_the_owner_of_the_nearest_ancestor() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let metadata = fs::metadata(directory.path()).expect("it is there");
+        let found = owner(&directory.path().join("data/member")).expect("it has an owner");
+        assert_eq!(found, (metadata.uid(), metadata.gid()));
+        fs::create_dir_all(directory.path().join("data/member")).expect("it is new");
+        chown_recursive(&directory.path().join("data"), found).expect("the owner is unchanged");
+    }
+}

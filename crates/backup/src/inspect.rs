@@ -1,0 +1,160 @@
+//! Read-only inspection of a snapshot file or a data dir, of rusd or etcd.
+
+use super::contents::ContentsError;
+use super::export::{Export, ExportError};
+use super::file_type::{InvalidBackup, check_file_type};
+use super::status::Status;
+use rusd_etcdfiles::bolt::check_digest;
+use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
+use rusd_etcdfiles::wal::{Log, WalError};
+use rusd_identity as identity;
+use rusd_storage::raft::{self, OpenedStore};
+use rusd_storage::{LogPosition, StorageError};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Why an inspection failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum InspectError {
+    #[error(transparent)]
+    Contents(#[from] ContentsError),
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Store(#[from] StorageError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    Unfit(#[from] InvalidBackup),
+    #[error("{} is neither a snapshot file nor a member's data dir", .0.display())]
+    Neither(PathBuf),
+    #[error("write {}: {error}", path.display())]
+    Scratch { path: PathBuf, error: std::io::Error },
+}
+
+impl From<ReadError> for InspectError {
+    fn from(error: ReadError) -> Self {
+        Self::Contents(error.into())
+    }
+}
+
+/// The result of an inspection.
+pub struct Inspected {
+    /// The database statistics.
+    pub status: Status,
+    /// Log entries not known to be committed. The next start may apply them.
+    pub to_apply: u64,
+}
+
+/// Reads everything at this path. `verify_checksums` also verifies the checksums that the
+/// statistics don't need: a snapshot file's digest and those of etcd's WAL.
+///
+/// # Errors
+/// The data is unreadable or corrupt.
+pub fn inspect(
+    path: &Path,
+    depth: Option<usize>,
+    verify_checksums: bool,
+) -> Result<Inspected, InspectError> {
+    let database = match locate(path)? {
+        DataSource::File => {
+            check_file_type(path)?;
+            if verify_checksums {
+                check_digest(path)?;
+            }
+            Database::open(path, Lock::Shared)?
+        }
+        DataSource::Etcd(member) => {
+            let database = Database::open(&member.join("snap/db"), Lock::Shared)?;
+            if verify_checksums {
+                Log::open(&member.join("wal"))?;
+            }
+            database
+        }
+        DataSource::Rusd(member) => return inspect_rusd(&member, depth),
+    };
+    Ok(Inspected { status: Status::of(&database, depth)?, to_apply: 0 })
+}
+
+/// The kind of data at a path.
+pub(super) enum DataSource {
+    /// A file, not necessarily a valid snapshot.
+    File,
+    /// An etcd member directory.
+    Etcd(PathBuf),
+    /// A rusd member directory.
+    Rusd(PathBuf),
+}
+
+/// Classifies a path without opening it.
+///
+/// # Errors
+/// It is a directory but not a data dir.
+pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
+    if let Some(member) = rusd_member_of(path) {
+        return Ok(DataSource::Rusd(member.into()));
+    }
+    if !path.is_dir() {
+        return Ok(DataSource::File);
+    }
+    // After a live takeover the data may stay in `member.new` until the next start.
+    let members = [path.join("member"), path.join("member.new"), path.to_owned()];
+    if let Some(member) = members.iter().find(|member| member.join("snap/db").exists()) {
+        return Ok(DataSource::Etcd(member.clone()));
+    }
+    let member = members.into_iter().find(|member| identity::exists(member));
+    member.map(DataSource::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
+}
+
+/// Recipes for etcd name a member's data as `member/snap/db`. rusd has no such file, so that path
+/// stands for the member directory, which this returns.
+pub(super) fn rusd_member_of(path: &Path) -> Option<&Path> {
+    let member = path.parent()?.parent()?;
+    (path.ends_with("snap/db") && !path.exists() && identity::exists(member)).then_some(member)
+}
+
+/// Exports a stopped member's store to a database in `scratch`, which is unlinked once it is open.
+pub(super) fn export_rusd(member: &Path, scratch: &Path) -> Result<Database, InspectError> {
+    let opened = open_rusd(member)?;
+    let to_apply = to_apply(&opened);
+    if to_apply > 0 {
+        tracing::warn!(entries = to_apply, "leaving out log entries not known to be committed");
+    }
+    let export = Export::measure(opened.state_machine.pinned_state(), &|| true)?;
+    let path = scratch.join(format!(".rusd-export-{}", std::process::id()));
+    let failed = |error| InspectError::Scratch { path: path.clone(), error };
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let written = export.write(BufWriter::new(file.map_err(failed)?));
+    let database = written.map_err(InspectError::from).and_then(|mut out| {
+        out.flush().map_err(failed)?;
+        Ok(Database::open(&path, Lock::Shared)?)
+    });
+    std::fs::remove_file(&path).map_err(failed)?;
+    drop(export);
+    opened.engine.close()?;
+    database
+}
+
+/// Opens a stopped member's store read-only.
+pub(super) fn open_rusd(member: &Path) -> Result<OpenedStore, StorageError> {
+    let id = identity::load(member).ok().flatten().map(|stored| stored.member_id);
+    raft::inspect(member, id, super::import::MEMORY_BYTES)
+}
+
+fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, InspectError> {
+    let opened = open_rusd(member)?;
+    let to_apply = to_apply(&opened);
+    let status = Status::of_pinned_state(opened.state_machine.pinned_state(), depth)?;
+    opened.engine.close()?;
+    Ok(Inspected { status, to_apply })
+}
+
+/// Returns the number of unapplied log entries, which a crash may leave.
+pub(super) fn to_apply(opened: &OpenedStore) -> u64 {
+    let end = |position: Option<LogPosition>| position.map_or(0, |position| position.index + 1);
+    let last = opened.engine.log_bounds().0.map(|(_, last)| last);
+    end(last).saturating_sub(end(opened.state.applied()))
+}

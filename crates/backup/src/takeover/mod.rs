@@ -1,0 +1,529 @@
+//! Takeover: in-place migration of an etcd data dir. rusd continues as that member, with its ids,
+//! state, log and vote.
+//!
+//! ```text
+//! StagedKeys  import the keys, in one or several steps: from the database, or from snapshots
+//!             while etcd still runs
+//! ready       etcd has exited: import the remaining keys and the rest of its database and WAL
+//! open        make everything durable, and move the old data aside
+//! ```
+//!
+//! The new data is written next to the old. Two renames commit it, so a takeover may be interrupted
+//! at any point and is retried at the next start.
+//!
+//! | before | after |
+//! |---|---|
+//! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched: rename it back to return to etcd |
+//! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
+
+mod failed_start;
+mod log;
+mod requests;
+
+use super::contents::{self, Contents, ContentsError};
+use super::fingerprint;
+use super::import::{self, AddError, Entry, NullSink};
+pub use log::LogError;
+use requests::ApplyRules;
+use rusd_config::text::os_error_text;
+use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
+use rusd_etcdfiles::wal::{self, Log, WalError};
+use rusd_identity::{self as identity, IdentityError, InitialMember, StoredIdentity};
+use rusd_storage::cluster::Origin;
+use rusd_storage::command::state::Image;
+use rusd_storage::engine::sync_directory;
+use rusd_storage::error::advice;
+use rusd_storage::raft::{self, Import, ImportEnd, OpenedStore, ResultSink};
+use rusd_storage::{LogPosition, StorageError};
+use std::fs::TryLockError;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The location of etcd's data, and the flags that affect its import.
+#[derive(Clone, Debug)]
+pub struct TakeOver {
+    /// The data dir (`--data-dir`).
+    pub data_dir: PathBuf,
+    /// The WAL directory, if it isn't in the data dir (`--wal-dir`).
+    pub wal_dir: Option<PathBuf>,
+    /// Minimum lease TTL in seconds.
+    pub ttl_min_secs: i64,
+}
+
+/// Why a takeover failed. etcd's data is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum TakeOverError {
+    #[error(transparent)]
+    Contents(#[from] ContentsError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Store(#[from] StorageError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("{action} {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
+    Io { action: &'static str, path: PathBuf, error: io::Error },
+    #[error("another rusd is taking over {}, or has done so and still runs", .0.display())]
+    Claimed(PathBuf),
+    #[error(
+        "conflicting member directories: {}, which has replaced an etcd, and {}, which has \
+         appeared since. Move away the unwanted one, most likely the second", new.display(), member.display()
+    )]
+    Two { member: PathBuf, new: PathBuf },
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
+    #[error("the log belongs to member {0:x}, which is not in the database")]
+    Unknown(u64),
+    #[error("missing snapshot: the database ends at entry {database}, and the leader's snapshot \
+         that should replace it is not at {}", path.display())]
+    NoSnapshot { database: u64, path: PathBuf },
+}
+
+impl From<ReadError> for TakeOverError {
+    fn from(error: ReadError) -> Self {
+        Self::Contents(error.into())
+    }
+}
+
+impl From<WalError> for TakeOverError {
+    fn from(error: WalError) -> Self {
+        Self::Log(error.into())
+    }
+}
+
+impl From<AddError> for TakeOverError {
+    fn from(error: AddError) -> Self {
+        match error {
+            AddError::Contents(error) => error.into(),
+            AddError::Store(error) => error.into(),
+        }
+    }
+}
+
+/// The keys imported so far.
+pub struct StagedKeys {
+    directory: PathBuf,
+    options: raft::Options,
+    import: Option<Import>,
+}
+
+impl StagedKeys {
+    /// Imports what is new in `database`, and returns its revision. Starts over if the database
+    /// doesn't continue the staged keys: a compaction may have removed the changes in between, or
+    /// the staged keys came from a member that was further ahead.
+    ///
+    /// # Errors
+    /// The database is corrupt, or a disk fails. The staged keys are then discarded, since they may
+    /// end within a revision.
+    pub fn catch_up(&mut self, database: &Database) -> Result<i64, TakeOverError> {
+        let mut import = match self.import.take() {
+            Some(import) if can_continue_from(database, import.revision())? => import,
+            import => {
+                // Close the import before removing its files.
+                drop(import);
+                discard(&self.directory)?;
+                Import::begin(&self.directory, self.options.clone())?
+            }
+        };
+        import::add_records(&mut import, database)?;
+        Ok(self.import.insert(import).revision())
+    }
+}
+
+/// Whether the database has this revision and the complete history after it.
+fn can_continue_from(database: &Database, revision: i64) -> Result<bool, ContentsError> {
+    if revision == 0 {
+        return Ok(true);
+    }
+    let last = contents::records_from(database, revision)?.next().transpose()?;
+    let is_there = last.is_some_and(|record| record.revision.main == revision);
+    Ok(is_there && contents::read(database)?.image.compact_revision <= revision)
+}
+
+/// A takeover that is ready to be committed.
+pub struct PreparedTakeover {
+    /// The member's identity.
+    pub stored: StoredIdentity,
+    /// The ids of the cluster's voters.
+    pub voters: Vec<u64>,
+    /// The database's newest revision. Log entries may follow.
+    pub revision: i64,
+    import: Import,
+    end: ImportEnd,
+    kept: Vec<Entry>,
+    log: Log,
+    applied: LogPosition,
+    rules: ApplyRules,
+    takeover: TakeOver,
+    /// Keeps etcd from starting on this data meanwhile.
+    _lock: Database,
+}
+
+impl TakeOver {
+    fn member(&self) -> PathBuf {
+        self.data_dir.join("member")
+    }
+
+    fn staging_dir(&self) -> PathBuf {
+        self.data_dir.join("member.new")
+    }
+
+    /// Whether the data dir belongs to etcd.
+    pub fn holds_etcd(&self) -> bool {
+        database(&self.member()).exists()
+    }
+
+    /// Opens and locks etcd's database.
+    ///
+    /// # Errors
+    /// etcd is running on it, or it is not a database.
+    pub fn lock(&self) -> Result<Database, ReadError> {
+        // A running etcd briefly releases its database lock to defragment or to install a snapshot,
+        // but always holds its WAL lock.
+        if wal::is_in_use(&self.wal())? {
+            return Err(ReadError::LockedByEtcd);
+        }
+        Database::open(&database(&self.member()), Lock::Exclusive)
+    }
+
+    fn wal(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.member().join("wal"))
+    }
+
+    /// Locks out other takeovers of the same data until this process exits. Does nothing if there
+    /// is nothing to take over.
+    fn claim(&self) -> Result<(), TakeOverError> {
+        if !self.holds_etcd() && !self.staging_dir().exists() {
+            return Ok(());
+        }
+        let failed =
+            |error| TakeOverError::Io { action: "open", path: self.data_dir.clone(), error };
+        let directory = std::fs::File::open(&self.data_dir).map_err(failed)?;
+        match directory.try_lock() {
+            Ok(()) => std::mem::forget(directory),
+            Err(TryLockError::WouldBlock) => {
+                return Err(TakeOverError::Claimed(self.data_dir.clone()));
+            }
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
+        }
+        Ok(())
+    }
+
+    /// Completes interrupted or deferred renames, and removes leftovers without data. Call this
+    /// first.
+    ///
+    /// # Errors
+    /// The disk fails, or another process holds the lock.
+    pub fn begin(&self) -> Result<(), TakeOverError> {
+        self.claim()?;
+        self.finish_renames()?;
+        failed_start::clear(&self.member(), &self.wal())
+    }
+
+    fn finish_renames(&self) -> Result<(), TakeOverError> {
+        let (member, new) = (self.member(), self.staging_dir());
+        if !identity::exists(&new) {
+            return Ok(());
+        }
+        if identity::exists(&member) {
+            // A restore was interrupted before its first rename. Its leftover must never become the
+            // member. Committed data is never next to a member: its target name is free or held by
+            // a placeholder file.
+            tracing::info!(path = %new.display(), "removing the leftovers of an interrupted restore; the member is unchanged");
+            return discard(&new);
+        }
+        if member.is_dir() {
+            // Before the first rename the staged data is disposable. After it, only an etcd started
+            // by mistake creates this directory.
+            return if aside(&self.data_dir).next().is_some() {
+                Err(TakeOverError::Two { member, new })
+            } else {
+                Ok(())
+            };
+        }
+        if member.exists() {
+            std::fs::remove_file(&member).map_err(|error| TakeOverError::Io {
+                action: "remove",
+                path: member.clone(),
+                error,
+            })?;
+        }
+        rename(&new, &member)
+    }
+
+    /// Renames the open store to `member`. The store is not in use yet.
+    fn rename_open_store(&self, opened: &OpenedStore) -> Result<(), TakeOverError> {
+        let (member, new) = (self.member(), self.staging_dir());
+        match std::fs::rename(&new, &member) {
+            Ok(()) => opened.engine.moved_to(&member),
+            // Some network file systems can't rename what is open.
+            Err(error) => {
+                tracing::warn!(%error, path = %new.display(), "rename failed; the data stays under this name until the next start");
+                identity::block_etcd(&member)?;
+            }
+        }
+        sync_directory(&self.data_dir).map_err(|error| TakeOverError::Io {
+            action: "sync",
+            path: self.data_dir.clone(),
+            error,
+        })
+    }
+
+    /// Imports etcd's data, if there is any, and blocks meanwhile. etcd can still start on the data
+    /// dir until [`Self::commit`].
+    ///
+    /// # Errors
+    /// The data can't be taken over. Nothing has changed.
+    pub fn prepare(&self) -> Result<Option<PreparedTakeover>, TakeOverError> {
+        self.begin()?;
+        if !self.holds_etcd() {
+            return Ok(None);
+        }
+        let database = self.lock()?;
+        tracing::info!(data_dir = %self.data_dir.display(), bytes = database.bytes(), "taking over the data of an etcd");
+        self.ready(self.base(import::options()), database).map(Some).inspect_err(|_| self.abandon())
+    }
+
+    /// Replaces etcd's data with what was prepared.
+    ///
+    /// # Errors
+    /// See [`PreparedTakeover::open`].
+    pub fn commit(&self, prepared: PreparedTakeover) -> Result<(), TakeOverError> {
+        prepared.open(Arc::new(NullSink)).inspect_err(|_| self.abandon())?.engine.close()?;
+        self.finish_renames()
+    }
+
+    fn abandon(&self) {
+        // The next start removes any leftover, or continues with it if it is complete.
+        let _ = discard(&self.staging_dir());
+    }
+
+    /// Checks the membership in a `snapshot` of the running etcd, so that a takeover that must fail
+    /// does so before etcd is stopped. The WAL is in use, so a failure to read it proves nothing.
+    ///
+    /// # Errors
+    /// The membership can't be taken over.
+    pub fn check_running(&self, snapshot: &Database) -> Result<(), TakeOverError> {
+        let mut contents = contents::read(snapshot)?;
+        let Ok(log) = Log::open(&self.wal()) else { return Ok(()) };
+        let skipped = log::skip_bootstrap_entries(&log, &mut contents);
+        match skipped.and_then(|()| log::reconcile_members(&log, &mut contents)) {
+            Err(error @ LogError::MembersDiffer) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts with no keys. `options` are those of the future store.
+    pub fn base(&self, options: raft::Options) -> StagedKeys {
+        StagedKeys { directory: self.staging_dir(), options, import: None }
+    }
+
+    /// Imports everything that `base` lacks. `database` is the locked one.
+    ///
+    /// # Errors
+    /// The data can't be taken over.
+    pub fn ready(
+        &self,
+        mut base: StagedKeys,
+        database: Database,
+    ) -> Result<PreparedTakeover, TakeOverError> {
+        let member = self.member();
+        let log = Log::open(&self.wal())?;
+        let newest = newest(&member, &database, &log)?;
+        let mut contents = contents::read(&newest)?;
+        log::skip_bootstrap_entries(&log, &mut contents)?;
+        log::reconcile_members(&log, &mut contents)?;
+        let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
+        // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
+        // here.
+        if !contents::has_revisions_left(&newest, log::unapplied_count(&log, applied))? {
+            return Err(ContentsError::NoRevisionLeft.into());
+        }
+        let revision = base.catch_up(&newest)?;
+        let origin = match log::is_restored(&log, applied, contents.image.members.len()) {
+            true => fingerprint::origin(
+                &newest,
+                revision.max(contents.image.compact_revision),
+                &contents.image,
+            )?,
+            false => Origin::IMPORTED,
+        };
+        let voters: Vec<u64> = contents
+            .image
+            .members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|member| member.id)
+            .collect();
+        let committed = log::committed(&log, applied, voters == [stored.member_id])?;
+        let rules = ApplyRules {
+            ttl_min_secs: self.ttl_min_secs,
+            same_apply_rules: contents.storage_version.starts_with("3.7."),
+        };
+        let (floor, kept) = log::kept(&log, applied, rules)?;
+        let (at, hard_state) = (import::position(applied), log.state());
+        let end = ImportEnd {
+            image: Image { origin: origin.number(), ..import::with_membership(contents.image, at) },
+            applied: at,
+            floor: import::position(floor),
+            vote: (hard_state.term.max(applied.term), hard_state.vote),
+            committed: import::position(committed),
+        };
+        let import = base.import.expect("it has just caught up");
+        Ok(PreparedTakeover {
+            stored,
+            voters,
+            revision,
+            import,
+            end,
+            kept,
+            log,
+            applied,
+            rules,
+            takeover: self.clone(),
+            _lock: database,
+        })
+    }
+}
+
+impl PreparedTakeover {
+    /// Makes everything durable, moves etcd's data aside, and puts the open store in its place.
+    ///
+    /// # Errors
+    /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
+    /// if the staged data is complete.
+    pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
+        let Self {
+            stored, revision, import, end, kept, log, applied, rules, takeover, _lock, ..
+        } = self;
+        let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
+        let entries = entries.map(|entry| match entry {
+            Ok((at, command)) => Ok((import::position(at), command)),
+            Err(error) => Err(TakeOverError::from(error)),
+        });
+        let opened = import.finish(end, entries, sink)?;
+        identity::save(&takeover.staging_dir(), &stored)?;
+        let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
+        rename(&member, &aside)?;
+        takeover.rename_open_store(&opened)?;
+        let member_id = format!("{:x}", stored.member_id);
+        tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; the original is moved aside unchanged");
+        Ok(opened)
+    }
+}
+
+fn database(member: &Path) -> PathBuf {
+    member.join("snap/db")
+}
+
+/// Returns the database, or the leader's snapshot that etcd was installing when it exited.
+fn newest(member: &Path, database: &Database, log: &Log) -> Result<Database, TakeOverError> {
+    let (found, index) = (contents::read(database)?.consistent_index, log.snapshot().index);
+    if found >= index {
+        return Ok(database.clone());
+    }
+    let path = member.join(format!("snap/{index:016x}.snap.db"));
+    if !path.exists() {
+        return Err(TakeOverError::NoSnapshot { database: found, path });
+    }
+    Ok(Database::open(&path, Lock::Shared)?)
+}
+
+/// Builds the member's identity. The ids come from the log, because after a membership change the
+/// cluster id can't be derived from the members.
+fn stored(log: &Log, contents: &Contents) -> Result<StoredIdentity, TakeOverError> {
+    let (owner, image) = (log.owner(), &contents.image);
+    if image.removed_members.contains(&owner.member) {
+        return Err(TakeOverError::Removed);
+    }
+    if !image.members.iter().any(|member| member.id == owner.member) {
+        return Err(TakeOverError::Unknown(owner.member));
+    }
+    let known = image.members.iter().map(|member| InitialMember {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+    });
+    Ok(StoredIdentity::of_running_cluster(owner.member, owner.cluster, known.collect()))
+}
+
+/// Returns the directories moved aside earlier: `member.etcd`, then with a number.
+fn aside(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    names(data_dir).take_while(|path| path.exists())
+}
+
+fn free_name(data_dir: &Path) -> PathBuf {
+    names(data_dir).find(|path| !path.exists()).expect("some suffix is unused")
+}
+
+fn names(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let names = std::iter::once("member.etcd".to_owned())
+        .chain((2..).map(|number| format!("member.etcd.{number}")));
+    names.map(|name| data_dir.join(name))
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
+    let renamed = std::fs::rename(from, to)
+        .and_then(|()| sync_directory(to.parent().unwrap_or(Path::new("."))));
+    renamed.map_err(|error| TakeOverError::Io { action: "rename", path: from.into(), error })
+}
+
+/// Removes staged data, unless it is the only complete member.
+fn discard(path: &Path) -> Result<(), TakeOverError> {
+    let complete = identity::exists(path);
+    if complete && !path.with_file_name("member").is_dir() {
+        return Ok(());
+    }
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(TakeOverError::Io { action: "remove", path: path.into(), error })
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn staged_data_becomes_the_member_only_if_there_is_none() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let takeover =
+            TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
+        let (member, new) = (takeover.member(), takeover.staging_dir());
+        let make = |path: &Path| {
+            let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];
+            let stored = StoredIdentity::of_new_cluster("a", &cluster, "t").expect("a is in it");
+            identity::save(path, &stored).expect("it saves");
+            Some(stored)
+        };
+        let found = || identity::load(&member).expect("it loads");
+        // An interrupted restore, on a host with and without an earlier takeover.
+        let before = make(&member);
+        for _ in 0..2 {
+            make(&new);
+            takeover.finish_renames().expect("a healthy disk");
+            assert!(!new.exists());
+            assert_eq!(found(), before);
+            fs::create_dir_all(directory.path().join("member.etcd")).expect("it makes");
+        }
+        // An etcd was started by mistake between the two renames.
+        fs::remove_dir_all(&member).expect("it was there");
+        fs::create_dir_all(member.join("snap")).expect("it makes");
+        let finished = make(&new);
+        assert!(matches!(takeover.finish_renames(), Err(TakeOverError::Two { .. })));
+        assert!(identity::exists(&new));
+        // The name is free, or held by a placeholder file.
+        fs::remove_dir_all(&member).expect("it was there");
+        identity::block_etcd(&member).expect("it writes");
+        takeover.finish_renames().expect("a healthy disk");
+        assert_eq!(found(), finished);
+        fs::rename(&member, &new).expect("it was there");
+        takeover.finish_renames().expect("a healthy disk");
+        assert_eq!(found(), finished);
+    }
+}

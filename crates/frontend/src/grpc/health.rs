@@ -1,0 +1,95 @@
+//! The gRPC health checking service. It reports SERVING, except during defragmentation with the
+//! feature gate `StopGRPCServiceOnDefrag`, so that clients fail over to other members.
+
+use super::Api;
+use futures::stream::{once, pending};
+use futures::{Stream, StreamExt};
+use pb::health_check_response::ServingStatus;
+use pb::health_server::Health;
+use rusd_api::health as pb;
+use std::future::ready;
+use std::pin::Pin;
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tonic::{Request, Response, Status};
+
+/// Counts the defragmentations that make the member report NOT_SERVING.
+#[derive(Default)]
+pub struct ServingState(watch::Sender<usize>);
+
+/// The member reports NOT_SERVING until this is dropped.
+pub struct NotServingGuard<'a>(&'a ServingState);
+
+impl ServingState {
+    /// Reports NOT_SERVING until the guard is dropped.
+    pub fn stop_serving(&self) -> NotServingGuard<'_> {
+        self.0.send_modify(|count| *count += 1);
+        self.log_status();
+        NotServingGuard(self)
+    }
+
+    /// Logs the status with etcd's message.
+    fn log_status(&self) {
+        tracing::info!(
+            service = "",
+            status = status(*self.0.borrow()).as_str_name(),
+            "grpc service status changed"
+        );
+    }
+}
+
+impl Drop for NotServingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|count| *count -= 1);
+        self.0.log_status();
+    }
+}
+
+fn status(defrags: usize) -> ServingStatus {
+    if defrags == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
+}
+
+fn health_response(status: ServingStatus) -> pb::HealthCheckResponse {
+    pb::HealthCheckResponse { status: status as i32 }
+}
+
+#[tonic::async_trait]
+impl Health for Api {
+    async fn check(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<pb::HealthCheckResponse>, Status> {
+        match request.into_inner().service.as_str() {
+            "" => Ok(Response::new(health_response(status(*self.serving_state.0.borrow())))),
+            _ => Err(Status::not_found("unknown service")),
+        }
+    }
+
+    async fn list(
+        &self,
+        _: Request<pb::HealthListRequest>,
+    ) -> Result<Response<pb::HealthListResponse>, Status> {
+        let statuses =
+            [(String::new(), health_response(status(*self.serving_state.0.borrow())))].into();
+        Ok(Response::new(pb::HealthListResponse { statuses }))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::HealthCheckResponse, Status>> + Send>>;
+
+    /// Streams the current status and each change, until the client disconnects or the member
+    /// stops.
+    async fn watch(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        if !request.into_inner().service.is_empty() {
+            return Ok(Response::new(Box::pin(
+                once(ready(Ok(health_response(ServingStatus::ServiceUnknown)))).chain(pending()),
+            )));
+        }
+        let mut last = None;
+        let changes = WatchStream::new(self.serving_state.0.subscribe()).map(status);
+        let changes = changes.filter(move |status| ready(last.replace(*status) != Some(*status)));
+        Ok(Response::new(Box::pin(changes.map(|status| Ok(health_response(status))))))
+    }
+}

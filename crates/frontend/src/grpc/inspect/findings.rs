@@ -1,0 +1,80 @@
+//! The health findings of the Overview RPC. The checks are those of `rusd status`.
+//!
+//! Any authenticated user may see them, so their input is only what such a user can read anyway:
+//! the member list, alarms and metrics. That excludes KV hashes and the names of clients.
+
+use rusd_api::inspect as pb;
+use rusd_config::names::alarm_name;
+use rusd_ctl::status::{ClusterReport, Finding, MemberReport, REQUEST_TIMEOUT, ReportedState};
+use rusd_server::Server;
+use rusd_server::overview::{Description, Descriptions};
+use rusd_storage::command::MemberRecord;
+
+/// Whether a linearizable read succeeds in the time that `rusd status` allows.
+pub async fn has_quorum(server: &Server) -> bool {
+    server.consensus.status().leader != 0
+        && tokio::time::timeout(REQUEST_TIMEOUT, server.read.linearizable())
+            .await
+            .is_ok_and(|read| read.is_ok())
+}
+
+pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -> Vec<pb::Finding> {
+    let member = |member: MemberRecord| MemberReport {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner && !member.pending_voter,
+        state: descriptions.get(&member.id).map(state),
+    };
+    let alarms = server.state.alarms().into_iter();
+    let report = ClusterReport {
+        members: server.state.members().into_iter().map(member).collect(),
+        leader_id: server.consensus.status().leader,
+        has_quorum,
+        alarms: alarms.map(|alarm| (alarm_name(alarm.r#type).into(), alarm.member_id)).collect(),
+        quota_bytes: server.config.quota_bytes,
+        is_downgraded: server.state.downgrade().is_some_and(|target| !target.is_empty()),
+    };
+    report.findings().into_iter().map(encode).collect()
+}
+
+/// Says which members could not be checked in full.
+pub fn notes(members: &[MemberRecord], descriptions: &Descriptions) -> Vec<String> {
+    let lacks_metrics = |member: &&MemberRecord| {
+        descriptions.get(&member.id).is_some_and(|one| one.response.metrics.is_empty())
+    };
+    let note = |member: &MemberRecord| {
+        format!(
+            "{} runs an older release, so only `rusd status` checks its disk, certificates and \
+             backups.",
+            member.name
+        )
+    };
+    members.iter().filter(lacks_metrics).map(note).collect()
+}
+
+fn state(Description { response, behind_entries, clock }: &Description) -> ReportedState {
+    ReportedState {
+        metrics: response.metrics.clone(),
+        rusd_version: response.rusd_version.clone(),
+        db_size_bytes: response.held_bytes,
+        db_size_in_use_bytes: response.live_bytes,
+        behind_entries: *behind_entries,
+        clock: *clock,
+    }
+}
+
+fn encode(finding: Finding) -> pb::Finding {
+    let is_critical = finding.is_critical();
+    let steps = finding.next.into_iter();
+    pb::Finding {
+        name: finding.name.into(),
+        members: finding.members,
+        text: finding.text,
+        next: steps
+            .map(|step| pb::Step { on: step.on.unwrap_or_default(), command: step.command })
+            .collect(),
+        is_critical,
+    }
+}

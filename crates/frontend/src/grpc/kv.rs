@@ -1,0 +1,410 @@
+//! The KV service: ranges, puts, deletions, txns and compactions.
+
+// Every RPC allocates and copies its whole future. `clippy.toml` sets the size limit.
+#![warn(clippy::large_futures)]
+
+use super::large_range::{self, RangeOutput};
+use super::response_budget::{LARGE_BYTES, Reservation};
+use super::{
+    Api, blocking, blocking_read, child_spans, range_stream, response_size, status, unpack,
+    with_reservation,
+};
+use pb::kv_server::Kv;
+use rusd_api::etcdserverpb as pb;
+use rusd_config::memory_limit;
+use rusd_server::Error;
+use rusd_server::access::Credentials;
+use rusd_server::continuous::is_hold_ending;
+use rusd_server::requests::quota;
+use rusd_storage::KeyValue;
+use rusd_storage::Rejection;
+use rusd_storage::apply::{AuthPrecheck, ranges};
+use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
+use rusd_storage::raft::run_blocking;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+use tonic::{Request, Response, Status};
+
+/// A txn with more operations takes milliseconds per step, so it must not block other requests on
+/// its thread.
+const LARGE_TXN_OPS: usize = 1000;
+
+/// How long a physical compaction waits for the watch dispatcher to read the events that it would
+/// erase. A healthy dispatcher needs far less.
+const HUB_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a physical compaction polls the watch dispatcher.
+const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long it waits for continuous backup to upload them; `etcdctl` gives up after 5 s.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
+/// proposing, because applying an entry must not depend on a member's memory.
+static REWRITTEN_MAX: LazyLock<usize> =
+    LazyLock::new(|| (memory_limit::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
+
+#[tonic::async_trait]
+impl Kv for Api {
+    /// Always buffers the whole response. Ranges over gRPC go through `range.rs` instead, which
+    /// streams large responses as they are read.
+    async fn range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
+        match self.serve_range(request, false).await? {
+            RangeOutput::Whole(response) => Ok(response),
+            RangeOutput::Chunked(_) => Err(Status::internal("unexpected chunked response")),
+        }
+    }
+
+    type RangeStreamStream = range_stream::Chunks;
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let step = child_spans::range_stream(&request);
+        let (credentials, request) = unpack(request);
+        let serializable = request.serializable;
+        let range = Range::try_from(request)?;
+        range_stream::check(&range)?;
+        self.read_barrier(serializable, range.revision).await?;
+        let permit = self
+            .access
+            .read(&credentials, |may| may.may_read(&range.key, &range.range_end))
+            .await?;
+        self.server.measures.keys.ranges.inc();
+        let chunks = range_stream::chunks(self.clone(), range, permit);
+        Ok(Response::new(if step.is_some() {
+            Box::pin(child_spans::during(step, chunks))
+        } else {
+            chunks
+        }))
+    }
+
+    async fn put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Response<pb::PutResponse>, Status> {
+        let _step = child_spans::put(&request);
+        let (credentials, request) = unpack(request);
+        match self.propose_reserving(Command::Put(Put::try_from(request)?), &credentials).await? {
+            (command::Response::Put { revision, prev_kv }, reserved) => Ok(with_reservation(
+                rusd_api::put_response(self.header(revision), prev_kv),
+                reserved,
+            )),
+            (other, _) => Err(status::unexpected(&other)),
+        }
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let _step = child_spans::delete_range(&request);
+        let (credentials, request) = unpack(request);
+        match self
+            .propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials)
+            .await?
+        {
+            (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
+                let convert = || prev_kvs.into_iter().map(Into::into).collect();
+                let prev_kvs =
+                    if deleted > LARGE_TXN_OPS as i64 { run_blocking(convert) } else { convert() };
+                Ok(with_reservation(
+                    pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs },
+                    reserved,
+                ))
+            }
+            (other, _) => Err(status::unexpected(&other)),
+        }
+    }
+
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let _step = child_spans::txn(&request);
+        let (credentials, request) = unpack(request);
+        if !is_large_txn(&request) {
+            return self.serve_txn(request, &credentials).await;
+        }
+        let mut outcome = Box::pin(self.serve_txn(request, &credentials));
+        std::future::poll_fn(|cx| run_blocking(|| outcome.as_mut().poll(cx))).await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
+        let _step = child_spans::compact(&request);
+        let (credentials, request) = unpack(request);
+        self.access.require_root(&credentials).await?;
+        let outcome = self
+            .propose(Command::Compact(Compact { revision: request.revision }), &credentials)
+            .await;
+        if request.physical {
+            // Wait even if this compaction was rejected: an earlier one may still be running.
+            self.compact_physically().await?;
+        }
+        outcome?;
+        Ok(Response::new(pb::CompactionResponse { header: self.header(0) }))
+    }
+}
+
+/// Estimates the size of these keys in a response.
+fn estimated_size(kvs: &[KeyValue]) -> usize {
+    kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum()
+}
+
+/// Whether a txn has more operations than [`LARGE_TXN_OPS`].
+fn is_large_txn(txn: &pb::TxnRequest) -> bool {
+    fn count(txn: &pb::TxnRequest, counted: usize) -> usize {
+        let operations = txn.success.iter().chain(&txn.failure);
+        let counted = counted + txn.compare.len() + txn.success.len() + txn.failure.len();
+        operations.fold(counted, |counted, op| match &op.request {
+            Some(pb::request_op::Request::RequestTxn(nested)) if counted <= LARGE_TXN_OPS => {
+                count(&nested.0, counted)
+            }
+            _ => counted,
+        })
+    }
+    count(txn, 0) > LARGE_TXN_OPS
+}
+
+impl Api {
+    /// Reserves memory for a command's response, then proposes it. If none is available, the
+    /// command is rejected and nothing is written.
+    async fn propose_reserving(
+        &self,
+        command: Command,
+        credentials: &Credentials,
+    ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
+        let principal = self.access.principal(credentials).await?;
+        // A request that will be rejected must not cost an index scan, nor leak the size of data
+        // that its user cannot read.
+        if self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command)
+            != AuthPrecheck::Allowed
+        {
+            return Ok((self.server.propose.submit(command, &principal).await?, None));
+        }
+        let deletes = rusd_server::limits::admit(&self.server, &command)?;
+        quota::admit(&self.server, quota::cost(&command)).await?;
+        let store = self.server.state.store();
+        if let Command::Txn(txn) = &command
+            && response_size::rewritten(&store, txn, *REWRITTEN_MAX) >= *REWRITTEN_MAX
+        {
+            return Err(Error::RequestTooLarge.into());
+        }
+        let mut bytes = response_size::of_command(&store, &command, LARGE_BYTES);
+        let mut command = command;
+        if bytes >= LARGE_BYTES {
+            (command, bytes) = blocking_read(move || {
+                let bytes = response_size::of_command(&store, &command, usize::MAX);
+                Ok((command, bytes))
+            })
+            .await?;
+        }
+        let reserved = self.reserve(bytes).await?;
+        let response = self.server.propose.submit(command, &principal).await?;
+        deletes.charge(&response);
+        Ok((response, reserved))
+    }
+
+    async fn serve_txn(
+        &self,
+        request: pb::TxnRequest,
+        credentials: &Credentials,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let reads = reads_only(&request);
+        let txn = rusd_api::txn(request, self.server.config.max_txn_ops)?;
+        let (response, reserved) = match reads {
+            Some(ReadOnlyTxn { serializable }) => {
+                let newest = ranges(&txn.success)
+                    .chain(ranges(&txn.failure))
+                    .fold(0, |newest, range| range.revision.max(newest));
+                self.read_barrier(serializable, newest).await?;
+                self.server
+                    .requests
+                    .read_only_txn()
+                    .ended(self.local_txn(txn, credentials).await)?
+            }
+            None => self.propose_reserving(Command::Txn(txn), credentials).await?,
+        };
+        match response {
+            command::Response::Txn { revision, succeeded, responses } => {
+                let convert = || responses.into_iter().map(rusd_api::txn_op).collect();
+                // Only a response with a reservation can have many keys.
+                let responses = if reserved.is_some() { run_blocking(convert) } else { convert() };
+                Ok(with_reservation(
+                    pb::TxnResponse { header: self.header(revision), succeeded, responses },
+                    reserved,
+                ))
+            }
+            other => Err(status::unexpected(&other)),
+        }
+    }
+
+    /// Serves a range. A large response is chunked if the caller allows it.
+    pub(super) async fn serve_range(
+        &self,
+        request: Request<pb::RangeRequest>,
+        allow_chunked: bool,
+    ) -> Result<RangeOutput, Status> {
+        let _step = child_spans::range(&request);
+        let (credentials, request) = unpack(request);
+        let serializable = request.serializable;
+        let range = Range::try_from(request)?;
+        let requests = &self.server.requests;
+        let whole = requests.range().of(&range.key, &range.range_end);
+        let caught_up = self.read_barrier(serializable, range.revision).await;
+        let outcome = match caught_up {
+            Ok(()) => {
+                requests.reading().ended(self.read_range(range, &credentials, allow_chunked).await)
+            }
+            Err(status) => Err(status),
+        };
+        whole.ended(outcome)
+    }
+
+    async fn read_range(
+        &self,
+        range: Range,
+        credentials: &Credentials,
+        allow_chunked: bool,
+    ) -> Result<RangeOutput, Status> {
+        let permit =
+            self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
+        self.server.measures.keys.ranges.inc();
+        let store = self.server.state.store();
+        if !store.should_read_inline(&range) {
+            let found = large_range::find(self, range, allow_chunked).await;
+            self.access.confirm(permit)?;
+            return found;
+        }
+        let result = store.range(&range).map_err(Error::from)?;
+        self.access.confirm(permit)?;
+        let reserved = self.reserve(estimated_size(&result.kvs)).await?;
+        Ok(RangeOutput::Whole(with_reservation(
+            pb::RangeResponse { header: self.header(result.revision), ..result.into() },
+            reserved,
+        )))
+    }
+
+    /// Waits until the local state is fresh enough for a read at `revision`. Fails if it is known
+    /// to be corrupt, or for a linearizable read on a learner.
+    pub(super) async fn read_barrier(
+        &self,
+        serializable: bool,
+        revision: i64,
+    ) -> Result<(), Status> {
+        if self.server.local_corruption.is_corrupt() {
+            return Err(Error::from(Rejection::Corrupt).into());
+        }
+        if serializable {
+            return Ok(self.catch_up_to(revision).await?);
+        }
+        if self.server.consensus.is_learner() {
+            return Err(status::not_for_learner());
+        }
+        Ok(self.server.read.linearizable().await?)
+    }
+
+    /// Waits until this member has `revision`, or is sure that no member had it when the call was
+    /// made. Only then is it a future revision.
+    pub(super) async fn catch_up_to(&self, revision: i64) -> Result<(), Error> {
+        if revision <= 0 || revision <= self.server.state.store().revision() {
+            return Ok(());
+        }
+        // Boxed, because it is rare and would enlarge the future of every read.
+        Box::pin(async {
+            let mut published = self.server.state.revision();
+            tokio::select! {
+                _ = published.wait_for(|published| *published >= revision) => Ok(()),
+                confirmed = self.server.read.linearizable() => confirmed,
+            }
+        })
+        .await
+    }
+
+    /// Waits until the compacted revisions are physically removed from this member.
+    pub(super) async fn compact_physically(&self) -> Result<(), Status> {
+        let (store, batch) = (self.server.state.store(), self.server.config.compaction_batch_limit);
+        let released = async {
+            while store.waits_for_backup() && is_hold_ending(&self.server) {
+                tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
+            }
+        };
+        // What is still held is removed in the background, after its upload.
+        let _ = tokio::time::timeout(BACKUP_TIMEOUT, released).await;
+        blocking(move || {
+            let began = Instant::now();
+            loop {
+                while store.compact_some(batch)? {}
+                // Events that the watch dispatcher has not read yet cannot be erased.
+                if !store.waits_for_hub() || began.elapsed() > HUB_TIMEOUT {
+                    return Ok(());
+                }
+                std::thread::sleep(HUB_POLL_INTERVAL);
+            }
+        })
+        .await
+    }
+}
+
+/// A read-only txn, which needs no log entry.
+#[derive(Debug, PartialEq, Eq)]
+struct ReadOnlyTxn {
+    /// Whether all its ranges are serializable. That is also true of a txn without operations.
+    serializable: bool,
+}
+
+/// Classifies a read-only txn. Returns `None` if either branch has an operation other than a range,
+/// such as a nested txn.
+fn reads_only(request: &pb::TxnRequest) -> Option<ReadOnlyTxn> {
+    let mut serializable = true;
+    for op in request.success.iter().chain(&request.failure) {
+        let Some(pb::request_op::Request::RequestRange(range)) = &op.request else { return None };
+        serializable &= range.serializable;
+    }
+    Some(ReadOnlyTxn { serializable })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pb::request_op::Request;
+
+    fn op(request: Request) -> pb::RequestOp {
+        pb::RequestOp { request: Some(request) }
+    }
+    fn range(serializable: bool) -> pb::RequestOp {
+        op(Request::RequestRange(pb::RangeRequest { serializable, ..Default::default() }))
+    }
+
+    #[test]
+    fn which_txns_need_no_log_entry() {
+        let kind = |success: Vec<pb::RequestOp>, failure| {
+            reads_only(&pb::TxnRequest { compare: vec![], success, failure })
+        };
+        assert_eq!(kind(vec![], vec![]), Some(ReadOnlyTxn { serializable: true }));
+        assert_eq!(
+            kind(vec![range(true)], vec![range(true)]),
+            Some(ReadOnlyTxn { serializable: true })
+        );
+        assert_eq!(
+            kind(vec![range(true)], vec![range(false)]),
+            Some(ReadOnlyTxn { serializable: false })
+        );
+        assert_eq!(
+            kind(vec![range(true)], vec![op(Request::RequestPut(Default::default()))]),
+            None
+        );
+        assert_eq!(
+            kind(vec![op(Request::RequestTxn(Default::default()))], vec![]),
+            None,
+            "a nested txn counts as a write"
+        );
+        assert_eq!(kind(vec![pb::RequestOp { request: None }], vec![]), None);
+    }
+}

@@ -1,0 +1,177 @@
+//! The response future: drives a service's call, cancels it on leader loss, and records metrics.
+
+use super::body::{MeteredResponse, ResponseBody};
+use super::services::CallFuture;
+use super::slow_log::RequestTimer;
+use crate::grpc::response_budget::Reservation;
+use crate::grpc::status;
+use crate::grpc::transport::{self, MessageKind};
+use crate::metrics::{InFlightRpc, Method, Metrics};
+use futures::future::BoxFuture;
+use http::Response;
+use rusd_server::Error;
+use rusd_server::limits::InFlightPermits;
+use rusd_watch::client_stats::ClientConn;
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::{Code, Status};
+
+/// Resolves to the response to one request.
+pub enum ResponseFuture {
+    /// A plain HTTP handler responds.
+    Web(BoxFuture<'static, Result<Response<axum::body::Body>, Infallible>>),
+    /// A pre-check rejected the RPC.
+    Rejected(Option<Box<Response<tonic::body::Body>>>),
+    /// A gRPC service handles the RPC.
+    Grpc {
+        /// The service's future.
+        call: CallFuture,
+        /// Records the RPC's status code.
+        method: Option<InFlightRpc>,
+        /// Cancels the RPC on leader loss.
+        leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+        /// Logs the RPC if it is slow.
+        timed: Option<RequestTimer>,
+        /// Counts sent bytes.
+        metrics: Arc<Metrics>,
+        /// The client to which the bytes are attributed.
+        caller: Option<Arc<ClientConn>>,
+    },
+}
+
+impl ResponseFuture {
+    /// Rejects an RPC before it reaches a service.
+    pub fn rejected(response: Response<tonic::body::Body>) -> Self {
+        Self::Rejected(Some(Box::new(response)))
+    }
+
+    /// Wraps a service's future. `leader_lost` cancels a stream.
+    pub fn from_service(
+        call: CallFuture,
+        method: Option<Arc<Method>>,
+        leader_lost: Option<CancellationToken>,
+        timed: Option<RequestTimer>,
+        metrics: Arc<Metrics>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let leader_lost = leader_lost.map(|token| Box::pin(token.cancelled_owned()));
+        Self::Grpc {
+            call,
+            method: method.map(|method| InFlightRpc::new(method, deadline)),
+            leader_lost,
+            timed,
+            metrics,
+            caller: None,
+        }
+    }
+
+    /// Attributes the sent bytes to this client.
+    pub fn for_client(mut self, client: Option<Arc<ClientConn>>) -> Self {
+        if let Self::Grpc { caller, .. } = &mut self {
+            *caller = client;
+        }
+        self
+    }
+}
+
+impl Future for ResponseFuture {
+    type Output = Result<Response<ResponseBody>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut *self {
+            Self::Web(call) => {
+                call.as_mut().poll(cx).map_ok(|response| response.map(ResponseBody::Web))
+            }
+            Self::Rejected(response) => {
+                let response = response.take().expect("future polled after completion");
+                Poll::Ready(Ok(response
+                    .map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
+            }
+            Self::Grpc { call, method, leader_lost, timed, metrics, caller } => {
+                let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
+                    // Leader loss also ends a stream that has sent no response, and so no headers,
+                    // yet.
+                    ready!(
+                        leader_lost
+                            .as_mut()
+                            .map_or(Poll::Pending, |leader_lost| leader_lost.as_mut().poll(cx))
+                    );
+                    return Poll::Ready(Ok(
+                        no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)
+                    ));
+                };
+                if let Some(status) = response
+                    .extensions()
+                    .get()
+                    .and_then(|status| transport::decode_error(status, MessageKind::Request))
+                {
+                    response = status.into_http();
+                }
+                let status = response.extensions().get::<Status>();
+                if let (Some(exceeded), Some(caller)) =
+                    (status.and_then(status::exceeded), caller.as_ref())
+                {
+                    caller.record_rejection(exceeded);
+                }
+                let code = status.map(Status::code);
+                if let (Some(timed), Some(method)) = (timed.take(), method.as_deref()) {
+                    timed.ended(method, code.unwrap_or(Code::Ok));
+                }
+                let mut method = method.take();
+                if let (Some(code), Some(method)) = (code, method.take_if(|_| code.is_some())) {
+                    method.ended(code);
+                }
+                if let Some(method) = &mut method {
+                    method.pause_timer();
+                }
+                let leader_lost = leader_lost.take();
+                let (metrics, caller) = (metrics.clone(), caller.take());
+                let large = response.extensions_mut().remove::<Arc<Reservation>>();
+                // An error response is complete with its headers, so its permits are released here.
+                let permits = response
+                    .extensions_mut()
+                    .remove::<Arc<InFlightPermits>>()
+                    .filter(|_| code.is_none());
+                Poll::Ready(Ok(response.map(|body| {
+                    let mut body = MeteredResponse::new(body, method, leader_lost, Some(metrics));
+                    (body.large, body.caller, body.permits) = (large, caller, permits);
+                    ResponseBody::Grpc(body)
+                })))
+            }
+        }
+    }
+}
+
+/// Fails an RPC that requires a leader and has not responded yet.
+fn no_leader_response(
+    method: Option<InFlightRpc>,
+    timed: Option<RequestTimer>,
+) -> Response<MeteredResponse> {
+    let status = Status::from(Error::NoLeader);
+    if let Some(method) = method {
+        method.ended(status.code());
+        if let Some(timed) = timed {
+            timed.ended(&method, status.code());
+        }
+    }
+    status.into_http().map(|body| MeteredResponse::new(body, None, None, None))
+}
+
+impl Drop for ResponseFuture {
+    /// Records an RPC that the client abandoned. The slowest RPCs end this way, so it is logged
+    /// too.
+    fn drop(&mut self) {
+        if let Self::Grpc { method: Some(method), timed, .. } = self {
+            let code = method.cancellation_code();
+            if let Some(timed) = timed.take() {
+                timed.ended(method, code);
+            }
+            method.ended(code);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Routes RPCs to services. KV and Lease are called directly; the others go through tonic's router,
+//! which allocates a string for each path.
+
+use crate::grpc::{Api, range};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body::Body;
+use pb::etcdserverpb::auth_server::AuthServer;
+use pb::etcdserverpb::cluster_server::ClusterServer;
+use pb::etcdserverpb::kv_server::KvServer;
+use pb::etcdserverpb::lease_server::LeaseServer;
+use pb::etcdserverpb::maintenance_server::MaintenanceServer;
+use pb::etcdserverpb::watch_server::WatchServer;
+use pb::health::health_server::HealthServer;
+use pb::inspect::inspect_server::InspectServer;
+use pb::limits::limits_server::LimitsServer;
+use pb::v3electionpb::election_server::ElectionServer;
+use pb::v3lockpb::lock_server::LockServer;
+use rusd_api as pb;
+use rusd_config::Config;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tonic::codec::CompressionEncoding;
+use tonic::service::Routes;
+use tower::Service;
+
+/// Allowance for a message beyond `--max-request-bytes`, as in etcd.
+const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// A service's future for one RPC.
+pub type CallFuture = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
+
+/// Applies the common message size and compression settings. A macro, because each generated server
+/// is a distinct type.
+macro_rules! with_limits {
+    ($server:expr, $config:expr) => {
+        $server
+            .max_decoding_message_size(decode_bytes_max($config))
+            .max_encoding_message_size(i32::MAX as usize)
+            .accept_compressed(CompressionEncoding::Gzip)
+            .send_compressed(CompressionEncoding::Gzip)
+    };
+}
+
+/// The largest message a client may send.
+pub fn decode_bytes_max(config: &Config) -> usize {
+    config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES)
+}
+
+/// All services. Each connection has a clone, which is cheap because they are shared.
+#[derive(Clone)]
+pub struct Services {
+    api: Arc<Api>,
+    kv: KvServer<Api>,
+    lease: LeaseServer<Api>,
+    others: Routes,
+}
+
+impl Services {
+    /// Creates all services.
+    pub fn new(api: Api) -> Self {
+        let config = api.server.config.clone();
+        let api = Arc::new(api);
+        let others = Routes::default()
+            .add_service(with_limits!(WatchServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(ClusterServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(MaintenanceServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(AuthServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(LockServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(ElectionServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(HealthServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(InspectServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(LimitsServer::from_arc(api.clone()), &config));
+        Self {
+            kv: with_limits!(KvServer::from_arc(api.clone()), &config),
+            lease: with_limits!(LeaseServer::from_arc(api.clone()), &config),
+            others: with_reflection(others),
+            api,
+        }
+    }
+
+    /// Returns the state shared by the services.
+    pub fn api(&self) -> &Api {
+        &self.api
+    }
+
+    /// Calls the service that the path names.
+    pub fn call<B>(&self, request: Request<B>) -> CallFuture
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
+    {
+        let path = request.uri().path();
+        if path == range::PATH {
+            let (api, codec) = (
+                self.api.clone(),
+                with_limits!(
+                    tonic::server::Grpc::new(pb::Codec::default()),
+                    &self.api.server.config
+                ),
+            );
+            Box::pin(async move { Ok(range::call(&api, codec, request).await) })
+        } else if path.starts_with("/etcdserverpb.KV/") {
+            self.kv.clone().call(request)
+        } else if path.starts_with("/etcdserverpb.Lease/") {
+            self.lease.clone().call(request)
+        } else {
+            Box::pin(self.others.clone().call(request))
+        }
+    }
+}
+
+/// Adds server reflection. The descriptors always parse, because a test in `proto` checks them
+/// against the `.proto` files.
+fn with_reflection(routes: Routes) -> Routes {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
+    };
+    let v1 = builder()
+        .build_v1()
+        .expect("generated from our .proto files")
+        .accept_compressed(CompressionEncoding::Gzip);
+    routes
+        .add_service(v1)
+        .add_service(builder().build_v1alpha().expect("generated from our .proto files"))
+}

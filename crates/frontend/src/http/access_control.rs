@@ -1,0 +1,164 @@
+//! Access control for plain HTTP requests on the client port, in etcd's order: rewrite `/v3beta/`
+//! paths, check the host whitelist, and reject gateway requests that rely on a certificate's common
+//! name. Also implements CORS.
+
+use super::plain_text;
+use super::serve::ConnInfo;
+use axum::extract::Request;
+use axum::response::Response;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, StatusCode, Uri, header};
+use rusd_config::UiAccess;
+use rusd_gocompat::quote;
+use rusd_server::Server;
+use std::sync::Arc;
+
+/// Path prefix of the JSON gateway.
+pub const GATEWAY: &str = "/v3/";
+/// The prefix that old clients use.
+pub const GATEWAY_BETA: &str = "/v3beta/";
+
+/// Admits or rejects requests. Shared by all connections.
+#[derive(Clone)]
+pub struct AccessControl {
+    server: Arc<Server>,
+}
+
+impl AccessControl {
+    /// Creates the access control for this member's flags.
+    pub fn new(server: Arc<Server>) -> Self {
+        Self { server }
+    }
+
+    /// Returns `None` to admit a request, or the response that rejects it.
+    pub fn check(&self, conn: &ConnInfo, request: &mut Request) -> Option<Response> {
+        let legacy_rest = request
+            .uri()
+            .path_and_query()
+            .and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
+        if let Some(Ok(path)) =
+            legacy_rest.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}")))
+        {
+            let mut parts = request.uri().clone().into_parts();
+            parts.path_and_query = Some(path);
+            *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        }
+        if !conn.is_tls {
+            return self.check_host(request);
+        }
+        let text = "CommonName of client sending a request against gateway will be ignored and not \
+             used as expected\n";
+        // A browser cannot leave its certificate out. The web UI signs in with a password, and
+        // the certificate's name grants it nothing.
+        let is_ui = self.server.config.ui.access != UiAccess::Off && is_same_origin(request);
+        (self.has_cert_user(conn) && !is_ui && request.uri().path().starts_with(GATEWAY))
+            .then(|| plain_text(StatusCode::BAD_REQUEST, text))
+    }
+
+    /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
+    /// through a browser, but cannot forge the `Host` header.
+    fn check_host(&self, request: &Request) -> Option<Response> {
+        let field = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = without_port(
+            request
+                .uri()
+                .authority()
+                .map(|authority| authority.as_str())
+                .or(field)
+                .unwrap_or_default(),
+        );
+        if is_listed(&self.server.config.host_whitelist, host) {
+            return None;
+        }
+        tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
+        let quoted = quote(host);
+        Some(plain_text(
+            StatusCode::MISDIRECTED_REQUEST,
+            format!(
+                "\netcd received your request, but the Host header was unrecognized.\n\nTo fix \
+                 this, choose one of the following options:\n- Enable TLS, then any HTTPS \
+                 request will be allowed.\n- Add the hostname you want to use to the whitelist \
+                 in settings.\n  - e.g. etcd --host-whitelist {quoted}\n\nThis requirement has \
+                 been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n\n"
+            ),
+        ))
+    }
+
+    /// Whether the client certificate names a user, as whom a gRPC request would be authenticated.
+    fn has_cert_user(&self, conn: &ConnInfo) -> bool {
+        let config = &self.server.config;
+        let named = conn
+            .remote
+            .certificate
+            .as_ref()
+            .is_some_and(|certificate| !certificate.common_name.is_empty());
+        named
+            && config.gateway
+            && config.security.clients.settings.client_cert_auth
+            && self.server.state.is_auth_enabled()
+    }
+
+    /// Returns the `Access-Control-Allow-Origin` value for this origin; `None` if it is not
+    /// allowed.
+    pub fn allowed(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
+        let origins = &self.server.config.cors;
+        if origins.is_empty() || origins.iter().any(|origin| origin == "*") {
+            return Some(HeaderValue::from_static("*"));
+        }
+        origin
+            .filter(|origin| origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()))
+            .cloned()
+    }
+}
+
+/// Whether a request over TLS comes from a page of this port. `Sec-Fetch-Site` also survives a
+/// reverse proxy that rewrites the host.
+fn is_same_origin(request: &Request) -> bool {
+    let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let host = request.uri().authority().map(|authority| authority.as_str()).or(text("host"));
+    let origin = text("origin").and_then(|origin| origin.strip_prefix("https://"));
+    text("sec-fetch-site") == Some("same-origin") || (origin.is_some() && origin == host)
+}
+
+/// Adds the CORS headers.
+pub fn add_cors_headers(origin: HeaderValue, response: &mut Response) {
+    let headers = response.headers_mut();
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+    );
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("accept, content-type, authorization"),
+    );
+}
+
+fn is_listed(allowed: &[String], one: &str) -> bool {
+    allowed.iter().any(|allowed| allowed == "*" || allowed == one)
+}
+
+/// Returns the host of `host:port` as Go's `SplitHostPort` does, or the input if it does not parse.
+fn without_port(text: &str) -> &str {
+    let bare = text.rsplit_once(':').and_then(|(host, _)| match host.strip_prefix('[') {
+        Some(address) => address.strip_suffix(']'),
+        None => (!host.contains(':')).then_some(host),
+    });
+    bare.filter(|host| !host.contains(['[', ']'])).unwrap_or(text)
+}
+
+#[test]
+fn host_and_port_split_as_in_go() {
+    for (text, host) in [
+        ("localhost:2379", "localhost"),
+        ("localhost", "localhost"),
+        ("[::1]:2379", "::1"),
+        ("[::1]", "[::1]"),
+        ("::1", "::1"),
+        ("a:b:c", "a:b:c"),
+        (":2379", ""),
+        ("", ""),
+    ] {
+        assert_eq!(without_port(text), host, "{text}");
+    }
+}

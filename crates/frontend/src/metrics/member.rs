@@ -1,0 +1,194 @@
+//! Member metrics: identity, Raft role, versions and process.
+
+use super::page::Page;
+use rusd_config::flags::GATES;
+use rusd_server::Server;
+use rusd_server::members::PromotionMetrics;
+
+pub(super) fn read(page: &mut Page, server: &Server) {
+    let status = server.consensus.status();
+    let mut flag = |name, help, on: bool| page.gauge(name, help, f64::from(u8::from(on)));
+    flag(
+        "etcd_server_has_leader",
+        "Whether or not a leader exists. 1 is existence, 0 is not.",
+        status.leader != 0,
+    );
+    let is_leader = status.leader == server.identity.member_id;
+    flag(
+        "etcd_server_is_leader",
+        "Whether or not this member is a leader. 1 if is, 0 otherwise.",
+        is_leader,
+    );
+    flag(
+        "etcd_server_is_learner",
+        "Whether or not this member is a learner. 1 if is, 0 otherwise.",
+        status.is_learner,
+    );
+    let changes = server.consensus.leader_changes();
+    page.count(
+        "etcd_server_leader_changes_seen_total",
+        "The number of leader changes seen.",
+        changes,
+    );
+    // Both are log indexes, as in etcd. After a restore or a takeover from etcd they start at 2^32,
+    // so only their difference and rate are meaningful.
+    page.gauge(
+        "etcd_server_proposals_committed_total",
+        "The total number of consensus proposals committed.",
+        status.committed as f64,
+    );
+    page.gauge(
+        "etcd_server_proposals_applied_total",
+        "The total number of consensus proposals applied.",
+        status.applied as f64,
+    );
+    // As in etcd, a negative value means no quota.
+    let quota = server.config.quota_bytes.map_or(-1.0, |bytes| bytes as f64);
+    page.gauge(
+        "etcd_server_quota_backend_bytes",
+        "Current backend storage quota size in bytes.",
+        quota,
+    );
+    page.gauge(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "1 if the server is applying the incoming snapshot. 0 if none.",
+        server.measures.installing.get() as f64,
+    );
+    page.gauge(
+        "etcd_debugging_auth_revision",
+        "The current revision of auth store.",
+        server.state.auth_revision() as f64,
+    );
+    certificates(page, server);
+    backups(page, server);
+    super::continuous::read(page, server);
+    promotions(page, &server.members.promotions);
+    info_metrics(page, server);
+    super::process::read(page);
+}
+
+/// Writes the backup metrics, if backups are configured.
+fn backups(page: &mut Page, server: &Server) {
+    if server.config.backups.directory.is_none() {
+        return;
+    }
+    let mut outcomes = page.counters(
+        "rusd_backups_total",
+        "Number of backups by this member since startup, by outcome.",
+    );
+    outcomes.add(&[("outcome", "made")], server.backups.made.get());
+    outcomes.add(&[("outcome", "failed")], server.backups.failed.get());
+    drop(outcomes);
+    let is_writer = !server.config.backups.only_leader || server.consensus.is_leader();
+    page.gauge(
+        "rusd_backup_failing",
+        "1 if this member's latest backup has failed or is stuck, otherwise 0.",
+        f64::from(is_writer && server.backups.is_failing()),
+    );
+    if let Some((time, bytes)) = server.backups.newest() {
+        page.gauge(
+            "rusd_backup_timestamp_seconds",
+            "Start time of the newest backup, in Unix time.",
+            time.timestamp() as f64,
+        );
+        page.gauge("rusd_backup_size_bytes", "The size of the newest backup.", bytes as f64);
+    }
+}
+
+fn certificates(page: &mut Page, server: &Server) {
+    let help = "Seconds until this member's certificate expires; negative if it has expired.";
+    let mut certificates = page.gauges("rusd_certificate_expiry_seconds", help);
+    for (side, left) in server.certificates.left_secs() {
+        certificates.add(&[("side", side)], left as f64);
+    }
+    drop(certificates);
+    if let Some(left) = server.certificates.ca_left_secs() {
+        let help = "Seconds until the first CA certificate expires that this member depends on.";
+        page.gauge("rusd_ca_certificate_expiry_seconds", help, left as f64);
+    }
+    if let Some((_, left)) = server.certificates.clients().first() {
+        let help = "Seconds until the first certificate expires that this member's clients use.";
+        page.gauge("rusd_client_certificate_expiry_seconds", help, *left as f64);
+    }
+}
+
+/// Writes the learner promotion metrics. Failure reasons are etcd's.
+fn promotions(page: &mut Page, promotions: &PromotionMetrics) {
+    page.counter(
+        "etcd_server_learner_promote_successes",
+        "The total number of successful learner promotions while this member is leader.",
+        &promotions.made,
+    );
+    let mut failures = page.counters(
+        "etcd_server_learner_promote_failures",
+        "The total number of failed learner promotions (likely learner not ready) while this \
+         member is leader.",
+    );
+    for (reason, counter) in [
+        ("membership: ID not found", &promotions.unknown),
+        ("membership: can only promote a learner member", &promotions.no_learner),
+        (
+            "etcdserver: can only promote a learner member which is in sync with leader",
+            &promotions.not_ready,
+        ),
+        (
+            "etcdserver: re-configuration failed due to not enough started members",
+            &promotions.unhealthy,
+        ),
+    ] {
+        if counter.get() > 0 {
+            failures.add(&[("Reason", reason)], counter.get());
+        }
+    }
+}
+
+/// Writes the info metrics, whose value is in a label.
+fn info_metrics(page: &mut Page, server: &Server) {
+    page.gauges(
+        "etcd_server_version",
+        "Which version is running. 1 for 'server_version' label with current version.",
+    )
+    .add(&[("server_version", rusd_config::names::ETCD_VERSION)], 1.0);
+    page.gauges("rusd_server_version", "Which version of rusd is running.")
+        .add(&[("server_version", env!("CARGO_PKG_VERSION"))], 1.0);
+    // etcd leaves out the patch version ("3.7"), and the whole family until there is a version.
+    if let Some((minor, _)) = server.state.cluster_version().rsplit_once('.') {
+        page.gauges(
+            "etcd_cluster_version",
+            "Which version is running. 1 for 'cluster_version' label with current cluster version",
+        )
+        .add(&[("cluster_version", minor)], 1.0);
+    }
+    let id = format!("{:x}", server.identity.member_id);
+    page.gauges(
+        "etcd_server_id",
+        "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
+    )
+    .add(&[("server_id", &id)], 1.0);
+    features(page, server);
+    let mut alarms = page.gauges(
+        "etcd_debugging_server_alarms",
+        "Alarms for every member in cluster. 1 for 'server_id' label with current ID.",
+    );
+    for alarm in server.state.alarms() {
+        let labels = [
+            ("alarm_type", rusd_config::names::alarm_name(alarm.r#type)),
+            ("server_id", &format!("{:x}", alarm.member_id)),
+        ];
+        alarms.add(&labels, 1.0);
+    }
+}
+
+/// Writes the feature gates as set by the flags. Startup logs which of them have an effect.
+fn features(page: &mut Page, server: &Server) {
+    let mut family = page.gauges(
+        "etcd_server_feature_enabled",
+        "Whether or not a feature is enabled. 1 is enabled, 0 is not.",
+    );
+    for (name, enabled) in &server.config.gates {
+        let is_beta =
+            GATES.iter().any(|(known, default)| known == name && (*default || *name == "AllBeta"));
+        let stage = if is_beta { "BETA" } else { "ALPHA" };
+        family.add(&[("name", name), ("stage", stage)], f64::from(u8::from(*enabled)));
+    }
+}

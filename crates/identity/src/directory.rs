@@ -1,0 +1,174 @@
+//! Data dir checks, and the marker files that keep a member from starting.
+
+use super::StoredIdentity;
+use super::errors::{BootstrapError, rolled_back};
+use super::etcd_markers::{self, WAL_MARKER};
+use rusd_config::Config;
+use rusd_storage::engine::{sync_directory, write_synced};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+pub(super) const REMOVED: &str = "REMOVED";
+
+/// Marker file of a member that has lost acknowledged entries.
+pub(super) const ROLLED_BACK: &str = "SET-BACK";
+
+/// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
+const FORCED: &str = "FORCED";
+
+/// Marks the member as removed, so that the next start knows without contacting a peer.
+pub fn mark_removed(member_dir: &Path) {
+    mark(&member_dir.join(REMOVED), "this member was permanently removed from the cluster\n");
+}
+
+/// Marks the member as having lost acknowledged entries. The leader that detected this may be gone
+/// at the next start, and then this member's vote could lose data. Returns whether the marker is on
+/// disk.
+pub fn mark_rolled_back(member_dir: &Path, id: u64) -> bool {
+    let text = format!(
+        "{}.\nWith --force-new-cluster this member still starts, as a single-member cluster \
+         with the data it has. Without this file it starts and votes.\n",
+        rolled_back(id)
+    );
+    mark(&member_dir.join(ROLLED_BACK), &text)
+}
+
+/// Whether the directory has the rollback marker.
+pub fn is_rolled_back(member_dir: &Path) -> bool {
+    member_dir.join(ROLLED_BACK).exists()
+}
+
+/// Removes the rollback marker: in a single-member cluster the vote endangers no other member's
+/// data.
+pub fn clear_rolled_back(member_dir: &Path) {
+    let path = member_dir.join(ROLLED_BACK);
+    if let Err(error) = std::fs::remove_file(&path)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "failed to delete the marker file; it will keep the member from starting");
+    }
+}
+
+/// Records that `--force-new-cluster` was applied, until the first start without the flag.
+pub fn mark_forced(member_dir: &Path) {
+    let text = "--force-new-cluster was applied here, and is ignored until this member has been \
+         started without it.\n";
+    let marked = write_synced(&member_dir.join(FORCED), text.as_bytes())
+        .and_then(|()| sync_directory(member_dir));
+    if let Err(error) = marked {
+        tracing::warn!(%error, "failed to record that --force-new-cluster was applied; remove the flag before \
+             other members are added");
+    }
+}
+
+/// Whether the flag was applied, and hasn't been removed since.
+pub fn was_forced(member_dir: &Path) -> bool {
+    member_dir.join(FORCED).exists()
+}
+
+/// Removes that marker: the flag was removed, so it takes effect the next time.
+pub(super) fn clear_forced(member_dir: &Path) {
+    // Usually there is none.
+    let _ = std::fs::remove_file(member_dir.join(FORCED));
+}
+
+fn mark(path: &Path, text: &str) -> bool {
+    let marked = write_synced(path, text.as_bytes())
+        .and_then(|()| sync_directory(path.parent().unwrap_or(Path::new("."))));
+    if let Err(error) = marked {
+        tracing::warn!(path = %path.display(), %error, "failed to write the marker file; the next start depends on peers to reject this \
+             member");
+        return false;
+    }
+    true
+}
+
+/// Returns the subdirectory of the data dir that holds all of rusd's files.
+pub fn member_dir(config: &Config) -> PathBuf {
+    config.data_dir.join("member")
+}
+
+/// Rejects etcd data that couldn't be taken over, and leaves it unchanged.
+pub(super) fn reject_etcd_data(config: &Config) -> Result<(), BootstrapError> {
+    let member = member_dir(config);
+    let wal = config.wal_dir.iter().cloned().chain([member.join("wal")]);
+    if let Some(found) = [member.join("snap/db")]
+        .into_iter()
+        .chain(wal.filter(|path| holds_wal(path)))
+        .find(|path| path.exists())
+    {
+        return Err(BootstrapError::EtcdDatabaseMissing(found));
+    }
+    Ok(())
+}
+
+/// Rejects a directory that is unusable or belonged to an etcd v2 proxy. Adds missing etcd markers
+/// to a usable one.
+pub(super) fn check_data_dir(config: &Config) -> Result<(), BootstrapError> {
+    if config.data_dir.join("proxy").is_dir() {
+        return Err(BootstrapError::Proxy(config.data_dir.clone()));
+    }
+    match std::fs::read_dir(&config.data_dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(BootstrapError::Unreadable { path: config.data_dir.clone(), error })
+        }
+        Err(_) => Ok(()),
+        Ok(_) => check_writable(&config.data_dir)
+            .inspect(|()| etcd_markers::add_to_existing(&member_dir(config))),
+    }
+}
+
+/// Fails if the directory isn't writable. It writes a file, as etcd does, because permissions don't
+/// reveal a read-only file system.
+fn check_writable(directory: &Path) -> Result<(), BootstrapError> {
+    let path = directory.join(".touch");
+    let tried = std::fs::write(&path, b"").and_then(|()| std::fs::remove_file(&path));
+    // A full XFS or btrfs rejects even an empty file. The store has a reserve for that.
+    let tried = tried.or_else(|error| {
+        if error.kind() == std::io::ErrorKind::StorageFull { Ok(()) } else { Err(error) }
+    });
+    tried.map_err(|error| BootstrapError::Unwritable { path, error })
+}
+
+fn holds_wal(directory: &Path) -> bool {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name() != WAL_MARKER)
+        .any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"))
+}
+
+/// Rejects another member's data dir. Flags are ignored at a restart, but if they match the name
+/// and URLs of *another* initial member, the directory is the wrong one.
+///
+/// # Errors
+/// The flags match another initial member.
+pub fn reject_other_member(
+    config: &Config,
+    directory: &Path,
+    stored: &StoredIdentity,
+) -> Result<(), BootstrapError> {
+    let mut others = stored.founders.iter().filter(|member| member.id != stored.member_id);
+    if !others
+        .any(|other| other.name == config.name && other.peer_urls == config.advertise_peer_urls)
+    {
+        return Ok(());
+    }
+    let own = stored.founders.iter().find(|member| member.id == stored.member_id);
+    Err(BootstrapError::OtherMembersDataDir {
+        path: directory.into(),
+        stored: stored.member_id,
+        theirs: own.map(|own| own.peer_urls.join(",")).unwrap_or_default(),
+        name: config.name.clone(),
+        ours: config.advertise_peer_urls.join(","),
+    })
+}
+
+pub(super) fn warn_if_permissive(directory: &Path) {
+    if let Ok(mode) =
+        std::fs::metadata(directory).map(|metadata| metadata.permissions().mode() & 0o777)
+        && mode != 0o700
+    {
+        let mode = format!("{mode:03o}");
+        tracing::warn!(dir = %directory.display(), mode, "directory exists without desired file permission 0700");
+    }
+}

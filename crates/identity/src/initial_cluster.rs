@@ -1,0 +1,123 @@
+//! Validation of the `--initial-cluster` flags, with etcd's order of checks and messages.
+
+use super::errors::BootstrapError;
+use rusd_config::{Config, urls};
+use std::collections::BTreeSet;
+use std::net::ToSocketAddrs;
+
+/// The flags that describe a new cluster and this member in it.
+pub struct InitialClusterFlags<'a> {
+    /// `--name`.
+    pub name: &'a str,
+    /// `--initial-advertise-peer-urls`.
+    pub advertised: &'a [String],
+    /// `--initial-cluster`.
+    pub cluster: &'a [(String, Vec<String>)],
+}
+
+impl<'a> InitialClusterFlags<'a> {
+    pub(super) fn of(config: &'a Config) -> Self {
+        Self {
+            name: &config.name,
+            advertised: &config.advertise_peer_urls,
+            cluster: &config.initial_cluster,
+        }
+    }
+
+    /// Rejects contradictory flags, with etcd's order of checks and messages.
+    pub fn verify(&self) -> Result<(), BootstrapError> {
+        self.check_local()?;
+        self.check_advertised()?;
+        self.check_duplicates()?;
+        if self.cluster.is_empty() { Err(BootstrapError::NoCluster) } else { Ok(()) }
+    }
+
+    pub(super) fn check_local(&self) -> Result<(), BootstrapError> {
+        match self.cluster.iter().any(|(name, _)| name == self.name) {
+            true => Ok(()),
+            false => Err(BootstrapError::NoLocalName(self.name.into())),
+        }
+    }
+
+    pub(super) fn check_duplicates(&self) -> Result<(), BootstrapError> {
+        match urls::has_duplicate_url(self.cluster) {
+            true => Err(BootstrapError::DuplicateUrl(urls::cluster_text(self.cluster))),
+            false => Ok(()),
+        }
+    }
+
+    /// The advertised URLs must match ours in `--initial-cluster`, literally or after DNS
+    /// resolution.
+    fn check_advertised(&self) -> Result<(), BootstrapError> {
+        let advertised = self.advertised;
+        let cluster: Vec<String> = self
+            .cluster
+            .iter()
+            .filter(|(name, _)| name == self.name)
+            .flat_map(|(_, urls)| urls.clone())
+            .collect();
+        if same_urls(advertised, &cluster) {
+            return Ok(());
+        }
+        let without = |these: &[String], those: &[String]| {
+            these.iter().filter(|url| !those.contains(url)).cloned().collect::<Vec<_>>()
+        };
+        let missing = without(&cluster, advertised);
+        if !missing.is_empty() {
+            let missing = missing
+                .iter()
+                .map(|url| format!("{}={url}", self.name))
+                .collect::<Vec<_>>()
+                .join(",");
+            return Err(BootstrapError::NotAdvertised {
+                missing,
+                advertised: advertised.join(","),
+                detail: difference(advertised, &cluster),
+            });
+        }
+        let ours = urls::cluster_text(&[(self.name.to_owned(), advertised.to_vec())]);
+        Err(BootstrapError::NotInCluster {
+            missing: without(advertised, &cluster).join(","),
+            cluster: ours,
+        })
+    }
+}
+
+/// Describes the first difference as etcd does. Go prints a string slice quoted and separated by
+/// spaces.
+fn difference(advertised: &[String], cluster: &[String]) -> String {
+    if advertised.len() != cluster.len() {
+        let list = |urls: &[String]| {
+            urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ")
+        };
+        return format!("len([{}]) != len([{}])", list(advertised), list(cluster));
+    }
+    let different = advertised.iter().zip(cluster).find(|(ours, theirs)| ours != theirs);
+    different
+        .map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
+}
+
+/// Whether two lists have the same URLs, literally or after DNS resolution.
+pub fn same_urls(these: &[String], those: &[String]) -> bool {
+    let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
+    if sorted(these) == sorted(those) {
+        return true;
+    }
+    these.len() == those.len()
+        && resolved(these).is_some_and(|these| Some(these) == resolved(those))
+}
+
+/// Returns all addresses with their schemes; `None` if one can't be resolved.
+fn resolved(list: &[String]) -> Option<BTreeSet<String>> {
+    let mut all = BTreeSet::new();
+    for text in list {
+        let scheme = urls::parse(text).ok()?.url.scheme().to_owned();
+        all.extend(
+            urls::host_and_port(text)?
+                .to_socket_addrs()
+                .ok()?
+                .map(|address| format!("{scheme}://{address}")),
+        );
+    }
+    Some(all)
+}

@@ -1,0 +1,353 @@
+//! HTTP client for the peer ports: fetches `GET /members` and `GET /version` from running members,
+//! before this one is a member itself. Client RPCs go through [`channel`].
+
+use bytes::Bytes;
+use http::Uri;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rusd_config::names::major_minor;
+use rusd_config::urls;
+use rusd_transport::Dialer;
+use serde::Deserialize;
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
+
+/// A larger response can't be a member list.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+/// A running cluster as one of its members sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteCluster {
+    /// The cluster's id.
+    pub cluster_id: u64,
+    /// The cluster's members.
+    pub members: Vec<RemoteMember>,
+    /// Oldest and newest peer protocol of the queried member; `None` if it doesn't run rusd.
+    pub protocol: Option<(u32, u32)>,
+}
+
+/// One member of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct RemoteMember {
+    /// Member id.
+    pub id: u64,
+    /// Sorted peer URLs.
+    #[serde(rename = "peerURLs", default)]
+    pub peer_urls: Vec<String>,
+    /// Its name; empty before the member has started for the first time.
+    #[serde(default)]
+    pub name: String,
+    /// Its client URLs; empty before the member has started for the first time.
+    #[serde(rename = "clientURLs", default)]
+    pub client_urls: Vec<String>,
+    /// Whether it is a learner. A pending voter is not.
+    #[serde(rename = "isLearner", default)]
+    pub is_learner: bool,
+}
+
+/// Header with the peer protocol versions: `OLDEST-NEWEST`.
+pub const PROTOCOL_HEADER: &str = "X-Rusd-Protocol";
+
+/// Header with the election flags: `HEARTBEAT-TIMEOUT` in ms. They should be equal on all members.
+pub const TIMING_HEADER: &str = "X-Rusd-Timing";
+
+/// Returns this release's value of [`PROTOCOL_HEADER`]. `oldest_reader` is the oldest protocol that
+/// can read the cluster's log.
+pub fn protocol_header(oldest_reader: u32) -> String {
+    let (oldest, newest) = rusd_network::protocol();
+    format!("{}-{newest}", oldest.max(oldest_reader))
+}
+
+/// The cluster version that a running member reports.
+#[derive(Clone, Debug, Deserialize)]
+struct Versions {
+    etcdcluster: String,
+}
+
+/// Queries the URLs in turn, each for at most `timeout`, and returns the first response, as etcd
+/// does.
+pub async fn first(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+) -> Option<RemoteCluster> {
+    for url in peer_urls {
+        if let Some(remote) = with_timeout(url, timeout, members(dialer, url)).await {
+            return Some(remote);
+        }
+    }
+    None
+}
+
+/// Whether requests to all these URLs time out, without even an error.
+pub async fn is_unresponsive(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
+    let requests = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members(dialer, url)));
+    futures::future::join_all(requests).await.iter().all(Result::is_err)
+}
+
+/// Queries all URLs concurrently. Returns the responses that arrive within `timeout`.
+pub async fn all(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> Vec<RemoteCluster> {
+    let requests = peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url)));
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Returns major and minor of the cluster version, from the first peer that knows a decided one.
+pub async fn cluster_version(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+) -> Option<(u64, u64)> {
+    for url in peer_urls {
+        let version = with_timeout(url, timeout, version(dialer, url)).await;
+        if let Some(version) = version.and_then(|text| major_minor(&text)) {
+            return Some(version);
+        }
+    }
+    None
+}
+
+/// Whether the cluster is being downgraded, from the first peer that knows.
+pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
+    for url in peer_urls {
+        if let Some(enabled) = with_timeout(url, timeout, downgrade(dialer, url)).await {
+            return enabled;
+        }
+    }
+    false
+}
+
+/// Returns the body of `GET path`, from the first of these URLs that serves it.
+pub async fn page(
+    dialer: &Dialer,
+    urls: &[String],
+    path: &str,
+    timeout: Duration,
+) -> Option<Bytes> {
+    for url in urls {
+        if let Some(page) = with_timeout(url, timeout, get(dialer, url, path)).await {
+            return Some(page.into_body());
+        }
+    }
+    None
+}
+
+/// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
+/// `connect_timeout` applies to each URL.
+pub fn channel(
+    endpoint: &Endpoint,
+    dialer: Dialer,
+    urls: Vec<String>,
+    connect_timeout: Duration,
+) -> Channel {
+    let dialer = dialer.for_clients().with_connect_timeout(connect_timeout);
+    let total_timeout =
+        connect_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+        let (dialer, urls) = (dialer.clone(), urls.clone());
+        async move {
+            let connected = tokio::time::timeout(total_timeout, dialer.dial(&urls)).await;
+            connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+        }
+    }))
+}
+
+/// Converts endpoints as users write them, such as `10.0.0.1:2379`, to URLs. The first one's scheme
+/// decides on TLS for all, as in etcd's client; without one, `has_tls` does.
+pub fn urls_of(endpoints: &[String], has_tls: bool) -> Vec<String> {
+    let has_tls = match endpoints.first().map_or("", |first| parts(first).0) {
+        "https" | "unixs" => true,
+        "http" => false,
+        _ => has_tls,
+    };
+    let url = |endpoint: &String| match (parts(endpoint), has_tls) {
+        (("unix" | "unixs", file), true) => format!("unixs://{file}"),
+        (("unix" | "unixs", file), false) => format!("unix://{file}"),
+        ((_, host), true) => format!("https://{host}"),
+        ((_, host), false) => format!("http://{host}"),
+    };
+    endpoints.iter().map(url).collect()
+}
+
+/// Returns the scheme of an endpoint, which may be empty, and the rest.
+fn parts(endpoint: &str) -> (&str, &str) {
+    let file =
+        || endpoint.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
+    endpoint.split_once("://").or_else(file).unwrap_or(("", endpoint))
+}
+
+async fn with_timeout<T>(
+    url: &str,
+    timeout: Duration,
+    request: impl Future<Output = Result<T, PeerHttpError>>,
+) -> Option<T> {
+    match tokio::time::timeout(timeout, request).await {
+        Ok(Ok(reply)) => return Some(reply),
+        Ok(Err(error)) => tracing::debug!(url, %error, "HTTP request to a peer failed"),
+        Err(_) => tracing::debug!(url, "HTTP request to a peer timed out"),
+    }
+    None
+}
+
+/// Why a peer gave no response, or an invalid one.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum PeerHttpError {
+    #[error(transparent)]
+    Url(#[from] urls::UrlError),
+    #[error("{}", innermost(.0))]
+    Http(#[from] hyper_util::client::legacy::Error),
+    #[error(transparent)]
+    Uri(#[from] http::uri::InvalidUri),
+    #[error("{0}")]
+    Body(Box<dyn std::error::Error + Send + Sync>),
+    #[error("status {0}")]
+    Status(http::StatusCode),
+    #[error("no cluster id in the response")]
+    NoClusterId,
+    #[error("neither true nor false")]
+    NotABoolean,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
+/// Fetches the member list from one URL, without a timeout.
+///
+/// # Errors
+/// There is no response, or it doesn't come from a member.
+pub async fn members(dialer: &Dialer, url: &str) -> Result<RemoteCluster, PeerHttpError> {
+    let response = get(dialer, url, "/members").await?;
+    let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
+    let cluster_id = text("X-Etcd-Cluster-ID")
+        .and_then(|id| u64::from_str_radix(id, 16).ok())
+        .ok_or(PeerHttpError::NoClusterId)?;
+    let protocol = text(PROTOCOL_HEADER).and_then(|range| {
+        let (oldest, newest) = range.split_once('-')?;
+        Some((oldest.parse().ok()?, newest.parse().ok()?))
+    });
+    Ok(RemoteCluster { cluster_id, members: serde_json::from_slice(response.body())?, protocol })
+}
+
+async fn version(dialer: &Dialer, url: &str) -> Result<String, PeerHttpError> {
+    let versions: Versions = serde_json::from_slice(get(dialer, url, "/version").await?.body())?;
+    Ok(versions.etcdcluster)
+}
+
+async fn downgrade(dialer: &Dialer, url: &str) -> Result<bool, PeerHttpError> {
+    match &get(dialer, url, "/downgrade/enabled").await?.body()[..] {
+        b"true" => Ok(true),
+        b"false" => Ok(false),
+        _ => Err(PeerHttpError::NotABoolean),
+    }
+}
+
+/// Returns the root cause. hyper's own message is generic.
+fn innermost(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), innermost)
+}
+
+async fn get(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Result<http::Response<Bytes>, PeerHttpError> {
+    let address = urls::parse(url)?;
+    // A Unix socket has no host, but HTTP needs one.
+    let host = Some(address.url.authority())
+        .filter(|host| !host.is_empty())
+        .unwrap_or("localhost")
+        .to_owned();
+    let (dialer, urls) = (dialer.clone(), [address.text]);
+    let connector = tower::service_fn(move |_: Uri| {
+        let (dialer, urls) = (dialer.clone(), urls.clone());
+        Box::pin(async move { dialer.dial(&urls).await.map(TokioIo::new) })
+    });
+    let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
+    let response = client.get(format!("http://{host}{path}").parse()?).await?;
+    if response.status() != http::StatusCode::OK {
+        return Err(PeerHttpError::Status(response.status()));
+    }
+    let (parts, body) = response.into_parts();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES)
+        .collect()
+        .await
+        .map_err(PeerHttpError::Body)?
+        .to_bytes();
+    Ok(http::Response::from_parts(parts, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    async fn peer(reply: &'static str) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = [0; 1024];
+                let _ = stream.read(&mut request).await;
+                let _ = stream.write_all(reply.as_bytes()).await;
+            }
+        });
+        url
+    }
+
+    #[test]
+    fn endpoints_are_urls_that_agree_about_tls() {
+        let urls = |endpoints: &[&str], has_tls| {
+            urls_of(&endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(), has_tls)
+                .join(" ")
+        };
+        assert_eq!(
+            urls(&["a:1", "https://b:1", "unix:x"], false),
+            "http://a:1 http://b:1 unix://x"
+        );
+        assert_eq!(
+            urls(&["a:1", "http://b:1", "unix:///x"], true),
+            "https://a:1 https://b:1 unixs:///x"
+        );
+        assert_eq!(urls(&["http://a:1", "[::1]:1"], true), "http://a:1 http://[::1]:1");
+        assert_eq!(urls(&["unixs://x", "a:1"], false), "unixs://x https://a:1");
+    }
+
+    #[tokio::test]
+    async fn the_first_valid_response_is_used() {
+        let good = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: cdf818194e3a8c32\r\nConnection: \
+             close\r\n\r\n[{\"id\":10276657743932975437,\"peerURLs\":[\"http://localhost:2380\"],\"name\":\"default\"}]";
+        let urls = [
+            peer("garbage").await,
+            peer("HTTP/1.1 500 no\r\nContent-Length: 0\r\n\r\n").await,
+            peer("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]").await,
+            peer(good).await,
+        ];
+        let remote =
+            first(&Dialer::default(), &urls, Duration::from_secs(5)).await.expect("one responds");
+        assert_eq!(
+            (remote.cluster_id, remote.members[0].id),
+            (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d)
+        );
+        assert!(remote.members[0].client_urls.is_empty() && !remote.members[0].is_learner);
+        assert_eq!((remote.members[0].name.as_str(), remote.protocol), ("default", None));
+        assert_eq!(first(&Dialer::default(), &urls[..3], Duration::from_secs(5)).await, None);
+        assert_eq!(all(&Dialer::default(), &urls, Duration::from_secs(5)).await, [remote]);
+    }
+
+    #[tokio::test]
+    async fn a_cluster_version_counts_once_it_is_decided() {
+        let reply = "HTTP/1.1 200 OK\r\nConnection: \
+             close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\"}";
+        let decided = "HTTP/1.1 200 OK\r\nConnection: \
+             close\r\n\r\n{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\"}";
+        let urls = [peer("garbage").await, peer(reply).await, peer(decided).await];
+        assert_eq!(
+            cluster_version(&Dialer::default(), &urls, Duration::from_secs(5)).await,
+            Some((3, 7))
+        );
+        assert_eq!(
+            cluster_version(&Dialer::default(), &urls[..2], Duration::from_secs(5)).await,
+            None
+        );
+    }
+}

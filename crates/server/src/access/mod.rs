@@ -1,0 +1,210 @@
+//! Authentication and authorization of client requests.
+//!
+//! ```text
+//! connection, metadata -> Credentials -> Access::principal (authenticates lazily)
+//!   write: the principal is stored in the entry; every member authorizes it at apply time
+//!   read:  Access::read -> Permit -> read -> Access::confirm (permissions may have changed)
+//! ```
+//!
+//! Checks run in etcd's order: request validation, then ReadIndex (for linearizable reads), then
+//! the token, then the permission. With auth disabled all of this is one relaxed load.
+
+mod credentials;
+mod jwt;
+mod passwords;
+mod simple;
+mod tokens;
+
+pub use credentials::{CertificateName, Credentials, header_token};
+pub use tokens::{Tokens, TokensError};
+
+use crate::Error;
+use crate::consensus::waiters::Waiters;
+use crate::requests::principal::Principal;
+use crate::requests::read::ReadIndex;
+use passwords::Passwords;
+use rusd_config::Config;
+use rusd_storage::apply::State;
+use rusd_storage::auth::Permissions;
+use rusd_storage::{AuthRejection, Rejection};
+use std::sync::Arc;
+
+/// Authenticates and authorizes client requests.
+pub struct Access {
+    state: Arc<State>,
+    waiters: Arc<Waiters>,
+    tokens: Arc<Tokens>,
+    /// Hashes and compares passwords.
+    /// Hashes and compares passwords.
+    pub passwords: Passwords,
+    read: ReadIndex,
+}
+
+/// Proof that a read was authorized. Its result may be returned only after [`Access::confirm`].
+#[must_use = "permissions may have changed during the read"]
+#[derive(Clone, Copy, Debug)]
+pub struct Permit {
+    /// The auth revision at which the read was authorized; `None` if auth was disabled.
+    revision: Option<u64>,
+}
+
+impl Access {
+    /// `tokens` must be the instance that is updated when entries are applied.
+    pub fn new(
+        config: &Config,
+        state: Arc<State>,
+        waiters: Arc<Waiters>,
+        read: ReadIndex,
+        tokens: Arc<Tokens>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state,
+            waiters,
+            tokens,
+            passwords: Passwords::new(config.bcrypt_cost),
+            read,
+        })
+    }
+
+    /// Authenticates the credentials. The principal is anonymous if auth is disabled or there are
+    /// no credentials.
+    ///
+    /// # Errors
+    /// The token is unknown or expired. There is no fallback to the certificate.
+    pub async fn principal(&self, credentials: &Credentials) -> Result<Principal, Error> {
+        if !self.state.is_auth_enabled() {
+            return Ok(Principal::anonymous());
+        }
+        let Some(token) = &credentials.token else {
+            let name = credentials.name.as_ref();
+            return Ok(name.map_or_else(Principal::anonymous, |name| {
+                Principal::new(name, self.state.auth_revision())
+            }));
+        };
+        if self.tokens.issued_at(token).is_some_and(|index| index >= self.waiters.applied_index()) {
+            // Another member may have issued the token in an entry not yet applied here. That entry
+            // was committed before the client got the token, so one ReadIndex batch, shared by all
+            // waiting requests, settles whether the token exists.
+            let _ = Box::pin(self.read.linearizable()).await;
+        }
+        self.tokens.principal(token, self.state.auth_revision()).ok_or(Error::InvalidToken)
+    }
+
+    /// Returns the token's user if this member already knows the token. For statistics only; it
+    /// authorizes nothing.
+    pub fn name_of(&self, token: &http::HeaderValue) -> Option<String> {
+        let token = token.as_bytes().try_into().ok()?;
+        Some(self.tokens.principal(&token, self.state.auth_revision())?.name().to_owned())
+    }
+
+    /// Authorizes a read if `allowed` accepts the caller's permissions.
+    ///
+    /// # Errors
+    /// The caller is unauthenticated or lacks the permission.
+    pub async fn read(
+        &self,
+        credentials: &Credentials,
+        allowed: impl FnOnce(&Permissions) -> bool,
+    ) -> Result<Permit, Error> {
+        if !self.state.is_auth_enabled() {
+            return Ok(Permit { revision: None });
+        }
+        let principal = self.principal(credentials).await?;
+        let permissions = self
+            .state
+            .auth()
+            .authorize(principal.name(), principal.auth_revision())
+            .map_err(Rejection::from)?;
+        match allowed(&permissions) {
+            true => Ok(Permit { revision: Some(principal.auth_revision()) }),
+            false => Err(Rejection::from(AuthRejection::PermissionDenied).into()),
+        }
+    }
+
+    /// Authorizes a lease request if `allowed` accepts the caller's permissions on the attached
+    /// keys.
+    ///
+    /// As in etcd, the `root` role is checked first and is valid at any auth revision, so root can
+    /// keep renewing leases with a stale JWT. Other users with a stale JWT have no key permissions,
+    /// which suffices for leases without keys.
+    ///
+    /// # Errors
+    /// The caller is unauthenticated or lacks the permission.
+    pub async fn leases(
+        &self,
+        credentials: &Credentials,
+        allowed: impl Fn(&Permissions) -> bool,
+    ) -> Result<Permit, Error> {
+        let principal = self.require_authenticated(credentials).await?;
+        if !self.state.is_auth_enabled() {
+            return Ok(Permit { revision: None });
+        }
+        let auth = self.state.auth();
+        let permit = Permit { revision: Some(auth.revision()) };
+        if auth.is_root(principal.name()) {
+            return Ok(permit);
+        }
+        match auth.authorize(principal.name(), principal.auth_revision()) {
+            Ok(permissions) if allowed(&permissions) => Ok(permit),
+            Ok(_) => Err(Rejection::from(AuthRejection::PermissionDenied).into()),
+            Err(_) if allowed(&Permissions::default()) => Ok(permit),
+            Err(rejection) => Err(Rejection::from(rejection).into()),
+        }
+    }
+
+    /// Checks that the auth revision has not changed since the read was authorized.
+    ///
+    /// # Errors
+    /// The auth revision has changed; the client must retry.
+    pub fn confirm(&self, permit: Permit) -> Result<(), Error> {
+        match permit.revision {
+            Some(revision) if revision != self.state.auth_revision() => {
+                Err(Rejection::from(AuthRejection::AuthOldRevision).into())
+            }
+            // Auth was enabled during the read, which may have seen later writes.
+            None if self.state.is_auth_enabled() => {
+                Err(Rejection::from(AuthRejection::AuthOldRevision).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Rejects callers without the `root` role. The check is local, as in etcd.
+    ///
+    /// # Errors
+    /// The caller is unauthenticated or lacks the role.
+    pub async fn require_root(&self, credentials: &Credentials) -> Result<(), Error> {
+        if !self.state.is_auth_enabled() {
+            return Ok(());
+        }
+        let principal = self.principal(credentials).await?;
+        Ok(self.state.auth().must_be_root(principal.name()).map_err(Rejection::from)?)
+    }
+
+    /// Rejects anonymous callers while auth is enabled. A certificate's common name need not match
+    /// a user, and may be empty.
+    ///
+    /// # Errors
+    /// The caller has no credentials, or the token is invalid.
+    pub async fn require_authenticated(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<Principal, Error> {
+        let principal = self.principal(credentials).await?;
+        match self.state.is_auth_enabled() && principal.is_anonymous() {
+            true => Err(Rejection::from(AuthRejection::UserEmpty).into()),
+            false => Ok(principal),
+        }
+    }
+
+    /// Counts the snapshots that this process has installed. A snapshot carries no tokens, so after
+    /// one this member may lack some that the others accept.
+    pub fn snapshot_installs(&self) -> u64 {
+        self.waiters.epoch().installs
+    }
+
+    /// This member's token provider.
+    pub fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+}

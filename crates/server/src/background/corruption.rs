@@ -1,0 +1,501 @@
+//! Corruption detection: compares the members' KV hashes. The leader checks periodically, and a
+//! member can check at startup.
+//!
+//! | check | when | cost |
+//! |---|---|---|
+//! | compaction hashes | `--compact-hash-check-time`, always on | none: already computed |
+//! | full history hash | `--corrupt-check-time` | reads everything, in small steps |
+//! | the same at startup | feature gate `InitialCorruptCheck` | reads everything once |
+//!
+//! A compaction hashes each record once and reuses the result, so only the full hash finds later
+//! damage. By default it runs so rarely that it uses 0.1% of a core.
+//!
+//! Hashes are compared only at the same revision and compact revision, since both determine what is
+//! hashed. A member that differs from a majority of all members gets etcd's CORRUPT alarm. If no
+//! hash has a majority, the alarm names no member (id 0), and is raised only after members without
+//! a comparable hash have had time to respond. A mismatch must be seen twice.
+//!
+//! The alarm blocks writes but not reads, because clients can raise it too. A member named by the
+//! alarm compares itself with its peers, and rejects reads only if it really has diverged
+//! ([`LocalCorruption`]).
+
+use crate::Server;
+use crate::requests::principal::Principal;
+use futures::future::join_all;
+use rusd_network::{Client, TrafficClass, pb};
+use rusd_storage::apply::State;
+use rusd_storage::command::{self, AlarmType, alarm::Action, proposal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Interval at which the task polls for due checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval between full checks when no flag sets one.
+const MIN_DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
+/// The default interval is also at least this multiple of the last check's duration. With
+/// [`STEP_SLEEP_FACTOR`] that gives 0.1% of a core.
+const DEFAULT_INTERVAL_FACTOR: u32 = 200;
+/// A paced hash sleeps this many times as long as it works.
+const STEP_SLEEP_FACTOR: u32 = 4;
+/// Time a member has to reach the requested revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the hash RPC. A paced hash of a full store is deliberately slow.
+const RPC_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of the hash RPC in the startup check.
+const INITIAL_RPC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Version of the record hashing format. In format 0 the record left by `snapshot restore
+/// --bump-revision` had a value. Members must not report each other as corrupt during a rolling
+/// upgrade.
+const HASH_FORMAT: u32 = 1;
+
+/// This member's own verdict on a CORRUPT alarm that names it.
+#[derive(Debug, Default)]
+pub struct LocalCorruption {
+    is_corrupt: AtomicBool,
+}
+
+impl LocalCorruption {
+    /// Whether this member has diverged from the majority.
+    pub fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
+    }
+}
+
+/// One member's (hash, compact revision).
+type KvHash = (u32, i64);
+
+/// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
+/// compacted.
+pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> Option<KvHash> {
+    let (revision, paced) = (hash_request.revision, hash_request.paced);
+    if revision <= 0 {
+        return None;
+    }
+    if hash_request.of_compaction {
+        return state.store().compaction_hash(revision);
+    }
+    let mut published = state.revision();
+    tokio::time::timeout(CATCH_UP_TIMEOUT, published.wait_for(|now| *now >= revision))
+        .await
+        .ok()?
+        .ok()?;
+    let store = state.store();
+    let hashed = tokio::task::spawn_blocking(move || {
+        let mut began = Instant::now();
+        store.hash_kv_in_steps(revision, &mut || {
+            if paced {
+                std::thread::sleep(began.elapsed() * STEP_SLEEP_FACTOR);
+            }
+            began = Instant::now();
+        })
+    });
+    match hashed.await.ok()? {
+        Ok((hash, compact_revision, _)) => Some((hash, compact_revision)),
+        Err(error) => {
+            tracing::debug!(%error, revision, "no hash at this revision");
+            None
+        }
+    }
+}
+
+/// Serves a peer's hash request.
+pub async fn serve_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> pb::HashAnswer {
+    if hash_request.form != HASH_FORMAT {
+        return pb::HashAnswer::default();
+    }
+    match local_hash(state, hash_request).await {
+        Some((hash, compact_revision)) => {
+            pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT }
+        }
+        None => pb::HashAnswer::default(),
+    }
+}
+
+/// Result of comparing hashes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// All comparable members have the same hash. `members` counts them, including this one;
+    /// `waiting` is as in `Undecided`.
+    Equal { members: usize, waiting: bool },
+    /// These members differ from a majority of all members.
+    Different(Vec<u64>),
+    /// Hashes differ and none has a majority. `waiting`: a member returned no comparable hash, and
+    /// may still decide the result.
+    Undecided { waiting: bool },
+}
+
+impl Comparison {
+    /// The members that differ, as logged.
+    fn names(&self) -> String {
+        match self {
+            Self::Different(whose) => {
+                whose.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(",")
+            }
+            Self::Equal { .. } => String::new(),
+            Self::Undecided { .. } => "0".into(),
+        }
+    }
+}
+
+/// Compares `own` with the responses that have the same compact revision. As in etcd, a majority is
+/// counted over all members asked.
+fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison {
+    let comparable = others.iter().filter_map(|(id, response)| {
+        Some((*id, response.filter(|response| response.1 == own.1)?.0))
+    });
+    let all: Vec<(u64, u32)> = comparable.chain([(me, own.0)]).collect();
+    let same = |hash: u32| all.iter().filter(|(_, other)| *other == hash).count();
+    let members = others.len() + 1;
+    let waiting = all.len() < members;
+    if same(own.0) == all.len() {
+        return Comparison::Equal { members: all.len(), waiting };
+    }
+    match all.iter().find(|(_, hash)| same(*hash) * 2 > members) {
+        Some((_, right)) => Comparison::Different(
+            all.iter().filter(|(_, hash)| hash != right).map(|(id, _)| *id).collect(),
+        ),
+        None => Comparison::Undecided { waiting },
+    }
+}
+
+async fn request_hash(
+    server: &Server,
+    id: u64,
+    hash_request: pb::HashQuestion,
+    timeout: Duration,
+) -> Option<KvHash> {
+    let hash_request = pb::HashQuestion { form: HASH_FORMAT, ..hash_request };
+    let send = |mut client: Client, request| async move { client.hash(request).await };
+    let response = server
+        .consensus
+        .links()
+        .call(id, TrafficClass::Forward, Some(timeout), hash_request, send)
+        .await
+        .ok()?;
+    (response.known && response.form == HASH_FORMAT)
+        .then_some((response.hash, response.compact_revision))
+}
+
+async fn peer_hashes(
+    server: &Server,
+    hash_request: pb::HashQuestion,
+    timeout: Duration,
+) -> Vec<(u64, Option<KvHash>)> {
+    let me = server.identity.member_id;
+    // A member that has never started has no history.
+    let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
+    let others = started.map(|member| member.id).filter(|id| *id != me);
+    join_all(
+        others.map(|id| async move { (id, request_hash(server, id, hash_request, timeout).await) }),
+    )
+    .await
+}
+
+/// Requests and compares all members' hashes; `None` if there is no local hash.
+async fn compare_members(server: &Server, hash_request: pb::HashQuestion) -> Option<Comparison> {
+    let (own, others) = tokio::join!(
+        local_hash(&server.state, hash_request),
+        peer_hashes(server, hash_request, RPC_TIMEOUT)
+    );
+    Some(compare(server.identity.member_id, own?, &others))
+}
+
+/// Schedule of a periodic check.
+struct Schedule {
+    every: Duration,
+    next: Instant,
+}
+
+impl Schedule {
+    fn new(every: Duration) -> Self {
+        Self { every, next: Instant::now() + every }
+    }
+    fn is_due(&self) -> bool {
+        Instant::now() >= self.next
+    }
+    fn done(&mut self) {
+        self.next = Instant::now() + self.every;
+    }
+}
+
+/// Runs the due checks while this member is the leader. Never returns.
+pub async fn watch(server: &Server) {
+    let by_flag = server.config.corrupt_check_time;
+    let mut full = Schedule::new(if by_flag.is_zero() { MIN_DEFAULT_INTERVAL } else { by_flag });
+    let mut compactions = Schedule::new(server.config.compact_hash_check_time);
+    loop {
+        server.consensus.wait_until_leader().await;
+        if compactions.is_due() {
+            check(server, CheckKind::Compaction).await;
+            if server.config.compact_hash_check {
+                tracing::info!(
+                    revision = server.state.store().newest_compaction_hash(),
+                    "finished compaction hash check"
+                );
+            }
+            compactions.done();
+        }
+        if full.is_due() {
+            let began = Instant::now();
+            check(server, CheckKind::Full { paced: by_flag.is_zero() }).await;
+            if by_flag.is_zero() {
+                full.every = MIN_DEFAULT_INTERVAL.max(began.elapsed() * DEFAULT_INTERVAL_FACTOR);
+            }
+            full.done();
+        }
+        rusd_network::tick::next().await;
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum CheckKind {
+    Compaction,
+    Full { paced: bool },
+}
+
+impl CheckKind {
+    fn hash_request(self, state: &State) -> Option<pb::HashQuestion> {
+        let store = state.store();
+        Some(match self {
+            Self::Compaction => {
+                // etcd accepts a compaction at revision 0 once. Its hash is meaningless.
+                let revision = store.newest_compaction_hash().filter(|revision| *revision > 0)?;
+                pb::HashQuestion { revision, of_compaction: true, ..Default::default() }
+            }
+            Self::Full { paced } => {
+                pb::HashQuestion { revision: store.revision(), paced, ..Default::default() }
+            }
+        })
+    }
+}
+
+/// Runs one check, and a second to confirm a mismatch. Members apply a compaction at different
+/// times, so while a missing response may decide the result, the check is retried for up to
+/// [`CATCH_UP_TIMEOUT`]. After a mismatch, the hashes count as equal only if all members agree.
+async fn check(server: &Server, kind: CheckKind) {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let Some(mut hash_request) = kind.hash_request(&server.state) else { return };
+    let (mut before, mut differed) = (None, false);
+    loop {
+        let Some(comparison) = compare_members(server, hash_request).await else { return };
+        let revision = hash_request.revision;
+        let waits = match comparison {
+            Comparison::Equal { members, waiting } if !differed || !waiting => {
+                tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
+                return;
+            }
+            Comparison::Equal { waiting, .. } | Comparison::Undecided { waiting } => {
+                waiting && Instant::now() < deadline
+            }
+            Comparison::Different(_) => false,
+        };
+        if !differed {
+            tracing::warn!(
+                ?kind,
+                whose = comparison.names(),
+                revision,
+                waits,
+                "hash mismatch between members"
+            );
+            differed = true;
+        }
+        if waits {
+            before = None;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        } else if before.replace(comparison).is_some() {
+            break;
+        }
+        // A compaction's hash stays available until ten newer ones exist, so only a full check
+        // needs a newer revision.
+        if let CheckKind::Full { .. } = kind {
+            let Some(newer) = kind.hash_request(&server.state) else { return };
+            hash_request = newer;
+        }
+    }
+    match before {
+        Some(Comparison::Different(whose)) => {
+            for id in whose {
+                raise(server, id).await;
+            }
+        }
+        Some(Comparison::Undecided { .. }) => raise(server, 0).await,
+        Some(Comparison::Equal { .. }) | None => {
+            tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond")
+        }
+    }
+}
+
+async fn raise(server: &Server, id: u64) {
+    if server.state.is_alarmed(id, AlarmType::Corrupt) {
+        return;
+    }
+    let member = format!("{id:x}");
+    tracing::error!(
+        member,
+        "data corruption: the member's hash differs from its peers'; raising the CORRUPT alarm, \
+         writes are rejected until it is disarmed"
+    );
+    let alarm = command::Alarm {
+        action: Action::Activate as i32,
+        member_id: id,
+        r#type: AlarmType::Corrupt as i32,
+    };
+    if let Err(error) =
+        server.propose.submit(proposal::Command::Alarm(alarm), &Principal::member()).await
+    {
+        tracing::warn!(member, %error, "failed to raise the CORRUPT alarm; the next check will retry");
+    }
+}
+
+/// Verifies any CORRUPT alarm that names this member. Never returns.
+pub async fn verify_alarm(server: &Server) {
+    let me = server.identity.member_id;
+    let is_alarmed = || server.state.is_alarmed(me, AlarmType::Corrupt);
+    loop {
+        if is_alarmed() {
+            let is_corrupt = differs(server, &is_alarmed).await;
+            server.local_corruption.is_corrupt.store(is_corrupt, Ordering::Relaxed);
+            if is_corrupt {
+                tracing::error!(
+                    "data corruption: this member's hash differs from the majority's; rejecting \
+                     reads until the CORRUPT alarm is disarmed"
+                );
+            }
+            while is_alarmed() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            server.local_corruption.is_corrupt.store(false, Ordering::Relaxed);
+        }
+        rusd_network::tick::next().await;
+    }
+}
+
+/// Compares hashes until it is clear whether this member differs from a majority, or `is_wanted`
+/// returns false.
+async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
+    let mut before = None;
+    while is_wanted() {
+        let began = Instant::now();
+        let Some(hash_request) = (CheckKind::Full { paced: false }).hash_request(&server.state)
+        else {
+            return false;
+        };
+        let comparison = compare_members(server, hash_request).await;
+        match &comparison {
+            Some(
+                Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false },
+            ) => return false,
+            Some(Comparison::Different(whose)) if before == comparison => {
+                return whose.contains(&server.identity.member_id);
+            }
+            _ => {}
+        }
+        before = comparison;
+        // Back off: peers may be down for a while, and a full hash is expensive.
+        tokio::time::sleep(POLL_INTERVAL.max(began.elapsed() * STEP_SLEEP_FACTOR)).await;
+    }
+    false
+}
+
+/// The startup check. Fails if more peers have a different hash than have the same one.
+pub async fn initial_check_passes(server: &Server) -> bool {
+    let revision = server.state.store().revision();
+    let hash_request = pb::HashQuestion { revision, ..Default::default() };
+    let (own, others) = tokio::join!(
+        local_hash(&server.state, hash_request),
+        peer_hashes(server, hash_request, INITIAL_RPC_TIMEOUT)
+    );
+    let Some(own) = own else { return true };
+    let comparable = || {
+        others.iter().filter_map(|(id, response)| {
+            Some((*id, response.filter(|response| response.1 == own.1)?.0))
+        })
+    };
+    let different: Vec<String> =
+        comparable().filter(|(_, hash)| *hash != own.0).map(|(id, _)| format!("{id:x}")).collect();
+    let same = comparable().count() - different.len();
+    if different.is_empty() {
+        tracing::info!(peers = same, revision, "initial corruption checking passed; no corruption");
+    } else {
+        tracing::warn!(
+            different = different.join(","),
+            same,
+            revision,
+            "found different hash values from remote peers"
+        );
+    }
+    different.len() <= same
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rusd_storage::{LogPosition, raft};
+
+    #[test]
+    fn the_minority_is_reported_as_different() {
+        let of = |own: u32, others: &[(u64, u32, i64)]| {
+            let others: Vec<_> = others
+                .iter()
+                .map(|(id, hash, compacted)| (*id, Some((*hash, *compacted))))
+                .collect();
+            compare(1, (own, 5), &others)
+        };
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 7, 5)]),
+            Comparison::Equal { members: 3, waiting: false }
+        );
+        assert_eq!(of(7, &[(2, 7, 5), (3, 8, 5)]), Comparison::Different(vec![3]));
+        assert_eq!(
+            of(8, &[(2, 7, 5), (3, 7, 5)]),
+            Comparison::Different(vec![1]),
+            "the leader itself"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 8, 4)]),
+            Comparison::Equal { members: 2, waiting: true },
+            "a different compact revision is not comparable"
+        );
+        assert_eq!(of(7, &[(2, 8, 5)]), Comparison::Undecided { waiting: false });
+        assert_eq!(of(7, &[(2, 8, 5), (3, 9, 5)]), Comparison::Undecided { waiting: false });
+        assert_eq!(
+            of(7, &[(2, 8, 5), (3, 7, 4)]),
+            Comparison::Undecided { waiting: true },
+            "the third is about to compact"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 8, 5), (4, 7, 4), (5, 8, 4)]),
+            Comparison::Undecided { waiting: true },
+            "two of five"
+        );
+        assert_eq!(
+            of(7, &[(2, 7, 5), (3, 7, 5), (4, 9, 5), (5, 8, 5)]),
+            Comparison::Different(vec![4, 5])
+        );
+        assert_eq!(
+            compare(1, (7, 5), &[(2, None), (3, None)]),
+            Comparison::Equal { members: 1, waiting: true },
+            "no peer to compare with"
+        );
+    }
+
+    struct NullSink;
+
+    impl raft::ResultSink for NullSink {
+        fn applied(&self, _: u64, _: u64, _: LogPosition, _: command::ApplyResult) {}
+        fn advanced(&self, _: LogPosition) {}
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_equal_hash_formats_are_compared() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink))
+            .expect("a store");
+        for (form, known) in [(0, false), (HASH_FORMAT, true), (HASH_FORMAT + 1, false)] {
+            let hash_request = pb::HashQuestion { revision: 1, form, ..Default::default() };
+            assert_eq!(serve_hash(&opened.state, hash_request).await.known, known, "form {form}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Disk space management: low-space warnings and the NOSPACE alarm.
+
+use crate::Server;
+use crate::requests::quota;
+use rusd_network::tick;
+use rusd_storage::command::AlarmType;
+use rusd_storage::engine::{Engine, Space, format_mib};
+use std::time::{Duration, Instant};
+
+/// A member that has been unreachable for less than this may be restarting.
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// A disk that stays low for this long raises the alarm, even if garbage is still being reclaimed.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+/// Warn when free space falls below this multiple of the alarm threshold, and again each time it
+/// halves.
+const DISK_WARNING_FACTOR: u64 = 4;
+
+/// Warn at this many tenths of the quota, and again at the next tenth.
+const QUOTA_WARNING_TENTHS: u64 = 8;
+
+/// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
+/// because other processes can also fill the disk.
+pub async fn watch(server: &Server) {
+    let (mut free_at_warning, mut fullness, mut dependency) =
+        (u64::MAX, 0, QuorumDependency::default());
+    let mut had_room_at = Instant::now();
+    loop {
+        let is_collecting = server.state.store().can_compact();
+        let engine = server.engine.clone();
+        // The disk may hang.
+        let checked = tokio::task::spawn_blocking(move || check_disk(&engine, is_collecting));
+        let Ok((space, state)) = checked.await else { return };
+        if let Some(space) = space {
+            free_at_warning = warn(server, space, free_at_warning);
+        }
+        if state == DiskState::HasRoom {
+            had_room_at = Instant::now();
+        }
+        let is_exhausted = state == DiskState::Exhausted || had_room_at.elapsed() > RECLAIM_TIMEOUT;
+        server.quota.set_disk_exhausted(is_exhausted);
+        server.quota.measure(server);
+        if let Some(limit) = server.config.quota_bytes {
+            fullness = warn_of_quota(server, limit, fullness);
+        }
+        server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
+        if (is_exhausted && server.quota.is_disk_full(server))
+            || (server.quota.is_exceeded(server).await
+                && !server.state.has_alarm(AlarmType::Nospace))
+        {
+            quota::raise(server).await;
+        }
+        tick::next().await;
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DiskState {
+    HasRoom,
+    /// It is low, but holds garbage that is about to be reclaimed.
+    Reclaiming,
+    Exhausted,
+}
+
+fn check_disk(engine: &Engine, is_collecting: bool) -> (Option<Space>, DiskState) {
+    // Asked before and after the check, because reclaiming may end or become due meanwhile.
+    let had_garbage = is_collecting || (engine.is_low() && engine.needs_reclaim());
+    engine.check_space();
+    let space = engine.space();
+    if !engine.is_low() {
+        return (space, DiskState::HasRoom);
+    }
+    // Other members may still admit writes. The alarm must stop those while reclaiming has room.
+    let has_margin = space
+        .zip(engine.eventual_free_bytes())
+        .is_some_and(|(space, free)| free + space.low() / 4 >= engine.low_bytes(space));
+    let is_reclaiming = has_margin && (had_garbage || engine.needs_reclaim());
+    (space, if is_reclaiming { DiskState::Reclaiming } else { DiskState::Exhausted })
+}
+
+/// Decides whether the quorum depends on this member's disk. If one disk of three is full, only
+/// that member falls behind, as in etcd.
+#[derive(Default)]
+struct QuorumDependency {
+    /// Since when too few other voters have been available.
+    since: Option<Instant>,
+}
+
+impl QuorumDependency {
+    /// Whether low disk space here must stop all writes, because too many other voters are also low
+    /// or have long been unreachable.
+    fn must_stop_writes(&mut self, server: &Server) -> bool {
+        let (me, presence) = (server.identity.member_id, server.members.presence());
+        let voters: Vec<u64> = server
+            .state
+            .members()
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|member| member.id)
+            .collect();
+        let others = || voters.iter().filter(|id| **id != me).map(|id| presence.seen(*id));
+        let (low, gone) = (
+            others().flatten().filter(|seen| seen.disk_is_low).count(),
+            others().filter(Option::is_none).count(),
+        );
+        let needs =
+            |missing: usize| voters.contains(&me) && voters.len() - 1 - missing <= voters.len() / 2;
+        if !needs(low + gone) {
+            self.since = None;
+            return false;
+        }
+        needs(low) || self.since.get_or_insert_with(Instant::now).elapsed() > RESTART_GRACE_PERIOD
+    }
+}
+
+/// Warns if free space has halved since the last warning. Returns the free space at the latest
+/// warning.
+fn warn(server: &Server, space: Space, free_at_warning: u64) -> u64 {
+    let alarm = server.engine.low_bytes(space);
+    if space.free >= alarm + (DISK_WARNING_FACTOR - 1) * space.low() {
+        return u64::MAX;
+    }
+    if space.free > free_at_warning / 2 || space.free >> 20 == free_at_warning >> 20 {
+        return free_at_warning;
+    }
+    tracing::warn!(
+        free = space.free,
+        total = space.total,
+        alarm,
+        "low disk space: {} of {} free; writes are rejected below {}. Delete other files on the \
+         disk of {}, or run {}",
+        format_mib(space.free),
+        format_mib(space.total),
+        format_mib(alarm),
+        server.config.data_dir.display(),
+        quota::compaction_commands(server),
+    );
+    space.free
+}
+
+/// Warns if quota usage has reached a new tenth. Returns the value for the next call.
+fn warn_of_quota(server: &Server, limit: u64, tenths_at_warning: u64) -> u64 {
+    let size = server.state.store().needed_bytes();
+    let tenths = size.saturating_mul(10) / limit.max(1);
+    if tenths < QUOTA_WARNING_TENTHS || tenths <= tenths_at_warning {
+        return if tenths + 1 < QUOTA_WARNING_TENTHS { 0 } else { tenths_at_warning };
+    }
+    if tenths < 10 {
+        tracing::warn!(
+            current_size_bytes = size,
+            quota_size_bytes = limit,
+            "database is approaching its quota: {} of {} used (--quota-backend-bytes). Before \
+             writes are rejected, run {}, or raise the quota on all members",
+            format_mib(size),
+            format_mib(limit),
+            quota::compaction_commands(server),
+        );
+    }
+    tenths
+}

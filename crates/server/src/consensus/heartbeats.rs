@@ -1,0 +1,196 @@
+//! Leader heartbeats and CheckQuorum.
+//!
+//! openraft keeps one heartbeat in flight per member. The response waits for that member's disk,
+//! and no heartbeat is sent while the leader waits for its own disk. So a member that has had no
+//! heartbeat for over an interval gets a probe: a `ConfirmLeader` RPC, served from memory. A
+//! follower thus hears from its leader every one or two intervals, whatever the disk and network
+//! latency.
+//!
+//! A probe is also cheaper. So while all members respond, openraft sends only two heartbeats per
+//! election timeout, which carry the commit position and verify the logs. The other rounds are
+//! probes, and omit a member that has just acknowledged an append.
+//!
+//! A leader without a quorum stops sending heartbeats, so that the members it still reaches can
+//! elect another leader. It keeps sending non-heartbeat probes to detect when the quorum returns.
+
+use crate::consensus::Consensus;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use rusd_network::{Client, PeerMetrics, TrafficClass, pb, tick};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Sends heartbeats while this member is the leader. Must be cancelled when consensus stops.
+pub async fn run(consensus: Arc<Consensus>) {
+    let interval = consensus.timeouts().heartbeat;
+    let links = consensus.links();
+    let mut leader = consensus.watch_leader();
+    let mut vote = consensus.vote.watch();
+    let mut table = links.table.watch();
+    let mut probes = FuturesUnordered::new();
+    let mut last_round: Option<(u64, Instant)> = None;
+    let mut was_triggered = true;
+    loop {
+        let mut peers = links.table.ids();
+        peers.retain(|id| *id != consensus.member_id());
+        if let Some(term) = consensus.won_term().filter(|_| !peers.is_empty()) {
+            match last_round.replace((term, Instant::now())) {
+                Some((before, at)) if before == term => warn_if_late(&consensus, at.elapsed()),
+                _ => {
+                    consensus.elected.touch();
+                    was_triggered = true;
+                }
+            }
+            let holds_quorum = consensus.holds_quorum();
+            let triggers = !peers.iter().all(|id| consensus.probe_suffices(*id));
+            // An error means that openraft has stopped, which `track_metrics` reports.
+            if triggers && holds_quorum && consensus.raft().trigger().heartbeat().await.is_err() {
+                return;
+            }
+            peers.retain(|id| {
+                if triggers {
+                    was_triggered && !links.metrics(*id).heartbeat_sent.is_within(interval * 3 / 2)
+                } else {
+                    !consensus.has_acknowledged(*id, interval / 2)
+                }
+            });
+            was_triggered = triggers;
+            let heartbeat = holds_quorum && !consensus.is_stuck();
+            probes.extend(peers.into_iter().map(|id| probe(&consensus, id, term, heartbeat)));
+        } else {
+            last_round = None;
+        }
+        let mut next_round = std::pin::pin!(tick::every(interval));
+        loop {
+            tokio::select! {
+                Some(()) = probes.next() => {}
+                Ok(()) = leader.changed() => break,
+                Ok(()) = vote.changed() => break,
+                Ok(()) = table.changed() => break,
+                () = &mut next_round, if last_round.is_some() => break,
+            }
+        }
+    }
+}
+
+/// Asks a member to confirm that it knows no newer leader. With `heartbeat`, also resets that
+/// member's election timer.
+async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
+    let (links, leader) = (consensus.links(), consensus.member_id());
+    let metrics = links.metrics(id);
+    // Bound the requests in flight to an unresponsive member.
+    let Some(_slot) = metrics.confirmation_slot() else { return };
+    let request = pb::ConfirmRequest { term, leader, heartbeat };
+    let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
+    if links
+        .call(id, TrafficClass::Heartbeat, Some(links.timeouts.round_trip), request, send)
+        .await
+        .is_ok_and(|response| response.granted)
+    {
+        metrics.followed.touch();
+    }
+}
+
+/// Logs etcd's warning if more than two intervals `elapsed` between two heartbeat rounds.
+fn warn_if_late(consensus: &Consensus, elapsed: Duration) {
+    let links = consensus.links();
+    let (interval, expected) = (links.timeouts.heartbeat, links.timeouts.heartbeat * 2);
+    let Some(exceeded) = elapsed.checked_sub(expected) else { return };
+    for id in links.table.ids().into_iter().filter(|id| *id != consensus.member_id()) {
+        links.late_heartbeats.inc();
+        tracing::warn!(
+            to = format!("{id:x}"),
+            heartbeat_interval = ?interval,
+            expected_duration = ?expected,
+            exceeded_duration = ?exceeded,
+            "leader failed to send out heartbeat on time; took too long, leader is overloaded \
+             likely from slow disk"
+        );
+    }
+}
+
+impl Consensus {
+    /// The term this process has won, unless it knows a later one or has transferred leadership.
+    /// Available one sync before openraft reports it.
+    fn won_term(&self) -> Option<u64> {
+        let vote = self
+            .vote
+            .get()
+            .filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
+        Some(vote.leader_id.term)
+            .filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
+    }
+
+    /// Whether a peer follows this leader, and has had a recent heartbeat from openraft.
+    fn probe_suffices(&self, id: u64) -> bool {
+        let timeouts = self.timeouts();
+        let peer = self.links.metrics(id);
+        !self.elected.is_within(timeouts.election)
+            && peer.followed.is_within(timeouts.heartbeat * 3 / 2)
+            && peer.heartbeat_sent.is_within(timeouts.election / 2)
+    }
+
+    /// Whether a peer has acknowledged a message that openraft sent within `period`.
+    fn has_acknowledged(&self, id: u64, period: Duration) -> bool {
+        let data = self.data.borrow_watched();
+        let sent = data.heartbeat.as_ref().and_then(|sent| *sent.get(&id)?);
+        sent.is_some_and(|sent| openraft::Instant::elapsed(&*sent) < period)
+    }
+
+    /// Whether heartbeats make frequent pings to a peer needless: it responds to this member's, or
+    /// a third member's arrive here. Pings to the leader decide elections, and are always needed.
+    pub fn heartbeats_cover(&self, id: u64) -> bool {
+        let period = self.timeouts().heartbeat * 2;
+        match self.believed_leader() {
+            leader if leader == self.member_id => self.links.metrics(id).followed.is_within(period),
+            leader if leader == 0 || leader == id => false,
+            _ => self.links.contact.reachable_leader.is_within(period),
+        }
+    }
+
+    /// Whether a quorum has acknowledged this leader within `period`.
+    pub(super) fn has_quorum_within(&self, period: Duration) -> bool {
+        self.is_quorum(|peer| peer.followed.is_within(period))
+    }
+
+    /// Whether this member and the peers that it `counts` are a majority of the voters.
+    pub(super) fn is_quorum(&self, counts: impl Fn(&PeerMetrics) -> bool) -> bool {
+        let (mut voters, mut counted) = (0, 0);
+        for id in self.raft.voter_ids() {
+            voters += 1;
+            counted += usize::from(id == self.member_id || counts(&self.links.metrics(id)));
+        }
+        counted > voters / 2
+    }
+
+    /// Whether this leader has a quorum, or was elected too recently to know.
+    fn holds_quorum(&self) -> bool {
+        let period = self.timeouts().round_trip;
+        self.elected.is_within(period) || self.has_quorum_within(period)
+    }
+
+    /// Whether openraft has sent no heartbeat for longer than its longest RPC timeout. It is then
+    /// blocked on a hung disk, and probes must not prevent the election of a new leader.
+    fn is_stuck(&self) -> bool {
+        let period = self.timeouts().stall + self.timeouts().election;
+        let has_sent = |id| self.links.metrics(id).heartbeat_sent.is_within(period);
+        !self.elected.is_within(period) && !self.links.table.ids().into_iter().any(has_sent)
+    }
+
+    /// Whether this member withholds its vote because its leader is alive (leader stickiness,
+    /// section 4.2.3 of Ongaro's dissertation). This keeps a member that rejoins after a partition
+    /// from deposing the leader.
+    pub fn has_live_leader(&self) -> bool {
+        match self.vote.get().filter(|vote| {
+            vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)
+        }) {
+            Some(vote) if vote.leader_id.voted_for == self.member_id => {
+                self.won_term().is_some() && self.holds_quorum()
+            }
+            Some(_) => self.links.contact.reachable_leader.is_within(self.timeouts().election),
+            None => false,
+        }
+    }
+}

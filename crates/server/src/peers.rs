@@ -1,0 +1,312 @@
+//! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
+//! the leader.
+
+use crate::background::{corruption, slow_disk};
+use crate::consensus::Consensus;
+use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
+use crate::{Error, Server, overview};
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use rusd_config::names::ETCD_VERSION;
+use rusd_identity::Identity;
+use rusd_logging as logging;
+use rusd_network::caller::DataDirBindings;
+use rusd_network::membership::{FencingReason, MemberBinding};
+use rusd_network::{
+    CallError, Caller, Client, LocalMember, MembershipView, PeerLinks, TrafficClass, pb,
+};
+use rusd_storage::apply::State;
+use rusd_storage::cluster::Origin;
+use rusd_storage::raft::run_blocking;
+use rusd_storage::raft::types::Vote;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tonic::Status;
+
+/// The applied membership, used to admit callers on the peer port. It is cached, so that RPCs do
+/// not copy member records.
+pub struct StateRoster {
+    /// This member's identity, with the fields that change only with the membership.
+    me: RwLock<Caller>,
+    state: Arc<State>,
+    generation: AtomicU64,
+    data_dirs: RwLock<HashMap<u64, u64>>,
+    /// Origin of the cluster incarnation that this member belongs to, or will join.
+    origin: AtomicU64,
+}
+
+impl StateRoster {
+    /// Reads the members once; [`Self::follow`] keeps them up to date.
+    pub fn new(identity: &Identity, state: Arc<State>) -> Arc<Self> {
+        let me =
+            RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
+        let (generation, data_dirs, origin) = Default::default();
+        let roster = Arc::new(Self { me, state, generation, data_dirs, origin });
+        roster.refresh();
+        roster
+    }
+
+    fn refresh(&self) {
+        let members = self.state.members();
+        logging::register_members(members.iter().map(|member| (member.id, member.name.clone())));
+        *self.data_dirs.write() =
+            members.iter().map(|member| (member.id, member.data_dir_id)).collect();
+        let me = Caller {
+            incarnation: self.state.incarnation(),
+            bindings: DataDirBindings::of(&members),
+            ..*self.me.read()
+        };
+        *self.me.write() = me;
+        let origin = self.state.origin();
+        if origin != Origin::NONE {
+            self.origin.store(origin.number(), Ordering::Release);
+        }
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Binds this still empty member to the incarnation with `origin`. Members of other
+    /// incarnations are rejected from then on.
+    pub fn belong_to(&self, origin: Origin) {
+        self.origin.store(origin.number(), Ordering::Release);
+        self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Tracks the applied membership: ids, peer URLs and this member's learner status. Runs until
+    /// the state is dropped.
+    pub async fn follow(self: Arc<Self>, consensus: Arc<Consensus>) {
+        let mut changed = self.state.members_changed();
+        loop {
+            changed.borrow_and_update();
+            self.refresh();
+            let members = self.state.members();
+            let own = members.iter().find(|record| record.id == consensus.member_id());
+            consensus.set_learner(own.map(|record| record.is_learner && !record.pending_voter));
+            let links = consensus.links();
+            links
+                .table
+                .update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| {
+                    self.state.is_removed(id)
+                });
+            if self.state.is_removed(consensus.member_id()) {
+                links.fenced.set(FencingReason::Removed);
+            }
+            if changed.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl MembershipView for StateRoster {
+    fn caller(&self) -> Caller {
+        let me = *self.me.read();
+        let oldest_version = me.oldest_version.max(self.state.oldest_reader());
+        let origin = Origin::from_number(self.origin.load(Ordering::Acquire));
+        Caller { membership: self.state.membership_position(), oldest_version, origin, ..me }
+    }
+    fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+    fn follows(&self) -> Origin {
+        if self.state.applied().is_none() {
+            Origin::from_number(self.origin.load(Ordering::Acquire))
+        } else {
+            Origin::NONE
+        }
+    }
+    fn record(&self, id: u64) -> MemberBinding {
+        match self.data_dirs.read().get(&id) {
+            _ if self.state.is_removed(id) => MemberBinding::Removed,
+            Some(bound) => MemberBinding::Member(*bound),
+            None => MemberBinding::Unknown,
+        }
+    }
+}
+
+/// Handles the peer RPCs that need this member's state.
+pub struct PeerHandler {
+    server: Arc<Server>,
+    leases: Arc<dyn LeaderLeases>,
+}
+
+impl PeerHandler {
+    /// `leases` is the local lease clock, which checks for leadership itself.
+    pub fn new(server: Arc<Server>, leases: Arc<dyn LeaderLeases>) -> Arc<Self> {
+        Arc::new(Self { server, leases })
+    }
+}
+
+#[tonic::async_trait]
+impl LocalMember for PeerHandler {
+    fn vote(&self) -> Option<Vote> {
+        self.server.consensus.vote().get()
+    }
+    fn confirms(&self, term: u64, leader: u64) -> bool {
+        self.server.consensus.vote().confirms(term, leader)
+    }
+    fn has_live_leader(&self) -> bool {
+        self.server.consensus.has_live_leader()
+    }
+    async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal> {
+        self.server.read.confirmed_index(from, granted_term).await
+    }
+    async fn propose(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal> {
+        self.server.propose.submit_encoded(batch).await
+    }
+
+    fn ping(&self, from: u64) -> pb::PingResponse {
+        self.server.members.presence().record_contact(from);
+        pb::PingResponse {
+            data_dir_id: self.server.identity.data_dir_id,
+            protocol_version: rusd_network::protocol().1,
+            disk_is_slow: slow_disk::is_slow(
+                &self.server.engine,
+                self.server.config.election_timeout,
+            ),
+            etcd_version: ETCD_VERSION.into(),
+            disk_is_low: self.server.engine.is_low(),
+            origin: self.server.consensus.links().roster.caller().origin.number(),
+            clock_millis: rusd_network::prober::clock_millis(),
+        }
+    }
+
+    async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer {
+        corruption::serve_hash(&self.server.state, request).await
+    }
+
+    fn describe(&self) -> pb::DescribeResponse {
+        run_blocking(|| overview::describe(&self.server))
+    }
+
+    fn backup(&self, report: pb::BackupReport) -> pb::BackupProgress {
+        self.server.continuous.serve(&self.server, report)
+    }
+
+    async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse {
+        self.server.members.serve_change(request).await
+    }
+
+    async fn leases(
+        &self,
+        request: pb::LeaseForwardRequest,
+    ) -> Result<pb::LeaseForwardResponse, Status> {
+        let refused = |refusal: pb::Refusal| pb::LeaseForwardResponse {
+            refusal: refusal as i32,
+            ..Default::default()
+        };
+        let mut response = pb::LeaseForwardResponse::default();
+        if !request.keep_alive.is_empty() {
+            let until = if request.soon { RenewWait::Soon } else { RenewWait::All };
+            let ttls = match self.leases.renew(request.keep_alive.clone(), until).await {
+                Ok(ttls) => ttls,
+                Err(error) => return Ok(refused(refusal_of(&error))),
+            };
+            let renewed = request.keep_alive.iter().zip(ttls);
+            let to_lease_answer = |(id, ttl): (&i64, Option<i64>)| {
+                let (ttl_secs, ending) = (ttl.unwrap_or(0), ttl.is_none());
+                pb::LeaseAnswer { id: *id, ttl_secs, ending, ..Default::default() }
+            };
+            response.keep_alive = renewed.map(to_lease_answer).collect();
+        }
+        for pb::LeaseQuestion { id, keys } in request.time_to_live {
+            response.time_to_live.push(match self.leases.time_to_live(id, keys).await {
+                Ok(Some(TimeToLive { ttl_secs, granted_ttl_secs, keys })) => {
+                    pb::LeaseAnswer { id, ttl_secs, granted_ttl_secs, keys, ..Default::default() }
+                }
+                Ok(None) => pb::LeaseAnswer { id, not_found: true, ..Default::default() },
+                Err(error) => return Ok(refused(refusal_of(&error))),
+            });
+        }
+        Ok(response)
+    }
+}
+
+fn refusal_of(error: &Error) -> pb::Refusal {
+    match error {
+        Error::NotLeader | Error::NoLeader | Error::LeaderChanged => pb::Refusal::NotLeader,
+        Error::TooManyRequests => pb::Refusal::TooManyRequests,
+        Error::Stopped => pb::Refusal::Stopped,
+        _ => pb::Refusal::Unconfirmed,
+    }
+}
+
+/// Forwards lease requests to the leader over the peer port.
+pub struct RemoteLeases {
+    consensus: Arc<Consensus>,
+    links: Arc<PeerLinks>,
+}
+
+impl RemoteLeases {
+    /// Forwards to the leader that `consensus` believes in.
+    pub fn new(consensus: Arc<Consensus>) -> Arc<Self> {
+        let links = consensus.links().clone();
+        Arc::new(Self { consensus, links })
+    }
+
+    async fn forward(
+        &self,
+        request: pb::LeaseForwardRequest,
+    ) -> Result<pb::LeaseForwardResponse, Error> {
+        let leader = self.consensus.believed_leader();
+        if leader == 0 {
+            return Err(Error::NoLeader);
+        }
+        if leader == self.consensus.member_id() {
+            return Err(Error::NotLeader);
+        }
+        let send = |mut client: Client, request| async move { client.lease_forward(request).await };
+        let response = match self
+            .links
+            .call(leader, TrafficClass::Read, Some(self.links.timeouts.stall), request, send)
+            .await
+        {
+            Ok(response) => response,
+            Err(CallError::Timeout(_)) => return Err(Error::Timeout),
+            Err(_) => return Err(Error::NoLeader),
+        };
+        match response.refusal() {
+            pb::Refusal::None => Ok(response),
+            pb::Refusal::NotLeader => Err(Error::NotLeader),
+            pb::Refusal::TooManyRequests => Err(Error::TooManyRequests),
+            _ => Err(Error::Timeout),
+        }
+    }
+}
+
+impl LeaderLeases for RemoteLeases {
+    fn renew(
+        &self,
+        ids: Vec<i64>,
+        until: RenewWait,
+    ) -> BoxFuture<'_, Result<Vec<Option<i64>>, Error>> {
+        Box::pin(async move {
+            let (count, soon) = (ids.len(), until != RenewWait::All);
+            let response = self
+                .forward(pb::LeaseForwardRequest { keep_alive: ids, soon, ..Default::default() })
+                .await?;
+            let ttls: Vec<_> = response
+                .keep_alive
+                .into_iter()
+                .map(|response| (!response.ending).then_some(response.ttl_secs))
+                .collect();
+            if ttls.len() == count { Ok(ttls) } else { Err(Error::Timeout) }
+        })
+    }
+
+    fn time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> BoxFuture<'_, Result<Option<TimeToLive>, Error>> {
+        Box::pin(async move {
+            let time_to_live = vec![pb::LeaseQuestion { id, keys }];
+            let response = self
+                .forward(pb::LeaseForwardRequest { time_to_live, ..Default::default() })
+                .await?;
+            let response = response.time_to_live.into_iter().next().ok_or(Error::Timeout)?;
+            let pb::LeaseAnswer { ttl_secs, granted_ttl_secs, keys, not_found, .. } = response;
+            Ok((!not_found).then_some(TimeToLive { ttl_secs, granted_ttl_secs, keys }))
+        })
+    }
+}
