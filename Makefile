@@ -86,7 +86,7 @@ k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under w
 releases: ## the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
-	for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/etcd_files/upgrade.rs); do \
+	for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/beside_etcd/etcd_files/upgrade.rs); do \
 		RELEASE=$$commit scripts/last-release.sh || [ $$? -eq 3 ] || exit; done
 
 upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
@@ -111,7 +111,7 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 	scripts/etcd-tests.sh $(ONLY)
 
 .PHONY: keep-store
-keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/etcd_files/stores
+keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz

@@ -6,9 +6,7 @@
 //! `make bench-micro` prints the results with their targets.
 #![allow(missing_docs)]
 
-#[allow(dead_code)] // The tests use the rest of it.
-#[path = "../tests/harness/values.rs"]
-mod values;
+use rusd_testkit::values;
 
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};

@@ -1,11 +1,8 @@
 //! Tests the engine with corrupt files, a full disk, and readers that race the writer. It must
 //! return what was stored, or an error.
 
-#[path = "../../tests/harness/skipped.rs"]
-mod skipped;
-#[allow(dead_code)] // Other tests use the rest of it.
-#[path = "../../tests/harness/values.rs"]
-mod values;
+use rusd_testkit::skipped;
+use rusd_testkit::values;
 
 use bytes::Bytes;
 use rusd_storage::engine::{
@@ -176,7 +173,7 @@ impl Mount {
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(path).status();
         if !mounted.is_ok_and(|status| status.success()) {
-            skipped::skipped("a full disk under the engine", "a small disk needs root");
+            skipped("a full disk under the engine", "a small disk needs root");
             return None;
         }
         Some(Self(path.into()))

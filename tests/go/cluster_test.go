@@ -1,5 +1,5 @@
 // Package gotests runs black-box tests against a live cluster with etcd's official Go client. It
-// expects etcd's behaviour, and tests/go_client also runs it against real etcd.
+// expects etcd's behaviour, and tests/clusters/go_client also runs it against real etcd.
 //
 // RUSD_ENDPOINTS holds the client URLs, separated by commas. Every test uses its own keys, so tests may run in parallel and repeatedly.
 package gotests

@@ -3,8 +3,6 @@
 
 use crate::cluster::{Cluster, Seats, client_url, names, request};
 use crate::membership::Change;
-use crate::object_store::ObjectStore;
-use crate::witness::Witness;
 use crate::world::World;
 use rusd::backup::continuous::catalog::Window;
 use rusd::backup::continuous::time::now_ms;
@@ -12,6 +10,8 @@ use rusd::backup::continuous::verify::{Depth, Verification};
 use rusd::backup::continuous::{Archive, generate_key};
 use rusd::config::{StoreAccess, StoreUrl};
 use rusd_sim::protocol::{DiskFault, address};
+use rusd_testkit::object_store::ObjectStore;
+use rusd_testkit::witness::Witness;
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The checks that run during a simulation. Those of the clients' histories run afterwards, and are
-//! in `tests/linearizability`.
+//! in `tests/support/src/linearizability`.
 
 use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over};
 use rusd::pb::etcdserverpb::alarm_request::AlarmAction;

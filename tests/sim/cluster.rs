@@ -1,15 +1,15 @@
 //! The simulated cluster as the scenario knows it: the members' processes, the active faults, and
 //! the violations so far. All tasks that use it run on one thread.
 
-use crate::harness::client::{Client, channel};
 use crate::leases::ReusedLeases;
-use crate::linearizability::clients::Members;
 use crate::world::{World, draw_member_flags, pick};
 use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
 use rusd_sim::control;
 use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, address};
+use rusd_testkit::client::{Client, channel};
+use rusd_testkit::linearizability::clients::Members;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::Future;

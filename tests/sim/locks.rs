@@ -4,11 +4,11 @@
 
 use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::cluster::{Cluster, connect, name, request_over};
-use crate::contender::{Held, SERVICES, Service};
-use crate::harness::client::Client;
 use crate::leases;
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, RangeRequest};
+use rusd_testkit::client::Client;
+use rusd_testkit::contender::{Held, SERVICES, Service};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

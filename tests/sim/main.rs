@@ -16,35 +16,6 @@
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
 
-#[path = "../harness/mod.rs"]
-mod harness;
-#[path = "../linearizability"]
-#[allow(dead_code)] // Some of it is only for real clusters.
-mod linearizability {
-    pub mod bulk;
-    pub mod checker;
-    pub mod clients;
-    pub mod history;
-    pub mod lease_checker;
-    pub mod lease_clients;
-    pub mod model;
-    pub mod order;
-    pub mod owners;
-    pub mod perform;
-    pub mod recording;
-    pub mod search;
-    pub mod settle;
-    pub mod watch_checker;
-    pub mod watchers;
-    pub mod wire;
-    pub mod workload;
-}
-
-#[path = "../cluster/contender.rs"]
-mod contender;
-#[path = "../backup/witness.rs"]
-mod witness;
-
 mod backup;
 mod checks;
 mod cluster;
@@ -53,7 +24,6 @@ mod faults;
 mod leases;
 mod locks;
 mod membership;
-mod object_store;
 mod runner;
 mod scenario;
 mod transfers;

@@ -7,8 +7,8 @@
 //! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SIM_SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
 
+use crate::SCENARIO_FLAG;
 use crate::scenario::HISTORY_FILE;
-use crate::{SCENARIO_FLAG, harness};
 use rusd_sim::protocol::SECOND;
 use rusd_sim::{Setup, Trace};
 use std::collections::BTreeMap;
@@ -91,7 +91,7 @@ pub fn run(arguments: &[String]) -> bool {
     }
     let is_repeatable = rusd_sim::is_repeatable();
     if !is_repeatable {
-        harness::skipped("replays of simulations", "they need personality(ADDR_NO_RANDOMIZE)");
+        rusd_testkit::skipped("replays of simulations", "they need personality(ADDR_NO_RANDOMIZE)");
     }
     let (seed, replays) = (variable("SIM_SEED"), is_repeatable && variable("SIM_REPLAY").is_some());
     match (seed, variable("SIM_SEEDS"), variable("SIM_MINUTES")) {
@@ -116,7 +116,7 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool) -> bool {
-    println!("simulating {}", harness::rusd().display());
+    println!("simulating {}", rusd_testkit::rusd().display());
     let (seeds, totals, started) =
         (Mutex::new(seeds), Mutex::new(Totals::default()), Instant::now());
     let next = || seeds.lock().expect("no panic").next().filter(|_| started.elapsed() < time);
@@ -205,7 +205,7 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
         seed,
         preload: &preload,
         scenario: (&this, &[SCENARIO_FLAG.into(), seed.to_string(), unknown_flags()]),
-        program: &harness::rusd(),
+        program: &rusd_testkit::rusd(),
         directory: directory.path(),
         prints_timeline,
     });
@@ -215,7 +215,7 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
 /// The optional flags that the server lacks, as an earlier release does, separated by commas.
 fn unknown_flags() -> String {
     static HELP: LazyLock<String> = LazyLock::new(|| {
-        let output = Command::new(harness::rusd()).arg("--help").output();
+        let output = Command::new(rusd_testkit::rusd()).arg("--help").output();
         String::from_utf8_lossy(&output.expect("the server is built").stdout).into_owned()
     });
     OPTIONAL_FLAGS

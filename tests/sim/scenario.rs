@@ -3,14 +3,14 @@
 
 use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
-use crate::linearizability::clients::Shared;
-use crate::linearizability::history::render;
-use crate::linearizability::recording::{Recording, Verdict};
 use crate::world::World;
 use crate::{checks, elections, faults, locks, membership, transfers};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rusd_testkit::linearizability::clients::Shared;
+use rusd_testkit::linearizability::history::render;
+use rusd_testkit::linearizability::recording::{Recording, Verdict};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,12 +3,12 @@
 
 use crate::elections::SlowDisks;
 use crate::faults::{self, Fault};
-use crate::linearizability::recording::Load;
 use crate::membership::{self, Change};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rusd_sim::protocol::{Link, MICROSECOND, MILLISECOND, Machine, Nanos};
+use rusd_testkit::linearizability::recording::Load;
 use std::time::Duration;
 
 /// The election timeouts of a world in which they differ, in ascending order.

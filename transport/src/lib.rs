@@ -27,7 +27,3 @@ pub use port::{AcceptedConnection, Listener, Port};
 pub use proxy::ForwardProxy;
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;
-
-#[cfg(test)]
-#[path = "../../tests/fuzz/mutate.rs"]
-mod mutate;

@@ -8,6 +8,3 @@
 pub mod grpc;
 pub mod http;
 pub mod metrics;
-#[cfg(test)]
-#[path = "../../../tests/fuzz/mutate.rs"]
-mod mutate;

@@ -13,9 +13,6 @@ pub mod leader_change;
 pub mod leases;
 pub mod limits;
 pub mod members;
-#[cfg(test)]
-#[path = "../../../tests/fuzz/mutate.rs"]
-mod mutate;
 pub mod overview;
 pub mod peers;
 pub mod prefix_stats;

@@ -29,7 +29,7 @@ fn output_matches_upstream_etcdutl() {
     let (Some(real), Some(etcd), Some(etcdctl), Some(rusd)) =
         (tool("etcdutl"), tool("etcd"), tool("etcdctl"), rusd())
     else {
-        return skipped::skipped(
+        return skipped(
             "etcdutl beside the real one",
             "the tools in tools/bin or rusd aren't built",
         );

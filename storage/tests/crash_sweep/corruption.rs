@@ -1,14 +1,14 @@
 //! Corruption injection on a small store. After any bit flip, or any zeroed, random or misdirected
 //! sector, the store must either refuse to open or return all of its data unchanged.
 
-use crate::common::values::incompressible;
-use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
     Completion, Engine, FRAME_BYTES_MAX, FrameId, LogEntry, Options, RecoveryEvent, Span,
     StateFrame, StorageFormat,
 };
+use rusd_testkit::rng::Rng;
+use rusd_testkit::values::incompressible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;

@@ -6,7 +6,7 @@
 //! only guarantees atomic sector writes.
 
 use crate::record::Op;
-use crate::rng::Rng;
+use rusd_testkit::rng::Rng;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

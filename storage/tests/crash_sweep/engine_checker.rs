@@ -1,11 +1,11 @@
 //! Crash-consistency checker for the engine: opens a crash image and compares it with the model.
 
-use crate::common::count_entries;
 use crate::engine_model::{Log, States, Step, entry, frame, states_after, states_are_intermediate};
 use crate::engine_trace::{ACKNOWLEDGED, Trace, options};
 use crate::record::Op;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{Completion, Engine, RecoveryEvent, Span, StateFrame};
+use rusd_testkit::store::count_entries;
 use std::path::Path;
 use std::sync::mpsc::channel;
 

@@ -4,10 +4,10 @@
 //! Bodies are derived from the position of an entry or the span of a state frame, so contents can
 //! be checked without being stored.
 
-use crate::rng::Rng;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{LogEntry, Span, StateFrame};
+use rusd_testkit::rng::Rng;
 use std::collections::BTreeMap;
 
 /// One operation submitted to the engine.

@@ -1,14 +1,14 @@
 //! Records a few hundred operations on one engine: appends, large entries, truncations, purges,
 //! votes, state frames, compaction of frames, cleaning of segments, conversions and snapshots.
 
-use crate::common::FORMATS;
 use crate::engine_model::{Log, States, Step, entry, frame, installed, states_after};
 use crate::record::{self, Op};
-use crate::rng::Rng;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
     Completion, Cut, Engine, FrameId, Options, RecoveryEvent, Span, StorageFormat,
 };
+use rusd_testkit::rng::Rng;
+use rusd_testkit::store::FORMATS;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};

@@ -7,8 +7,7 @@
 //! sweep. `RUSD_SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
 //! only one of its points.
 
-#[path = "../common/mod.rs"]
-mod common;
+use rusd_testkit::store as common;
 mod corruption;
 mod disk;
 mod engine_checker;
@@ -16,7 +15,7 @@ mod engine_model;
 mod engine_trace;
 mod member_trace;
 mod record;
-mod rng;
+use rusd_testkit::rng;
 mod segments;
 
 use common::{LAYOUTS, conversions};

@@ -4,11 +4,7 @@
 //! The expected state is saved as each entry is applied, so a crash image can be checked against
 //! its last entry.
 
-use crate::common::moving::{chunks, feed, install, outgoing, switch};
-use crate::common::values::mixed;
-use crate::common::{Member, put};
 use crate::record::{self, Op};
-use crate::rng::Rng;
 use openraft::storage::RaftLogStorage;
 use rusd_storage::apply::State;
 use rusd_storage::command::proposal::Command as Kind;
@@ -17,6 +13,10 @@ use rusd_storage::engine::StorageFormat;
 use rusd_storage::raft::types::log_id;
 use rusd_storage::transfer::Receiver;
 use rusd_storage::{KeyValue, LogPosition};
+use rusd_testkit::rng::Rng;
+use rusd_testkit::store::moving::{chunks, feed, install, outgoing, switch};
+use rusd_testkit::store::{Member, put};
+use rusd_testkit::values::mixed;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -5,9 +5,9 @@ use crate::disk::{Disk, Loss};
 use crate::engine_checker::{Progress, check_image};
 use crate::engine_trace::{Trace, TraceOptions};
 use crate::record::Op;
-use crate::rng::Rng;
 use crate::{SERIAL, engine_trace, full, points_after, seed, sweep_engine};
 use rusd_storage::engine::StorageFormat;
+use rusd_testkit::rng::Rng;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

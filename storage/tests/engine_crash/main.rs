@@ -6,12 +6,9 @@
 
 mod descriptors;
 mod power;
-#[path = "../crash_sweep/rng.rs"]
-mod rng;
-#[path = "../../../tests/harness/skipped.rs"]
-mod skipped;
-#[path = "../../../tests/harness/values.rs"]
-mod values;
+use rusd_testkit::rng;
+use rusd_testkit::skipped;
+use rusd_testkit::values;
 mod workload;
 
 use rng::Rng;

@@ -5,7 +5,7 @@
 //! that was written without a sync.
 
 use super::rng::Rng;
-use super::skipped::skipped;
+use super::skipped;
 use super::workload;
 use super::{ChildProcess, Reported, SERIAL, format_of, kill_point, number, seed};
 use std::fs::File;

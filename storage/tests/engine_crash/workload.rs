@@ -4,7 +4,6 @@
 //! Bodies are derived from the position of an entry or the span of a state frame, so a store can be
 //! checked without a model.
 
-use crate::rng::Rng;
 use crate::values::mixed;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
@@ -12,6 +11,7 @@ use rusd_storage::engine::{
     Completion, Engine, Faults, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame,
     StorageFormat,
 };
+use rusd_testkit::rng::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;

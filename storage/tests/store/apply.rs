@@ -1,10 +1,10 @@
 //! Side effects of applying entries. The responses are tested by the scripts in
 //! `storage/testscripts`.
 
-use crate::common::{Member, bytes, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::{LogPosition, Rejection};
+use rusd_testkit::store::{Member, bytes, put};
 
 async fn member() -> (tempfile::TempDir, Member) {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -168,8 +168,8 @@ async fn a_command_of_a_newer_version_stops_the_member() {
     let (_directory, mut member) = member().await;
     let nothing = |operation| Kind::Txn(Txn { success: vec![operation], ..Txn::default() });
     for unknown in [
-        crate::common::proposal(2, nothing(Operation { operation: None })),
-        crate::common::proposal(2, Kind::ChangeMember(ChangeMember { change: None })),
+        rusd_testkit::store::proposal(2, nothing(Operation { operation: None })),
+        rusd_testkit::store::proposal(2, Kind::ChangeMember(ChangeMember { change: None })),
         Command::logged(bytes("\u{1}garbage")),
         Command::logged(bytes("")),
     ] {

@@ -1,13 +1,13 @@
 //! Auth state beyond the responses, which `storage/testscripts/auth` covers: token notifications,
 //! snapshots and restarts, and the cost of many users.
 
-use crate::common::moving::{chunks, directories, install, outgoing, visible};
-use crate::common::{Member, bytes, put};
 use rusd_storage::AuthRejection::{AuthOldRevision, PermissionDenied, UserEmpty};
 use rusd_storage::command::permission::Kind as May;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::measure::Stopwatch;
+use rusd_testkit::store::moving::{chunks, directories, install, outgoing, visible};
+use rusd_testkit::store::{Member, bytes, put};
 use std::time::Duration;
 
 fn add_user(name: &str) -> Kind {

@@ -1,14 +1,14 @@
 //! Defragmentation at startup: an oversized file is rewritten, with the same content.
 
-use crate::common::moving::{VisibleState, visible};
-use crate::common::values::incompressible;
-use crate::common::{LAYOUTS, Member, ResultCollector, copies, count_entries, put};
 use openraft::storage::RaftLogStorage;
 use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::engine::{self, Faults, StorageFormat};
 use rusd_storage::raft::types::log_id;
 use rusd_storage::raft::{Options, open};
+use rusd_testkit::store::moving::{VisibleState, visible};
+use rusd_testkit::store::{LAYOUTS, Member, ResultCollector, copies, count_entries, put};
+use rusd_testkit::values::incompressible;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! A compare-and-swap that is logged as a delta has the outcome of the plain one, whatever a member
 //! has cached. `SEED` repeats a run.
 
-use crate::common::values::incompressible;
-use crate::common::{Member, bytes, proposal, put};
 use bytes::Bytes;
 use openraft::storage::RaftLogStorage;
 use prost::Message;
@@ -13,6 +11,8 @@ use rusd_storage::command::operation::Operation as Op;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::raft::types::{Payload, log_id};
+use rusd_testkit::store::{Member, bytes, proposal, put};
+use rusd_testkit::values::incompressible;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const AMPLE_BYTES: u64 = 1 << 30;

@@ -1,7 +1,6 @@
 //! Raft safety checks: operations that correct consensus never requests are rejected, and so are
 //! stores that no correct member can leave behind.
 
-use crate::common::{Member, ResultCollector};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use rusd_storage::command::state::Image;
@@ -10,6 +9,7 @@ use rusd_storage::raft::log_store::encode;
 use rusd_storage::raft::types::{Entry, Payload, Vote, log_id};
 use rusd_storage::raft::{Import, ImportEnd, Options};
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::{Member, ResultCollector};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 

@@ -1,8 +1,5 @@
 //! Model-based tests of the engine, across restarts, kills, corruption and failing disks.
 
-use crate::common::copies::SyncCopies;
-use crate::common::values::{incompressible, mixed};
-use crate::common::{LAYOUTS, in_format};
 use bytes::Bytes;
 use proptest::prelude::*;
 use rusd_storage::engine::{
@@ -10,6 +7,9 @@ use rusd_storage::engine::{
     StorageFormat,
 };
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::copies::SyncCopies;
+use rusd_testkit::store::{LAYOUTS, in_format};
+use rusd_testkit::values::{incompressible, mixed};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,13 +2,13 @@
 //! runs of megabytes, thousands of frames that are replaced at once, and a log far longer than the
 //! tail in memory. `RUSD_SEED` repeats a run.
 
-use crate::common::values::{incompressible, mixed};
-use crate::common::{LAYOUTS, in_format};
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
     Completion, Engine, FrameId, LogEntry, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
 };
+use rusd_testkit::store::{LAYOUTS, in_format};
+use rusd_testkit::values::{incompressible, mixed};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc;

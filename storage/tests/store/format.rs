@@ -1,7 +1,5 @@
 //! Storage formats: which one a store gets, and the conversion between them.
 
-use crate::common::copies::copy;
-use crate::common::{FORMATS, conversions, count_entries};
 use bytes::Bytes;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use rusd_storage::engine::StorageFormat::{self, Compressed, Plain, Segmented};
@@ -10,6 +8,8 @@ use rusd_storage::engine::{
     StateFrame,
 };
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::copies::copy;
+use rusd_testkit::store::{FORMATS, conversions, count_entries};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, mpsc};

@@ -1,7 +1,7 @@
 //! The bounds on garbage. No background task collects it here, as during the replay at startup.
 
-use crate::common::{Member, ResultCollector};
 use rusd_storage::raft::{Options, open};
+use rusd_testkit::store::{Member, ResultCollector};
 use std::path::Path;
 use std::sync::Arc;
 

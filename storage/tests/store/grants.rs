@@ -2,10 +2,10 @@
 //! `tools/authrules` records them and documents the format. `AUTHRULES` names another result file,
 //! from another seed or with more steps.
 
-use crate::common::{Member, bytes};
 use rusd_storage::auth::Permissions;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_testkit::store::{Member, bytes};
 
 const KEYS: [&str; 7] = ["0", "a", "a0", "ab", "b", "c", "d"];
 const ENDS: [&str; 9] = ["-", "0", "a", "ab", "b", "ba", "c", "d", "e"];

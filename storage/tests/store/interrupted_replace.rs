@@ -1,13 +1,13 @@
 //! Recovery after a crash in the middle of replacing many frames. Recovery yields old frames before
 //! it finds the new one, and must then discard them. This concerns formats 1 and 2.
 
-use crate::common::Member;
-use crate::common::copies::{self, SyncCopies};
-use crate::common::moving::visible;
 use rusd_storage::engine::{
     Engine, Faults, FrameId, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
 };
 use rusd_storage::raft;
+use rusd_testkit::store::Member;
+use rusd_testkit::store::copies::{self, SyncCopies};
+use rusd_testkit::store::moving::visible;
 use std::sync::{Arc, mpsc};
 
 type Frames = Vec<(FrameId, StateFrame)>;
@@ -76,7 +76,7 @@ async fn frames_beside_the_one_that_replaces_them_leave_no_trace() {
     for copy in &taken {
         let second = copies::copy(copy.path()).expect("it can be copied");
         both += open(second.path(), None).2;
-        let answers = Arc::new(crate::common::ResultCollector::default());
+        let answers = Arc::new(rusd_testkit::store::ResultCollector::default());
         let opened = raft::open(copy.path(), raft::Options::default(), answers.clone())
             .expect("the store opens");
         let next = opened.state.applied().expect("something was applied").index + 1;

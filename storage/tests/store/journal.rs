@@ -1,10 +1,10 @@
 //! The write-ahead log (journal) in a separate directory: it makes writes durable before the
 //! database file is synced.
 
-use crate::common::copies::copy;
-use crate::common::values::incompressible;
 use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Recovered};
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::copies::copy;
+use rusd_testkit::values::incompressible;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};

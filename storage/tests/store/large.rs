@@ -2,11 +2,11 @@
 //! scattered order, mostly deleted, and compacted; the store is reopened and transferred. After
 //! each step it must match a map and pass its self-check. `RUSD_SEED` repeats a run.
 
-use crate::common::moving::{chunks, install, outgoing};
-use crate::common::{Member, put};
 use bytes::Bytes;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{Operation, Txn, operation};
+use rusd_testkit::store::moving::{chunks, install, outgoing};
+use rusd_testkit::store::{Member, put};
 use std::collections::BTreeMap;
 
 const KEYS: u64 = 12_000;

@@ -1,9 +1,9 @@
 //! Disk usage of many leases.
 
-use crate::common::{Member, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::engine::{Compression, Engine, Options};
+use rusd_testkit::store::{Member, put};
 use tempfile::TempDir;
 
 /// Ids of the size that a server chooses, so that they take as many bytes when they are encoded.

@@ -1,11 +1,11 @@
 //! Size limits stay exact to the byte, whatever happens to the keys. `RUSD_KEYS` sets the number of
 //! keys.
 
-use crate::common::moving::{chunks, install, outgoing};
-use crate::common::{Member, put};
 use rusd_storage::Rejection;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_testkit::store::moving::{chunks, install, outgoing};
+use rusd_testkit::store::{Member, put};
 
 /// Little enough that most values are on disk only.
 const MEMORY_BYTES: u64 = 100_000;

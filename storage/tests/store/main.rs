@@ -25,8 +25,7 @@
 
 mod apply;
 mod auth;
-#[path = "../common/mod.rs"]
-mod common;
+use rusd_testkit::store as common;
 mod defragment;
 mod deltas;
 mod divergence;

@@ -1,14 +1,14 @@
 //! Online defragmentation: a store moves into a smaller file while in use, and keeps its content.
 
-use crate::common::moving::visible;
-use crate::common::values::incompressible;
-use crate::common::{LAYOUTS, in_format, put};
 use crate::defragment::{file_bytes, grown};
 use rusd_storage::LogPosition;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::engine::{
     Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame,
 };
+use rusd_testkit::store::moving::visible;
+use rusd_testkit::store::{LAYOUTS, in_format, put};
+use rusd_testkit::values::incompressible;
 use std::sync::{Arc, mpsc};
 
 #[tokio::test]

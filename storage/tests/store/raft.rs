@@ -1,7 +1,6 @@
 //! Runs openraft's own log suite on the real store, and tests the state across
 //! restarts and snapshots.
 
-use crate::common::Member;
 use futures::StreamExt;
 use openraft::RaftSnapshotBuilder;
 use openraft::entry::RaftEntry;
@@ -15,6 +14,7 @@ use rusd_storage::raft::types::{Entry, Membership, Node, Payload, TypeConfig, Vo
 use rusd_storage::raft::{LogStore, OpenedStore, Options, ResultSink, StateMachine, open};
 use rusd_storage::transfer::{Receiver, SnapshotPayload};
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::Member;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,14 +1,14 @@
 //! Resumable snapshot transfer: an interrupted transfer continues from the same or another sender,
 //! or restarts where resuming would be wrong.
 
-use crate::common::moving::{VisibleState, chunks, feed, install, outgoing, switch, visible};
-use crate::common::values::incompressible;
-use crate::common::{Member, put};
 use bytes::Bytes;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::raft::types::SnapshotMeta;
 use rusd_storage::transfer::{Outgoing, Progress, Receiver};
+use rusd_testkit::store::moving::{VisibleState, chunks, feed, install, outgoing, switch, visible};
+use rusd_testkit::store::{Member, put};
+use rusd_testkit::values::incompressible;
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -152,7 +152,7 @@ fn assert_same(member: &Member, expected: &(VisibleState, Vec<(u32, i64, i64)>),
 }
 
 fn db_directories(home: &TempMember) -> usize {
-    let count = |prefix| crate::common::count_entries(home.path(), prefix);
+    let count = |prefix| rusd_testkit::store::count_entries(home.path(), prefix);
     assert_eq!(count("state-"), count("db-"), "each Db has its segments");
     count("db-")
 }

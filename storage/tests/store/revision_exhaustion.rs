@@ -1,8 +1,6 @@
 //! Revision exhaustion, reachable only through a restore that bumps the revision. Writes are then
 //! rejected, and nothing is lost.
 
-use crate::common::moving::{chunks, directories, install, outgoing, visible};
-use crate::common::{Member, ResultCollector, bytes, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::state::{Image, Lease};
 use rusd_storage::command::*;
@@ -10,6 +8,8 @@ use rusd_storage::raft::{Import, ImportEnd, Options};
 use rusd_storage::{
     KeyValue, LogPosition, REVISION_MAX, Record, Rejection, Revision, StorageError,
 };
+use rusd_testkit::store::moving::{chunks, directories, install, outgoing, visible};
+use rusd_testkit::store::{Member, ResultCollector, bytes, put};
 use std::path::Path;
 use std::sync::Arc;
 

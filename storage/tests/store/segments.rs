@@ -1,8 +1,6 @@
 //! Segments: damage is named and never read as missing data, and cleaning bounds the garbage
 //! without disturbing readers.
 
-use crate::common::copies::copy;
-use crate::common::values::incompressible;
 use crate::untouched::files;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -10,6 +8,8 @@ use rusd_storage::engine::{
     Completion, Engine, FRAME_BYTES_MAX, FrameId, Options, RecoveryEvent, Span, StateFrame,
 };
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::store::copies::copy;
+use rusd_testkit::values::incompressible;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

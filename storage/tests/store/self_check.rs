@@ -1,12 +1,12 @@
 //! The self-check must report no false corruption during concurrent writes, deletes, compactions,
 //! restarts and snapshot installs.
 
-use crate::common::moving::{chunks, directories, install, outgoing};
-use crate::common::{Member, put};
 use rusd_storage::apply::State;
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::{Operation, Txn, operation};
 use rusd_storage::mvcc::CheckProgress;
+use rusd_testkit::store::moving::{chunks, directories, install, outgoing};
+use rusd_testkit::store::{Member, put};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

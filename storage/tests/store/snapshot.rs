@@ -1,9 +1,9 @@
 //! Snapshot transfer: the state is installed on another member, and survives restarts there.
 
-use crate::common::moving::{chunks, directories, install, outgoing, visible};
-use crate::common::{Member, put};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_testkit::store::moving::{chunks, directories, install, outgoing, visible};
+use rusd_testkit::store::{Member, put};
 
 #[tokio::test]
 async fn all_parts_move_and_stay_after_a_restart() {
@@ -196,7 +196,7 @@ async fn an_image_larger_than_a_message_goes_in_parts() {
     let mut taking = rusd_storage::transfer::Receiver::begin(receiver.opened.engine.clone())
         .expect("a partial store");
     chunks.into_iter().for_each(|chunk| taking.chunk(chunk).expect("a good chunk"));
-    crate::common::moving::switch(&mut receiver, &meta, taking).await;
+    rusd_testkit::store::moving::switch(&mut receiver, &meta, taking).await;
     assert_eq!(visible(&receiver), visible(&sender));
     assert_eq!(receiver.opened.state.members(), sender.opened.state.members());
 }

@@ -1,9 +1,9 @@
 //! Opening a store read-only, or failing to open it, changes no byte and no file.
 
-use crate::common::copies::copy;
-use crate::common::values::incompressible;
 use rusd_storage::engine::{Completion, Engine, LogEntry, Options};
 use rusd_storage::{LogPosition, StorageError, raft};
+use rusd_testkit::store::copies::copy;
+use rusd_testkit::values::incompressible;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -124,7 +124,7 @@ fn neither_does_one_that_finds_a_contradiction() {
         let error = raft::open(
             directory.path(),
             options,
-            Arc::new(crate::common::ResultCollector::default()),
+            Arc::new(rusd_testkit::store::ResultCollector::default()),
         )
         .err()
         .expect("it is refused");

@@ -9,8 +9,7 @@
 //! diff before you commit it.
 
 mod commands;
-#[path = "../common/mod.rs"]
-mod common;
+use rusd_testkit::store as common;
 mod parse;
 mod runner;
 mod script;

@@ -3,8 +3,8 @@
 //! Bytes are literal, except that `\0` is a zero byte, `""` is empty, `x*400` is an `x` four
 //! hundred times, and `x~400` is 400 incompressible bytes that begin with `x~`.
 
-use crate::common::values::incompressible;
 use bytes::Bytes;
+use rusd_testkit::values::incompressible;
 
 /// The unread arguments of one command.
 pub struct Args<'a> {

@@ -1,7 +1,6 @@
 //! Script runner: applies log commands to a member, and runs queries against its state.
 
 use crate::commands;
-use crate::common::Member;
 use crate::parse::{self, Args};
 use crate::script::{Command, Commands};
 use crate::show;
@@ -11,6 +10,7 @@ use rusd_storage::command::{ChangeMember, change_member::Change};
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::raft::types::{Membership, Node, Payload};
 use rusd_storage::transfer::{Receiver, SnapshotPayload};
+use rusd_testkit::store::Member;
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
 

@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn fuzz_dns_responses() {
         let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
-        crate::mutate::fuzz(&[response(&query)], 20_000, |input| {
+        rusd_testkit::mutate::fuzz(&[response(&query)], 20_000, |input| {
             let Some(Reply::Servers(servers)) = query.reply(input) else { return false };
             for Server { host, .. } in servers {
                 assert!(host.len() <= MAX_NAME_BYTES + 1 && !host.contains(['/', ':', '@', ',']));

@@ -411,7 +411,7 @@ mod tests {
         let seeds = blocks.map(|block| {
             [frame(HEADERS, 4, 1, &block), frame(DATA, 0, 1, b""), frame(DATA, 1, 1, b"x")].concat()
         });
-        crate::mutate::fuzz(&seeds, 20_000, |input| {
+        rusd_testkit::mutate::fuzz(&seeds, 20_000, |input| {
             let whole = rewritten(input, usize::MAX);
             assert_eq!([rewritten(input, 1), rewritten(input, 7)], [&whole[..]; 2]);
             let mut at = 0;

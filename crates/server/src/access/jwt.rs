@@ -461,7 +461,7 @@ mod tests {
             (jwt, token)
         });
         let seeds = issuers.each_ref().map(|(_, token)| token.clone().into_bytes());
-        crate::mutate::fuzz(&seeds, 9000, |input| {
+        rusd_testkit::mutate::fuzz(&seeds, 9000, |input| {
             let text = String::from_utf8_lossy(input);
             for (jwt, token) in &issuers {
                 assert_eq!(jwt.verify(&text).is_some(), text == *token);
@@ -477,7 +477,7 @@ mod tests {
         let jwt = Jwt::new("HS256", Some(&keys.private), None, Duration::ZERO).expect("a key");
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256"}"#);
         let seed = br#"{"exp":1e11,"nbf":-1.5,"revision":7,"username":"r\u006fot"}"#;
-        crate::mutate::fuzz(&[seed.into()], 5000, |claims| {
+        rusd_testkit::mutate::fuzz(&[seed.into()], 5000, |claims| {
             let message = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
             let signature =
                 jwt.signer.as_ref().and_then(|it| it.sign(jwt.method, message.as_bytes()));

@@ -183,8 +183,7 @@ fn compacted(records: &[Record], revision: i64) -> Vec<Record> {
 
 #[test]
 fn every_base_gives_exactly_the_database_of_each_point() {
-    let seed = std::env::var("SEED").map_or(rand::random(), |seed| seed.parse().expect("a number"));
-    println!("SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let mut model = Model::new();
     let mut states = Vec::new();

@@ -49,7 +49,7 @@ mod tests {
     fn fuzz_json_requests() {
         let kind = SCHEMA.method("etcdserverpb.KV", "Txn").expect("a method").request;
         let decode = |body: &[u8]| TxnRequest::decode(&body[5..]).expect("valid protobuf");
-        crate::mutate::fuzz(&[TXN.into()], 20_000, |input| {
+        rusd_testkit::mutate::fuzz(&[TXN.into()], 20_000, |input| {
             let end = JsonScanner::default().read(input);
             let mut scanner = JsonScanner::default();
             let by_byte = input.chunks(1).enumerate().find_map(|(at, byte)| {

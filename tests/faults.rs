@@ -1,9 +1,0 @@
-//! Fault injection for clusters, clients and disks, and linearizability checks of the responses.
-//!
-//! Each module's head comment describes it; `cargo test --test faults fault::` runs a single
-//! module.
-
-mod fault;
-mod harness;
-mod linearizability;
-mod store_faults;

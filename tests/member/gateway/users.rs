@@ -1,0 +1,238 @@
+//! Gateway authentication: tokens identify the user, and a client certificate's common name
+//! doesn't.
+
+use crate::gateway::http_client::{ServerPair, masked, post};
+use crate::security::certificates::Authority;
+use rusd_testkit::TEST_TIMEOUT;
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::process::run;
+use rusd_testkit::tool;
+use std::process::Command;
+
+/// A user `alice` who may do everything with `a`, and `root`.
+pub const USERS: &[(&str, &str)] = &[
+    ("auth/user/add", r#"{"name":"root","password":"r"}"#),
+    ("auth/user/add", r#"{"name":"alice","password":"a"}"#),
+    ("auth/role/add", r#"{"name":"root"}"#),
+    ("auth/role/add", r#"{"name":"a"}"#),
+    ("auth/role/grant", r#"{"name":"a","perm":{"permType":"READWRITE","key":"YQ=="}}"#),
+    ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+    ("auth/user/grant", r#"{"user":"alice","role":"a"}"#),
+    ("auth/enable", "{}"),
+];
+
+/// Allowed and failing requests of different users.
+const CALLS: &[(&str, &str)] = &[
+    ("kv/put", r#"{"key":"YQ=="}"#),
+    ("kv/put", r#"{"key":"Yg=="}"#),
+    ("kv/range", r#"{"key":"YQ=="}"#),
+    ("kv/range", r#"{"key":"YQ==","range_end":"AA=="}"#),
+    ("kv/txn", r#"{"success":[{"request_put":{"key":"Yg=="}}]}"#),
+    ("kv/compaction", r#"{"revision":"1"}"#),
+    ("lease/leases", "{}"),
+    ("lease/keepalive", r#"{"ID":1}"#),
+    ("maintenance/alarm", "{}"),
+    ("maintenance/snapshot", "{}"),
+    ("auth/status", "{}"),
+    ("auth/user/list", "{}"),
+    ("auth/user/get", r#"{"name":"alice"}"#),
+    ("auth/authenticate", r#"{"name":"alice","password":"wrong"}"#),
+    ("auth/authenticate", r#"{"name":"alice","password":"a"}"#),
+];
+
+/// A token for a user, whose password is the first letter of its name.
+pub async fn token(port: u16, name: &str) -> String {
+    let login =
+        post("auth/authenticate", format!(r#"{{"name":"{name}","password":"{}"}}"#, &name[..1]))
+            .send(port)
+            .await;
+    let login: serde_json::Value = serde_json::from_str(&login.body).expect("JSON");
+    login["token"].as_str().expect("a token").to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_open_what_their_users_may() {
+    let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
+    pair.all_same(USERS.iter().map(|(path, body)| post(path, *body))).await;
+    let [etcd, rusd] = pair.ports();
+    for user in ["", "nonsense", "alice", "root"] {
+        for (path, body) in CALLS {
+            // For root, the response is a snapshot of several megabytes.
+            if user == "root" && *path == "maintenance/snapshot" {
+                continue;
+            }
+            let mut replies = Vec::new();
+            for port in [etcd, rusd] {
+                let ask = match user {
+                    "" => post(path, *body),
+                    "nonsense" => post(path, *body).with("authorization", "nonsense"),
+                    _ => post(path, *body).with("authorization", token(port, user).await),
+                };
+                let reply = ask.send(port).await;
+                replies.push((reply.status, reply.headers, masked(&reply.body)));
+            }
+            assert_eq!(replies[0], replies[1], "{user} {path} {body}");
+        }
+    }
+    for prefix in ["Bearer ", ""] {
+        let token = format!("{prefix}{}", token(rusd, "alice").await);
+        assert_eq!(
+            post("kv/put", r#"{"key":"YQ=="}"#)
+                .with("grpc-metadata-token", token)
+                .send(rusd)
+                .await
+                .status,
+            200
+        );
+    }
+}
+
+/// An etcd or a rusd that requires client certificates, and accepts plaintext connections on the
+/// same port.
+async fn with_certificates(program: Option<&str>) -> (Cluster, Authority) {
+    let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4", "--client-cert-auth"]);
+    let authority = Authority::new(cluster.root());
+    ["member", "alice", ""].iter().for_each(|name| authority.sign(name));
+    let it = &mut cluster.members[0];
+    let [certificate, key, ca] =
+        ["member.crt", "member.key", "ca.crt"].map(|name| authority.path(name));
+    let port = it.client_port;
+    it.flags.extend([
+        format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}"),
+        format!("--cert-file={certificate}"),
+        format!("--key-file={key}"),
+        format!("--trusted-ca-file={ca}"),
+    ]);
+    if let Some(program) = program {
+        it.binary = tool(program);
+    }
+    cluster.start_all();
+    cluster.wait_all().await;
+    (cluster, authority)
+}
+
+/// What curl gets with a certificate: the body and the status.
+fn curl(port: u16, authority: &Authority, name: &str, path: &str, more: &[&str]) -> String {
+    let mut command = Command::new("curl");
+    command.args([
+        "--silent",
+        "--show-error",
+        "--write-out",
+        " %{http_code}",
+        "--cacert",
+        &authority.path("ca.crt"),
+    ]);
+    command.args([
+        "--cert",
+        &authority.path(&format!("{name}.crt")),
+        "--key",
+        &authority.path(&format!("{name}.key")),
+    ]);
+    command.args(more).arg(format!("https://127.0.0.1:{port}{path}"));
+    let ended = run(command, TEST_TIMEOUT);
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    masked(&ended.stdout)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gateway_ignores_a_certificates_common_name() {
+    let mut stories = Vec::new();
+    for program in [Some("etcd"), None] {
+        let (cluster, authority) = with_certificates(program).await;
+        let port = cluster.members[0].client_port;
+        let get = ["--data", r#"{"key":"YQ=="}"#];
+        let mut story = vec![curl(port, &authority, "alice", "/v3/kv/range", &get)];
+        for (path, body) in USERS {
+            assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
+        }
+        let token = format!("Authorization: {}", token(port, "alice").await);
+        for name in ["alice", ""] {
+            for version in ["--http1.1", "--http2"] {
+                for more in [&["--header", "x: y"][..], &["--header", &token]] {
+                    for path in ["/v3/kv/range", "/v3beta/kv/range", "/v3/nonsense", "/health"] {
+                        let more =
+                            [&[version][..], if path == "/health" { &[] } else { &get }, more]
+                                .concat();
+                        story.push(format!(
+                            "{name} {version} {path}: {}",
+                            curl(port, &authority, name, path, &more)
+                        ));
+                    }
+                }
+            }
+        }
+        stories.push(story);
+    }
+    assert_eq!(stories[0], stories[1]);
+    let refused = stories[1]
+        .iter()
+        .filter(|line| line.contains("CommonName of client sending a request"))
+        .count();
+    assert_eq!(refused, 12, "{stories:?}");
+}
+
+/// Runs etcdctl with a certificate, and returns its exit code and error message.
+fn etcdctl(port: u16, authority: &Authority, name: &str, arguments: &[&str]) -> String {
+    let mut command = Command::new(tool("etcdctl"));
+    let [certificate, key] = ["crt", "key"].map(|kind| authority.path(&format!("{name}.{kind}")));
+    command
+        .arg(format!("--endpoints=https://127.0.0.1:{port}"))
+        .arg(format!("--cacert={}", authority.path("ca.crt")));
+    command.arg(format!("--cert={certificate}")).arg(format!("--key={key}")).args(arguments);
+    let ended = run(command, TEST_TIMEOUT);
+    let error = ended.stderr.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();
+    format!("{arguments:?}: {:?} {error}", ended.code)
+}
+
+/// Health probes use such certificates. They are authenticated but have no permissions, which is
+/// enough for a health check.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_without_a_name_may_ask_how_a_member_is() {
+    let mut stories = Vec::new();
+    for program in [Some("etcd"), None] {
+        let (cluster, authority) = with_certificates(program).await;
+        let port = cluster.members[0].client_port;
+        for (path, body) in USERS {
+            assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
+        }
+        let asked = [
+            &["endpoint", "health"][..],
+            &["endpoint", "status"],
+            &["member", "list"],
+            &["alarm", "list"],
+            &["get", "a"],
+            &["put", "a", "b"],
+            &["lease", "grant", "60"],
+            &["user", "list"],
+            &["member", "add", "x", "--peer-urls=http://127.0.0.1:1"],
+            &["defrag"],
+        ];
+        stories.push(asked.map(|arguments| etcdctl(port, &authority, "", arguments)));
+    }
+    assert_eq!(stories[0], stories[1]);
+    assert!(stories[1][..4].iter().all(|line| line.contains("Some(0)")), "{stories:?}");
+}
+
+/// A browser always presents its certificate. Only the token identifies its user.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_web_ui_works_with_a_named_certificate() {
+    let (cluster, authority) = with_certificates(None).await;
+    let port = cluster.members[0].client_port;
+    for (path, body) in USERS {
+        assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
+    }
+    let token = format!("Authorization: {}", token(port, "alice").await);
+    let own = format!("Origin: https://127.0.0.1:{port}");
+    for (origin, token, expected) in [
+        (&own[..], &token[..], " 200"),
+        ("Sec-Fetch-Site: same-origin", &token, " 200"),
+        (&own, "x: y", "user name is empty"),
+        ("Origin: https://other.example", &token, "CommonName of client"),
+    ] {
+        for version in ["--http1.1", "--http2"] {
+            let more = [version, "--data", r#"{"key":"YQ=="}"#, "-H", origin, "-H", token];
+            let reply = curl(port, &authority, "alice", "/v3/kv/range", &more);
+            assert!(reply.contains(expected), "{version} {origin}: {reply}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Test clients: one built from the crate's gRPC stubs, and the real `etcdctl`.
+
+use super::process::{RunOutput, run};
+use super::{POLL_INTERVAL, TEST_TIMEOUT, tool};
+use rusd_api::etcdserverpb::auth_client::AuthClient;
+use rusd_api::etcdserverpb::cluster_client::ClusterClient;
+use rusd_api::etcdserverpb::kv_client::KvClient;
+use rusd_api::etcdserverpb::lease_client::LeaseClient;
+use rusd_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use rusd_api::etcdserverpb::watch_client::WatchClient;
+use rusd_api::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
+use rusd_api::v3electionpb::election_client::ElectionClient;
+use rusd_api::v3lockpb::lock_client::LockClient;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+const LEADER_CHANGED: &str = "etcdserver: leader changed";
+
+/// Clients of all services over one channel. It connects when it is first used, and again after the
+/// connection breaks. Clones share it.
+#[derive(Clone)]
+#[allow(missing_docs)]
+pub struct Client {
+    pub kv: KvClient<Channel>,
+    pub watch: WatchClient<Channel>,
+    pub lease: LeaseClient<Channel>,
+    pub cluster: ClusterClient<Channel>,
+    pub maintenance: MaintenanceClient<Channel>,
+    pub auth: AuthClient<Channel>,
+    pub lock: LockClient<Channel>,
+    pub election: ElectionClient<Channel>,
+}
+
+impl Client {
+    /// A client with a short timeout, for RPCs that are retried.
+    pub fn new(url: &str) -> Self {
+        Self::over(channel(url, Duration::from_secs(4)))
+    }
+
+    /// A client with the timeout [`TEST_TIMEOUT`], for streams and for RPCs that must succeed.
+    pub fn long_timeout(url: &str) -> Self {
+        Self::over(channel(url, TEST_TIMEOUT))
+    }
+
+    /// A client over an existing channel.
+    pub fn over(channel: Channel) -> Self {
+        Self {
+            kv: KvClient::new(channel.clone())
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(usize::MAX),
+            watch: WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
+            lease: LeaseClient::new(channel.clone()),
+            cluster: ClusterClient::new(channel.clone()),
+            maintenance: MaintenanceClient::new(channel.clone())
+                .max_decoding_message_size(usize::MAX),
+            lock: LockClient::new(channel.clone()),
+            election: ElectionClient::new(channel.clone()),
+            auth: AuthClient::new(channel),
+        }
+    }
+
+    /// Puts a key, and returns the revision.
+    pub async fn put(
+        &self,
+        key: impl Into<Vec<u8>>,
+        value: impl Into<Vec<u8>>,
+    ) -> Result<i64, Status> {
+        let request =
+            PutRequest { key: key.into().into(), value: value.into().into(), ..Default::default() };
+        let answer = self.kv.clone().put(request).await?.into_inner();
+        Ok(answer.header.map_or(0, |header| header.revision))
+    }
+
+    /// Reads one key linearizably.
+    pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Vec<u8>>, Status> {
+        self.read(key, false).await
+    }
+
+    /// Reads one key, linearizably or locally. A linearizable read that fails on a leader change is
+    /// retried, as etcd's clients do.
+    pub async fn read(
+        &self,
+        key: impl Into<Vec<u8>>,
+        serializable: bool,
+    ) -> Result<Option<Vec<u8>>, Status> {
+        let request = RangeRequest { key: key.into().into(), serializable, ..Default::default() };
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        loop {
+            match self.kv.clone().range(request.clone()).await {
+                Ok(answer) => {
+                    return Ok(answer
+                        .into_inner()
+                        .kvs
+                        .into_iter()
+                        .next()
+                        .map(|kv| kv.value.to_vec()));
+                }
+                Err(status)
+                    if status.message() == LEADER_CHANGED
+                        && !serializable
+                        && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                Err(status) => return Err(status),
+            }
+        }
+    }
+
+    /// The member's status.
+    pub async fn status(&self) -> Result<StatusResponse, Status> {
+        self.maintenance.clone().status(StatusRequest {}).await.map(tonic::Response::into_inner)
+    }
+}
+
+/// A lazily connected channel. `timeout` applies to each RPC; for a stream, only to opening it.
+pub fn channel(url: &str, timeout: Duration) -> Channel {
+    let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
+    endpoint.connect_timeout(timeout.min(Duration::from_secs(1))).timeout(timeout).connect_lazy()
+}
+
+/// Runs the real `etcdctl`, with all these endpoints.
+pub fn etcdctl(endpoints: &[String], arguments: &[&str]) -> RunOutput {
+    let mut command = Command::new(tool("etcdctl"));
+    command.arg(format!("--endpoints={}", endpoints.join(","))).args(arguments);
+    run(command, TEST_TIMEOUT)
+}
