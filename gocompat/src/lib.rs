@@ -11,6 +11,8 @@ mod url;
 
 pub use duration::{DurationError, format_duration, format_nanos, parse_duration};
 pub use escape::{escape_json, escape_unprintable, shell_quote};
-pub use numbers::{NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_uint};
+pub use numbers::{
+    NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_size, parse_uint,
+};
 pub use quote::{quote, quote_char, scan_quoted};
 pub use url::{UrlParts, UrlSyntaxError};

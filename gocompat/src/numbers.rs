@@ -85,6 +85,30 @@ fn magnitude(input: &str, base: u32) -> Result<u64, NumErrorKind> {
     if is_misplaced { Err(NumErrorKind::Syntax) } else { Ok(number) }
 }
 
+/// Parses `512MiB`, `500MB`, `1.5Gi` or a number of bytes. Units ignore case; those with an `i` are
+/// powers of 1024, and the others powers of 1000.
+pub fn parse_size(text: &str) -> Option<u64> {
+    let text = text.trim().to_lowercase();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let factor: u64 = match unit.strip_suffix('b').unwrap_or(unit) {
+        "" => 1,
+        "k" => 1000,
+        "m" => 1_000_000,
+        "g" => 1_000_000_000,
+        "t" => 1_000_000_000_000,
+        "ki" => 1 << 10,
+        "mi" => 1 << 20,
+        "gi" => 1 << 30,
+        "ti" => 1 << 40,
+        _ => return None,
+    };
+    if let Ok(whole) = number.trim().parse::<u64>() {
+        return whole.checked_mul(factor);
+    }
+    let bytes = number.trim().parse::<f64>().ok()? * factor as f64;
+    (0.0..1e18).contains(&bytes).then_some(bytes as u64)
+}
+
 /// Formats a size in SI units as etcd's tools do: `20 kB`, `2.1 GB`.
 pub fn format_size(size: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];

@@ -35,7 +35,7 @@ pub fn command() -> Command {
 pub fn argument(flag: &'static Flag) -> Arg {
     parse_only_argument(flag.name, flag.kind)
         .help(help(flag))
-        .value_name(value_name(flag.kind))
+        .value_name(if flags::is_size(flag.name) { "SIZE" } else { value_name(flag.kind) })
         .value_hint(hint(flag.kind))
 }
 

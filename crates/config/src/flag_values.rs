@@ -41,8 +41,15 @@ pub(super) fn check(name: &str, text: &str) -> Result<(), String> {
     }
 }
 
-/// rusd's own durations may begin with days, which Go's syntax lacks: `7d`, `1d12h`.
+/// Converts what only rusd's own flags accept to Go's syntax: sizes with a unit (`512MiB`), and
+/// durations that begin with days (`7d`, `1d12h`).
 fn go_syntax(name: &str, text: &str) -> String {
+    if flags::is_size(name)
+        && text.ends_with(char::is_alphabetic)
+        && let Some(bytes) = rusd_gocompat::parse_size(text)
+    {
+        return bytes.to_string();
+    }
     let without_days = || {
         let (days, rest) = text.split_once('d')?;
         days.parse::<f64>().ok().filter(|days| days.is_sign_positive())?;
@@ -167,7 +174,7 @@ impl Flags {
 
     /// Returns the value of an unsigned flag.
     pub fn uint(&self, name: &str) -> u64 {
-        value::uint(self.text(name)).expect("checked when it was set")
+        value::uint(&go_syntax(name, self.text(name))).expect("checked when it was set")
     }
 
     /// Returns the value of a signed flag.
@@ -192,5 +199,46 @@ impl Flags {
     pub fn gate(&self, name: &str) -> bool {
         let default = || flags::GATES.iter().any(|(known, on)| *known == name && *on);
         self.gates.get(name).copied().unwrap_or_else(default)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The value from the command line, from the environment and from a file.
+    fn read(name: &str, text: &str) -> [Option<u64>; 3] {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(file.path(), format!("{name}: {text}")).expect("a writable file");
+        [
+            Flags::read(&[format!("--{name}={text}")], &[]),
+            Flags::read(&[], &[(flags::environment_name(name), text.into())]),
+            Flags::read(&[format!("--config-file={}", file.path().display())], &[]),
+        ]
+        .map(|flags| flags.ok().map(|flags| flags.uint(name)))
+    }
+
+    #[test]
+    fn only_rusds_own_sizes_take_a_unit() {
+        for name in ["rusd-memory-budget", "rusd-backup-hold-bytes"] {
+            for (text, bytes) in [
+                ("512MiB", Some(512 << 20)),
+                ("1.5 Gi", Some(3 << 29)),
+                ("2gb", Some(2_000_000_000)),
+                ("4096", Some(4096)),
+                ("0x1b", Some(27)),
+                ("010", Some(8)),
+                ("0.5", None),
+                ("-1MiB", None),
+                ("MiB", None),
+                ("5 apples", None),
+                ("99999999999TiB", None),
+            ] {
+                assert_eq!(read(name, text), [bytes; 3], "--{name}={text}");
+            }
+        }
+        for name in ["max-request-bytes", "rusd-backup-keep"] {
+            assert_eq!(read(name, "1MiB"), [None; 3], "--{name}");
+        }
     }
 }

@@ -89,6 +89,12 @@ pub fn kind(name: &str) -> Option<FlagKind> {
     find(name).map(|flag| flag.kind).or_else(|| find_legacy(name).map(legacy_kind))
 }
 
+/// Whether the flag is one of rusd's own sizes, which take a unit: `512MiB`. etcd's take only a
+/// number, so that a configuration stays valid for etcd.
+pub(crate) fn is_size(name: &str) -> bool {
+    matches!(name, "rusd-memory-budget" | "rusd-backup-hold-bytes")
+}
+
 /// All legacy flags.
 pub fn all_legacy() -> impl Iterator<Item = (&'static str, FlagKind)> {
     LEGACY_FLAGS.iter().map(|(name, old)| (*name, legacy_kind(*old)))

@@ -40,6 +40,9 @@ pub fn value(flag: &str, kind: FlagKind, text: &str) -> String {
         Some(LegacyFlag::Renamed(new_name)) => new_name,
         _ => flag,
     };
+    if flags::is_size(flag) {
+        return format!("{flag} takes a size such as 512MiB or 2GB, or a number of bytes");
+    }
     let suggestion = match kind {
         FlagKind::Bool => lenient_bool(text).map(|on| on.to_string()),
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => {
@@ -138,7 +141,7 @@ const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 impl Unit {
     fn of(flag: &str) -> Self {
         match flag {
-            "quota-backend-bytes" | "max-request-bytes" | "rusd-memory-budget" => Self::Bytes,
+            "quota-backend-bytes" | "max-request-bytes" => Self::Bytes,
             "bootstrap-defrag-threshold-megabytes" => Self::Megabytes,
             "heartbeat-interval" | "election-timeout" => Self::Millis,
             "auth-token-ttl" => Self::Secs,

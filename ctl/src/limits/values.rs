@@ -2,40 +2,11 @@
 
 use crate::exit::{Outcome, fail};
 use crate::native::USAGE_ERROR;
-use rusd_gocompat::quote;
-
-/// Unit suffixes and their multipliers.
-const UNITS: [(&str, u64); 9] = [
-    ("", 1),
-    ("k", 1000),
-    ("m", 1_000_000),
-    ("g", 1_000_000_000),
-    ("t", 1_000_000_000_000),
-    ("ki", 1 << 10),
-    ("mi", 1 << 20),
-    ("gi", 1 << 30),
-    ("ti", 1 << 40),
-];
+use rusd_gocompat::{parse_size, quote};
 
 /// Parses `1GiB`, `500MB`, `1.5Gi` or a number of bytes.
 pub fn size(text: &str) -> Outcome<u64> {
-    let lower = text.trim().to_lowercase();
-    let (number, unit) =
-        lower.split_at(lower.find(|ch: char| ch.is_alphabetic()).unwrap_or(lower.len()));
-    let unit = unit.strip_suffix('b').unwrap_or(unit);
-    let bytes = UNITS.iter().find(|(name, _)| *name == unit).and_then(|(_, bytes)| {
-        let number = number.trim();
-        let whole = number.parse::<u64>().ok().and_then(|number| number.checked_mul(*bytes));
-        let part = || {
-            number
-                .parse::<f64>()
-                .ok()
-                .map(|number| number * *bytes as f64)
-                .filter(|bytes| (0.0..1e18).contains(bytes))
-        };
-        whole.or_else(|| part().map(|bytes| bytes as u64))
-    });
-    match bytes {
+    match parse_size(text) {
         Some(bytes) => Ok(bytes),
         None => fail(
             USAGE_ERROR,

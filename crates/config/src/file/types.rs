@@ -1,6 +1,6 @@
 //! The Go types of etcd's configuration fields, which its error messages name.
 
-use super::super::flags::{Flag, FlagKind};
+use super::super::flags::{Flag, FlagKind, is_size};
 use serde_json::Value;
 
 /// Converts a value to a flag string; `None` if it is empty. The error is Go's name for the
@@ -51,6 +51,7 @@ fn own_flag_text(flag: &Flag, value: &Value) -> Option<String> {
     }
     match (flag.kind, value) {
         (FlagKind::Duration, Value::String(text)) => Some(text.clone()),
+        (_, Value::String(text)) if is_size(flag.name) => Some(text.clone()),
         // Numbers are nanoseconds, but none of these durations can be below a second.
         (FlagKind::Duration, Value::Number(number)) => {
             number.as_u64().filter(|secs| *secs < 1_000_000_000).map(|secs| format!("{secs}s"))

@@ -250,8 +250,8 @@ pub const RUSD_ONLY: &[Flag] = &[
         Uint,
         "0",
         Implemented,
-        "Memory in bytes for caching values, with the rest read from disk; 0 means a quarter of \
-         the process's memory limit. Lower it if other processes need the memory.",
+        "Memory for caching values, such as 512MiB, with the rest read from disk; 0 means a \
+         quarter of the process's memory limit. Lower it if other processes need the memory.",
     ),
     flag(
         "rusd-compression",
@@ -364,8 +364,8 @@ pub const RUSD_ONLY: &[Flag] = &[
         Uint,
         "268435456",
         Implemented,
-        "Bytes of writes that compaction keeps while the object store is unreachable. Beyond \
-         that the continuous backup gets a gap.",
+        "Amount of writes, such as 256MiB, that compaction keeps while the object store is \
+         unreachable. Beyond that the continuous backup gets a gap.",
     ),
     flag(
         "rusd-take-over",
