@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `line.rs` | a log record and its two formats |
 //! | `member_names.rs` | annotates member ids with names |
+//! | `quiet_start.rs` | holds back the info lines of startup on a terminal |
 //! | `rate_limit.rs` | suppresses and counts repeated lines |
 //! | `sinks.rs`, `log_file.rs`, `journal.rs` | log outputs |
 
@@ -12,6 +13,7 @@ mod journal;
 mod line;
 mod log_file;
 mod member_names;
+mod quiet_start;
 mod rate_limit;
 mod sinks;
 pub mod spans;
@@ -20,6 +22,7 @@ use journal::NoJournal;
 use line::Line;
 pub use member_names::register_members;
 use parking_lot::Mutex;
+use quiet_start::QuietStart;
 use rate_limit::LogRateLimiter;
 use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use rusd_config::text::os_error_text;
@@ -29,7 +32,7 @@ use rusd_network::log_targets::{NOISY_AT_SHUTDOWN, REPETITIVE};
 use sinks::{JOURNAL, Sink};
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use terminal_size::terminal_size_of;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
@@ -39,6 +42,9 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 /// Crates whose log lines are of no use to an operator.
 const NOISY: &[&str] =
     &["openraft", "sled", "h2", "hyper", "hyper_util", "tonic", "tower", "axum", "rustls"];
+
+/// A startup that takes longer shows its log. This leaves time for one election.
+const QUIET_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why the logging flags are invalid. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
@@ -163,7 +169,7 @@ impl Logging {
         let Self { level, only_fatal, json, member_name, sinks } = self;
         // No rate limiting at debug level.
         let repeats = (level < LevelFilter::DEBUG).then(Mutex::default);
-        Arc::new(Output { json, only_fatal, member_name, sinks, repeats })
+        Arc::new(Output { json, only_fatal, member_name, sinks, repeats, quiet: Mutex::default() })
     }
 }
 
@@ -222,6 +228,7 @@ struct Output {
     sinks: Vec<Sink>,
     /// The rate limiter; `None` if every line is written.
     repeats: Option<Mutex<LogRateLimiter>>,
+    quiet: Mutex<QuietStart>,
 }
 
 /// The process-wide output, once installed.
@@ -231,6 +238,35 @@ static OUTPUT: OnceLock<Arc<Output>> = OnceLock::new();
 pub fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush_suppressed();
+    }
+}
+
+/// Holds back info lines until [`end_quiet_start`], if the log goes to a terminal and no flag
+/// configures it. Returns whether it does.
+pub fn begin_quiet_start(flags: &Flags) -> bool {
+    let is_configured =
+        ["log-format", "log-level", "log-outputs"].iter().any(|flag| flags.is_set(flag));
+    let Some(output) = OUTPUT.get().filter(|output| !output.json && !is_configured) else {
+        return false;
+    };
+    let mut quiet = output.quiet.lock();
+    let timer = std::thread::Builder::new().name("log".into()).spawn(move || {
+        std::thread::sleep(QUIET_START_TIMEOUT);
+        let held = output.quiet.lock().end();
+        for line in held {
+            output.submit(line);
+        }
+    });
+    if timer.is_ok() {
+        quiet.begin();
+    }
+    timer.is_ok()
+}
+
+/// Discards the lines that are still held back. The caller prints a summary in their place.
+pub fn end_quiet_start() {
+    if let Some(output) = OUTPUT.get() {
+        output.quiet.lock().end();
     }
 }
 
@@ -296,7 +332,10 @@ impl<S: Subscriber> Layer<S> for OutputLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = Line::of(event);
         if !self.0.only_fatal || line.is_fatal() {
-            self.0.submit(line);
+            let due = self.0.quiet.lock().filter(line, event.metadata().target());
+            for line in due {
+                self.0.submit(line);
+            }
         }
     }
 }
@@ -314,7 +353,12 @@ mod tests {
 
     #[test]
     fn levels_are_read_as_zap_does() {
-        rusd_config::rules::check_accepted("levels", |text| level(text).is_ok());
+        let recorded = include_str!("../../../tests/rules/levels.json");
+        for result in serde_json::from_str::<Vec<Value>>(recorded).expect("JSON") {
+            let sample = result["sample"].as_str().expect("a sample");
+            let is_accepted = result["error"].as_str().is_none_or(str::is_empty);
+            assert_eq!(level(sample).is_ok(), is_accepted, "{sample:?}");
+        }
         assert_eq!(level("Warning").ok(), Some((LevelFilter::WARN, false)));
     }
 
@@ -330,7 +374,7 @@ mod tests {
         let line: Map<String, Value> = serde_json::from_str(&text).expect("JSON");
         assert!(
             text.starts_with("{\"level\":\"fatal\",\"ts\":\"")
-                && text.contains(",\"caller\":\"crates/logging/src/lib.rs:"),
+                && text.contains(",\"caller\":\"src/logging.rs:"),
             "{text}"
         );
         assert_eq!(

@@ -39,7 +39,8 @@ impl Line {
         let mut line = Self::new(level_name(*event.metadata().level()), "", "");
         event.record(&mut line);
         if line.caller.is_empty() {
-            line.caller = caller(event);
+            let file = event.metadata().file().unwrap_or("unknown");
+            line.caller = caller(file, event.metadata().line().unwrap_or(0));
         }
         line
     }
@@ -156,14 +157,18 @@ fn level_name(level: tracing::Level) -> &'static str {
     }
 }
 
-/// Returns the event's source location with one directory, as in etcd's `embed/etcd.go:65`.
-/// A crate's `src` does not count.
-fn caller(event: &Event<'_>) -> String {
-    let (file, line) =
-        (event.metadata().file().unwrap_or("unknown"), event.metadata().line().unwrap_or(0));
+/// Formats a source location with one directory, as in etcd's `embed/etcd.go:65`. A crate's `src`
+/// does not count.
+fn caller(file: &str, line: u32) -> String {
     let file = file.replace("/src/", "/");
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
-    format!("{}:{line}", &file[start..])
+    let name = match &file[start..] {
+        // Log filters know these files by their released names.
+        "logging/lib.rs" => "src/logging.rs",
+        "logging/spans.rs" => "src/spans.rs",
+        name => name,
+    };
+    format!("{name}:{line}")
 }
 
 impl Visit for Line {
@@ -194,6 +199,20 @@ impl Visit for Line {
 mod tests {
     use super::*;
     use chrono::TimeZone;
+
+    #[test]
+    fn callers_keep_their_released_names() {
+        for (file, expected) in [
+            ("src/boot/mod.rs", "boot/mod.rs:7"),
+            ("network/src/lib.rs", "network/lib.rs:7"),
+            ("crates/config/src/security.rs", "config/security.rs:7"),
+            ("crates/frontend/src/grpc/kv.rs", "grpc/kv.rs:7"),
+            ("crates/server/src/access/jwt.rs", "access/jwt.rs:7"),
+            ("crates/logging/src/spans.rs", "src/spans.rs:7"),
+        ] {
+            assert_eq!(caller(file, 7), expected);
+        }
+    }
 
     #[test]
     fn timestamps_are_etcds() {

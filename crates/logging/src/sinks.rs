@@ -63,7 +63,7 @@ impl Sink {
 fn report_write_error(file: &LogFile, error: &io::Error) {
     let mut line = Line::new(
         "error",
-        "crates/logging/src/lib.rs",
+        "src/logging.rs",
         "log file write failed; lines are dropped until it is writable again",
     );
     line.fields.insert("path".into(), file.path().display().to_string().into());
