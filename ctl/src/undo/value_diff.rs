@@ -1,17 +1,21 @@
-//! Line diff of two values (longest common subsequence), safe to print on a terminal: control
+//! Line diff of two values (Myers' algorithm), safe to print on a terminal: control
 //! characters are escaped, and binary values are shown as a hex dump.
 
 use crate::args::Flags;
 use crate::exit::{Outcome, fail};
 use crate::native::USAGE_ERROR;
 use rusd_gocompat::escape_unprintable;
+use similar::DiffTag;
+use similar::algorithms::{Capture, Replace, myers};
 use std::fmt::Write as _;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 /// Bytes per line of a hex dump.
 const HEX_ROW_BYTES: usize = 16;
-/// Maximum size of the LCS table. Beyond it, all lines count as replaced.
-const MAX_LCS_CELLS: usize = 1 << 20;
+/// The search takes quadratic time for unrelated values. After this long, the lines that it has not
+/// matched count as replaced.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 /// Longer lines show only the changed part, with `CONTEXT_BYTES` on each side.
 const MAX_LINE_BYTES: usize = 160;
 const CONTEXT_BYTES: usize = 40;
@@ -87,48 +91,12 @@ fn rows(value: &[u8]) -> Vec<&[u8]> {
 
 /// Returns the differing ranges of the two lists, as pairs.
 fn hunks(old: &[&[u8]], new: &[&[u8]]) -> Vec<(Range<usize>, Range<usize>)> {
-    let before = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-    let (old, new) = (&old[before..], &new[before..]);
-    let after = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-    let (old, new) = (&old[..old.len() - after], &new[..new.len() - after]);
-    if old.is_empty() && new.is_empty() {
-        return Vec::new();
-    }
-    let width = new.len() + 1;
-    if (old.len() + 1).saturating_mul(width) > MAX_LCS_CELLS {
-        return vec![(before..before + old.len(), before..before + new.len())];
-    }
-    // LCS length of the two suffixes, for each pair of start indexes.
-    let mut common = vec![0u32; (old.len() + 1) * width];
-    for (i, line) in old.iter().enumerate().rev() {
-        for (j, other) in new.iter().enumerate().rev() {
-            common[i * width + j] = match line == other {
-                true => common[(i + 1) * width + j + 1] + 1,
-                false => common[(i + 1) * width + j].max(common[i * width + j + 1]),
-            };
-        }
-    }
-    let (mut found, mut start, mut end) = (Vec::new(), (0, 0), (0, 0));
-    loop {
-        let (i, j) = end;
-        let is_over = i == old.len() && j == new.len();
-        if is_over || (i < old.len() && j < new.len() && old[i] == new[j]) {
-            if start != end {
-                found.push((before + start.0..before + i, before + start.1..before + j));
-            }
-            if is_over {
-                return found;
-            }
-            end = (i + 1, j + 1);
-            start = end;
-        } else if j == new.len()
-            || (i < old.len() && common[(i + 1) * width + j] >= common[i * width + j + 1])
-        {
-            end.0 += 1;
-        } else {
-            end.1 += 1;
-        }
-    }
+    // `capture_diff` would also shift the hunks, which has no deadline.
+    let mut hook = Replace::new(Capture::new());
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+    let Ok(()) = myers::diff_deadline(&mut hook, old, 0..old.len(), new, 0..new.len(), deadline);
+    let changes = hook.into_inner().into_ops().into_iter().filter(|op| op.tag() != DiffTag::Equal);
+    changes.map(|op| (op.old_range(), op.new_range())).collect()
 }
 
 /// Formats a line; a long one is cut down to where it differs from its counterpart.
@@ -228,7 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn large_values_use_bounded_memory() {
+    fn distant_changes_in_a_long_value_are_separate() {
+        let middle = "same\n".repeat(1100);
+        let [old, new] = [format!("a\n{middle}b"), format!("A\n{middle}B")];
+        assert_eq!(DETAIL.difference(old.as_bytes(), new.as_bytes()), ["- a", "+ A", "- b", "+ B"]);
+    }
+
+    /// A complete search would compare 10^10 pairs of lines.
+    #[test]
+    fn large_unrelated_values_count_as_replaced() {
         let many = |first: u32| {
             (first..first + 100_000).map(|line| line.to_string()).collect::<Vec<_>>().join("\n")
         };
