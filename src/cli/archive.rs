@@ -2,7 +2,6 @@
 //! opens a backup for `rusd history`, `diff` and `undo`.
 
 use super::print_stderr;
-use super::snapshot::backup_key;
 use crate::backup::continuous::catalog::{Catalog, Window};
 use crate::backup::continuous::history::TimedRecord;
 use crate::backup::continuous::names::Timeline;
@@ -12,7 +11,11 @@ use crate::backup::continuous::time::{describe_time, format_time, parse_time};
 use crate::backup::continuous::{Archive, ArchiveError, Traffic};
 use crate::config::{Flags, StoreAccess, StoreUrl};
 use clap::{Arg, ArgAction, ArgMatches};
-use rusd_ctl::undo::{self, ArchiveFailure, ArchiveOptions, ArchiveTarget, Backup, HistoryStep};
+use rusd_ctl::native::FlagKind;
+use rusd_ctl::undo::{
+    self, ArchiveFailure, ArchiveOptions, ArchiveTarget, Backup, BackupKey, HistoryStep,
+};
+use rusd_storage::KeyValue;
 use rusd_storage::engine::disk_space;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -28,11 +31,11 @@ const BAR_COLUMNS: usize = 30;
 
 /// The flags that give access to a backup, as clap arguments.
 pub fn arguments() -> impl Iterator<Item = Arg> {
-    undo::archive_flags().map(|flag| {
+    undo::ARCHIVE_FLAGS.iter().map(|flag| {
         let argument = Arg::new(flag.name).long(flag.name).help(flag.help);
-        match flag.value_name {
-            Some(_) => argument.value_name(if flag.name == "timeline" { "ID" } else { "FILE" }),
-            None => argument.action(ArgAction::SetTrue),
+        match flag.kind {
+            FlagKind::Bool => argument.action(ArgAction::SetTrue),
+            _ => argument.value_name(if flag.name == "timeline" { "ID" } else { "FILE" }),
         }
     })
 }
@@ -237,6 +240,18 @@ impl Reader {
             steps.push(self.window_start(window, key)?);
         }
         Ok(steps)
+    }
+}
+
+pub fn backup_key(kv: KeyValue) -> BackupKey {
+    let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
+    BackupKey {
+        key: key.into(),
+        value: value.into(),
+        create_revision,
+        mod_revision,
+        version,
+        lease,
     }
 }
 

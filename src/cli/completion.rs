@@ -1,6 +1,6 @@
 //! `rusd completion SHELL`: generates a shell completion script for subcommands, flags and values.
 
-use super::{print, proxy, status};
+use super::{print, proxy};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 use std::process::ExitCode;
@@ -29,7 +29,11 @@ fn script(shell: Shell) -> String {
     let mut command = super::visible_command()
         .mut_args(for_shells)
         .mut_subcommand("grpc-proxy", |_| proxy::visible_command())
-        .mut_subcommand("status", |_| status::completion_command());
+        .mut_subcommand("status", |status| {
+            status
+                .mut_args(for_shells)
+                .mut_arg("write-out", |flag| flag.value_parser(["simple", "json"]))
+        });
     // These accept member flags, although clap doesn't parse them.
     let flags: Vec<Arg> = command.get_arguments().cloned().collect();
     for name in ["doctor", "restore"] {
@@ -82,7 +86,7 @@ mod tests {
     /// Runs the script in bash as if Tab were pressed at the end of each line.
     #[test]
     fn bash_completes_flags_values_and_commands() {
-        const LINES: [(&str, &str); 9] = [
+        const LINES: [(&str, &str); 12] = [
             ("--log-lev", "--log-level"),
             ("--log-level ", "debug info warn error panic fatal"),
             ("--log-level = e", "error"),
@@ -90,6 +94,9 @@ mod tests {
             ("--config-file Cargo.to", "Cargo.toml"),
             ("--name x --pre-vote --strict", "--strict-reconfig-check"),
             ("--name ", ""),
+            ("top --sort ", "size growth writes"),
+            ("limit set --si", "--size"),
+            ("status --write-out ", "simple json"),
             ("comp", "completion"),
             ("completion z", "zsh"),
         ];

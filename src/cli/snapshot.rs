@@ -1,7 +1,8 @@
 //! `rusd snapshot restore`, `status`, `check` and `get`. Flags, messages and exit codes match
 //! `etcdutl` where it has the same command, and `etcdctl get`.
 
-use super::{log_without_flags, print, print_stderr, undo};
+use super::archive::backup_key;
+use super::{log_without_flags, native, print, print_stderr};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
 use crate::backup::keys;
 use crate::backup::restore::Restore;
@@ -9,9 +10,8 @@ use crate::backup::status::{Prefix, Status};
 use crate::config::urls;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_ctl::EtcdQuota;
-use rusd_ctl::undo::{Backup, BackupKey, BackupQuery, get_flags, snapshot_get};
+use rusd_ctl::undo::{Backup, BackupQuery, snapshot_get};
 use rusd_gocompat::format_size;
-use rusd_storage::KeyValue;
 use std::error::Error;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub fn command() -> Command {
         .subcommand(restore())
         .subcommand(status())
         .subcommand(check())
-        .subcommand(get())
+        .subcommand(native::describe("rusd snapshot", snapshot_get(open).declaration))
 }
 
 fn file() -> Arg {
@@ -120,7 +120,9 @@ fn status() -> Command {
                 .long("write-out")
                 .short('w')
                 .value_parser(["simple", "fields", "json", "table"])
-                .default_value("simple"),
+                .default_value("simple")
+                .value_name("FORMAT")
+                .help("Output format"),
         )
         .arg(
             Arg::new("prefixes")
@@ -147,21 +149,6 @@ fn check() -> Command {
         .arg(file())
 }
 
-fn get() -> Command {
-    Command::new("get")
-        .about("Print keys from a backup, or put them into a running cluster")
-        .override_usage("rusd snapshot get [OPTIONS] FILE [KEY] [RANGE_END]")
-        .after_help(
-            "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\n\
-             With --put, the keys are compared with the cluster's, shown, and written after \
-             confirmation, as in rusd undo.\n\nrusd snapshot get backup.db --prefix=/config/ \
-             --keys-only\nrusd snapshot get backup.db --prefix=/config/ --put \
-             --endpoints=http://10.0.0.1:2379",
-        )
-        .args(undo::arguments(get_flags()))
-        .arg(undo::positionals())
-}
-
 /// Opens a backup for `rusd-ctl`, which doesn't know the file formats.
 fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     let BackupQuery { path, key, range_end, revision } = wanted;
@@ -173,24 +160,15 @@ fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     })
 }
 
-pub(super) fn backup_key(kv: KeyValue) -> BackupKey {
-    let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
-    BackupKey {
-        key: key.into(),
-        value: value.into(),
-        create_revision,
-        mod_revision,
-        version,
-        lease,
-    }
+/// Runs `rusd snapshot get`, unless its help is due.
+pub fn run_get() -> Option<ExitCode> {
+    log_without_flags();
+    native::run(snapshot_get(open), 2)
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     log_without_flags();
     let (name, matches) = matches.subcommand().expect("clap requires one");
-    if name == "get" {
-        return snapshot_get(undo::raw_arguments(2), std::env::vars_os().collect(), open);
-    }
     let files: Vec<&PathBuf> = matches.get_many("file").into_iter().flatten().collect();
     let [file] = files[..] else {
         return fail(BAD_ARGUMENTS, &format!("snapshot {name} requires exactly one argument"));

@@ -7,20 +7,23 @@ use rusd_gocompat::quote;
 /// A command, or a group of subcommands.
 #[derive(Debug)]
 pub struct Command {
-    /// The name, followed by the argument synopsis.
+    /// The name, followed by the argument synopsis. rusd's own commands may have several lines.
     pub usage: &'static str,
     /// One-line description.
     pub about: &'static str,
     /// Long description, shown in the command's help instead of `about`.
     pub details: &'static str,
+    /// Command lines for the help.
     pub examples: &'static str,
     /// The heading under which the root help lists the command.
     pub group: &'static str,
+    /// Flags of this command alone.
     pub flags: &'static [Flag],
     /// Flags that subcommands inherit.
     pub persistent_flags: &'static [Flag],
+    /// The commands below it.
     pub subcommands: &'static [Command],
-    pub run: Option<Run>,
+    pub(crate) run: Option<Run>,
 }
 
 /// The command that lists the global flags, so that other help texts can omit them.
@@ -46,12 +49,13 @@ static HELP: Flag = Flag::bool("help", "").short('h');
 const MAX_SUGGESTION_DISTANCE: usize = 2;
 
 impl Command {
+    /// The word that selects the command.
     pub fn name(&self) -> &'static str {
         self.usage.split(' ').next().unwrap_or_default()
     }
 
     /// Whether there is an `options` subcommand that lists the global flags.
-    pub fn has_options(&self) -> bool {
+    pub(crate) fn has_options(&self) -> bool {
         self.subcommands.iter().any(|command| command.name() == OPTIONS)
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
 pub enum FlagKind {
     Bool,
     Int,
@@ -19,29 +20,40 @@ pub enum FlagKind {
 /// A flag's declaration.
 #[derive(Debug)]
 pub struct Flag {
+    /// The long name, without `--`.
     pub name: &'static str,
+    /// The short name, without `-`.
     pub shorthand: Option<char>,
+    /// The type of its value.
     pub kind: FlagKind,
+    /// The default, as on the command line.
     pub default: &'static str,
+    /// One-line description.
     pub help: &'static str,
+    /// The values that help and completion offer, if there is a fixed set.
+    pub choices: &'static [&'static str],
 }
 
 impl Flag {
-    pub const fn new(
+    pub(crate) const fn new(
         name: &'static str,
         kind: FlagKind,
         default: &'static str,
         help: &'static str,
     ) -> Self {
-        Self { name, shorthand: None, kind, default, help }
+        Self { name, shorthand: None, kind, default, help, choices: &[] }
     }
 
-    pub const fn bool(name: &'static str, help: &'static str) -> Self {
+    pub(crate) const fn bool(name: &'static str, help: &'static str) -> Self {
         Self::new(name, FlagKind::Bool, "false", help)
     }
 
-    pub const fn short(self, shorthand: char) -> Self {
+    pub(crate) const fn short(self, shorthand: char) -> Self {
         Self { shorthand: Some(shorthand), ..self }
+    }
+
+    pub(crate) const fn choices(self, choices: &'static [&'static str]) -> Self {
+        Self { choices, ..self }
     }
 
     /// Whether the flag takes no value, so that the next argument is not consumed.

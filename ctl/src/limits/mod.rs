@@ -8,12 +8,10 @@ use crate::Invocation;
 use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind};
 use crate::client::{RpcError, method, quiet_client};
 use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
 use crate::print::OutputBuffer;
 use rusd_gocompat::quote;
-use std::ffi::OsString;
-use std::process::ExitCode;
 use tonic::Code;
 
 const CLIENT: Flag =
@@ -25,8 +23,30 @@ const LOGIN: Flag = Flag::new(
     "username[:password] for authentication, when --user names the limited user",
 );
 
-static SET: Command = Command {
-    usage: "set [PREFIX]",
+const SET: Command = Command {
+    usage: "set PREFIX [--size=SIZE] [--writes=N/s]\n\
+        set --user=NAME --in-flight=N\n\
+        set --client=ADDRESS --in-flight=N",
+    about: "Set a limit, replacing any existing one",
+    details: "PREFIX selects all keys that start with it; \"\" selects all keys. If several \
+        prefixes match a key, all limits apply.\n\n\
+        Size: the bytes of live keys and values, without history; `rusd top` shows it as \
+        SIZE. A write that would exceed the limit is rejected with an out-of-space error. \
+        Deletes and other writes that reduce the size always pass. All members enforce it \
+        identically. Puts are also rejected, until the next compaction, while the history \
+        of the prefix exceeds both the limit and the free space of the store.\n\n\
+        Writes: puts and deletes per second, counted by each member for its own clients; \
+        deletes are never rejected, and count only if they delete a key.\n\n\
+        In flight: concurrent key and lease requests on one member, per authenticated user \
+        or per client address. Watches, keep-alives, locks, elections and authentication \
+        don't count. A request over the write rate or the in-flight limit fails \
+        immediately with \"too many requests\".\n\n\
+        Without PREFIX or --client, --user names the user to limit; authenticate with \
+        --login or ETCDCTL_USER in that case. With authentication enabled, setting limits \
+        requires the root role.",
+    examples: "rusd limit set /registry/events/ --size=1GiB --writes=200/s\n\
+        rusd limit set --client=10.0.0.7 --in-flight=100",
+    run: Some(|call| Box::pin(run_set(call))),
     flags: &[
         Flag::new(
             "size",
@@ -47,8 +67,12 @@ static SET: Command = Command {
     ..DEFAULT_COMMAND
 };
 
-static REMOVE: Command = Command {
-    usage: "remove [PREFIX]",
+const REMOVE: Command = Command {
+    usage: "remove PREFIX\n\
+        remove --user=NAME\n\
+        remove --client=ADDRESS",
+    about: "Remove a limit",
+    run: Some(|call| Box::pin(run_remove(call))),
     flags: &[
         Flag::bool("size", "Remove only the size limit"),
         Flag::bool("writes", "Remove only the write rate limit"),
@@ -58,43 +82,27 @@ static REMOVE: Command = Command {
     ..DEFAULT_COMMAND
 };
 
-static LIST: Command = Command {
+const LIST: Command = Command {
     usage: "list",
+    about: "List all limits, their usage and the number of requests that each has rejected",
+    run: Some(|call| Box::pin(show::list(call))),
     flags: &[Flag::bool("cluster", "Query all members, not only the endpoints"), LOGIN],
     ..DEFAULT_COMMAND
 };
 
-/// The flags of `rusd limit set`.
-pub fn set_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&SET)
-}
+static LIMIT: Command = Command {
+    usage: "limit",
+    about: "Manage size, rate and concurrency limits for key prefixes, users and clients",
+    subcommands: &[SET, LIST, REMOVE],
+    ..DEFAULT_COMMAND
+};
 
-/// The flags of `rusd limit remove`.
-pub fn remove_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&REMOVE)
-}
-
-/// The flags of `rusd limit list`.
-pub fn list_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&LIST)
-}
-
-/// Runs `rusd limit set`. `arguments` are those after the command name.
-#[must_use]
-pub fn set(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&SET, arguments, environment, |call| Box::pin(run_set(call)))
-}
-
-/// Runs `rusd limit remove`. `arguments` are those after the command name.
-#[must_use]
-pub fn remove(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&REMOVE, arguments, environment, |call| Box::pin(run_remove(call)))
-}
-
-/// Runs `rusd limit list`. `arguments` are those after the command name.
-#[must_use]
-pub fn list(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&LIST, arguments, environment, |call| Box::pin(show::list(call)))
+/// `rusd limit`.
+pub fn limit() -> NativeCommand {
+    NativeCommand::new(&LIMIT, |call| {
+        let run = call.path.command().run.expect("each subcommand has a handler");
+        run(call)
+    })
 }
 
 /// What a limit applies to.

@@ -19,14 +19,12 @@ use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
 use crate::client::{Client, quiet_client};
 use crate::commands::member::{peer_urls, settings};
 use crate::exit::{FAILED, Outcome, fail};
-use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::print::{Format, OutputBuffer, stderr_escaped};
 use crate::status::{Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args};
 use change::Added;
 use preflight::{MemberSpec, Preflight};
 use rusd_gocompat::{escape_unprintable, quote, shell_quote};
-use std::ffi::OsString;
-use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wait::CatchUpWaiter;
@@ -39,7 +37,13 @@ const WAIT: Flag = Flag::new(
 );
 
 static ADD: Command = Command {
-    usage: "add NAME",
+    usage: "add NAME --peer-urls=URL",
+    about: "Add a member to a running rusd or etcd cluster and promote it once it has caught \
+        up",
+    details: "Prints the settings to start the new member with, then reports progress. A member \
+        that never starts does not count toward the quorum. If the command is interrupted, \
+        run it again to resume.",
+    examples: "rusd add d --peer-urls=https://10.0.0.4:2380",
     flags: &[
         Flag::new("peer-urls", FlagKind::Text, "", "Peer URLs of the new member"),
         Flag::bool("learner", "Keep it a non-voting learner"),
@@ -50,6 +54,13 @@ static ADD: Command = Command {
 
 static REPLACE: Command = Command {
     usage: "replace MEMBER",
+    about: "Replace a permanently failed member: remove it and add it again with a new ID",
+    details: "MEMBER is a name, an ID or a peer URL. The command changes nothing while that \
+        member responds, the cluster has no quorum or other members are also down; it \
+        prints what to do first.\n\n\
+        Then start the member with an empty data directory and the printed settings; it \
+        receives all data from its peers. The command waits for that and reports progress.",
+    examples: "rusd replace c --endpoints=http://10.0.0.1:2379",
     flags: &[
         Flag::new(
             "peer-urls",
@@ -72,26 +83,14 @@ static REPLACE: Command = Command {
     ..DEFAULT_COMMAND
 };
 
-/// The flags of `rusd add`.
-pub fn add_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&ADD)
+/// `rusd add`.
+pub fn add() -> NativeCommand {
+    NativeCommand::new(&ADD, |call| Box::pin(run_add(call)))
 }
 
-/// The flags of `rusd replace`.
-pub fn replace_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&REPLACE)
-}
-
-/// Runs `rusd add`. `arguments` are those after the command name.
-#[must_use]
-pub fn add(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&ADD, arguments, environment, |call| Box::pin(run_add(call)))
-}
-
-/// Runs `rusd replace`. `arguments` are those after the command name.
-#[must_use]
-pub fn replace(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&REPLACE, arguments, environment, |call| Box::pin(run_replace(call)))
+/// `rusd replace`.
+pub fn replace() -> NativeCommand {
+    NativeCommand::new(&REPLACE, |call| Box::pin(run_replace(call)))
 }
 
 /// How long peers may still count a stopped member as connected.

@@ -27,11 +27,11 @@ mod show;
 #[cfg(test)]
 mod tests;
 
-use crate::args::{self, Arg, Command, CommandPath, DEFAULT_COMMAND, FlagKind, text};
+use crate::Invocation;
+use crate::args::{Command, CommandPath, DEFAULT_COMMAND, text};
 use crate::exit::{Exit, FAILED, Outcome, fail};
+use crate::native::{NativeCommand, PROGRAM, USAGE_ERROR};
 use crate::print::{Format, json, stdout};
-use crate::tree::GLOBAL;
-use crate::{Invocation, execute};
 pub(crate) use cluster::Cluster;
 pub use cluster::REQUEST_TIMEOUT;
 pub(crate) use inspector::Inspector;
@@ -47,13 +47,10 @@ use rusd_gocompat::shell_quote;
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::process::ExitCode;
 use std::time::Duration;
 
 /// Per-member timeout, unless `--command-timeout` is set.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Exit code for a usage error, as in rusd's other commands.
-const USAGE_ERROR: u8 = 2;
 /// Connection flags that can be repeated in suggested commands without leaking a secret.
 const CONNECTION_FLAGS: [&str; 8] = [
     "cacert",
@@ -66,54 +63,25 @@ const CONNECTION_FLAGS: [&str; 8] = [
     "user",
 ];
 
-/// The `status` command.
-const COMMAND: Command = Command {
+static STATUS: Command = Command {
     usage: "status",
     about: "Check the health of all members of a cluster",
     details: DETAILS,
-    examples: "  rusd status --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root\n  \
+    examples: "rusd status --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root\n\
                rusd status -w json | jq '.findings[].text'",
-    run: Some(|call| Box::pin(status(call))),
     ..DEFAULT_COMMAND
 };
 
-/// The root command, which carries etcdctl's global flags.
-static PROGRAM: Command =
-    Command { usage: "rusd", persistent_flags: GLOBAL, subcommands: &[COMMAND], ..DEFAULT_COMMAND };
-
-/// Runs `rusd status`. `arguments` are those after the command name. `find_local` is called if
-/// they and the environment name no endpoints.
-pub fn main(
-    arguments: impl Iterator<Item = OsString>,
-    environment: impl Iterator<Item = (OsString, OsString)>,
-    find_local: impl FnOnce() -> Option<LocalConnection>,
-) -> ExitCode {
-    let path = path();
-    let raw_args: Vec<Arg> = arguments.map(OsStringExt::into_vec).collect();
-    let mut flags = path.flags();
-    let args = match flags.parse(&raw_args) {
-        Ok(args) => args,
-        Err(message) => {
-            crate::print::stderr_line(format_args!(
-                "Error: {}. See `rusd status --help`.",
-                crate::native::with_duration_hint(&message)
-            ));
-            return ExitCode::from(USAGE_ERROR);
+/// `rusd status`. `find_local` is called if the arguments and the environment name no endpoints.
+pub fn command(find_local: fn() -> Option<LocalConnection>) -> NativeCommand {
+    NativeCommand::new(&STATUS, move |mut call| {
+        if !local::is_given(&call, &["endpoints", "discovery-srv"])
+            && let Some(connection) = find_local()
+        {
+            connection.apply(&mut call);
         }
-    };
-    if flags.bool("help") {
-        stdout(help().as_bytes());
-        return ExitCode::SUCCESS;
-    }
-    let environment =
-        environment.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
-    let mut call = Invocation { path, flags, args, raw_args, environment };
-    if !local::is_given(&call, &["endpoints", "discovery-srv"])
-        && let Some(connection) = find_local()
-    {
-        connection.apply(&mut call);
-    }
-    execute(call, |call| Box::pin(status(call)))
+        Box::pin(status(call))
+    })
 }
 
 /// Why a cluster could not be inspected.
@@ -155,24 +123,7 @@ pub async fn check(
 }
 
 fn path() -> CommandPath {
-    CommandPath(vec![&PROGRAM, &PROGRAM.subcommands[0]])
-}
-
-/// One-line description of the command.
-pub const ABOUT: &str = COMMAND.about;
-
-/// Returns the help text.
-#[must_use]
-pub fn help() -> String {
-    args::help(&path())
-}
-
-/// Lists the flags for shell completion: long name, short name, whether it takes a value, and help.
-pub fn flags() -> impl Iterator<Item = (&'static str, Option<char>, bool, &'static str)> {
-    PROGRAM
-        .persistent_flags
-        .iter()
-        .map(|flag| (flag.name, flag.shorthand, flag.kind != FlagKind::Bool, flag.help))
+    CommandPath(vec![&PROGRAM, &STATUS])
 }
 
 /// The output of `-w json`.

@@ -17,15 +17,13 @@ mod view;
 use crate::Invocation;
 use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
 use crate::exit::{Outcome, fail};
-use crate::native::{Environment, FlagInfo, USAGE_ERROR, flag_infos, start};
+use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::print::{Format, OutputBuffer, json};
 use observer::Observer;
 use rates::{ClientOrder, PrefixOrder, Rates};
 use rusd_gocompat::quote;
 use screen::{Key, Screen};
-use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use view::{Action, View};
@@ -33,34 +31,41 @@ use view::{Action, View};
 /// Faster polling would itself be a load on the members.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
+const PREFIX_ORDERS: [&str; 3] = names(&PrefixOrder::NAMES);
+const CLIENT_ORDERS: [&str; 5] = names(&ClientOrder::NAMES);
+
 static TOP: Command = Command {
     usage: "top [PREFIX]",
+    about: "Monitor a cluster's space usage, write rates and latency",
+    details: "Shows members with their lag and latency, the largest key prefixes, clients and \
+        slow requests. For etcd it shows only members. A user who may not read all keys \
+        must give a PREFIX, and clients are shown only to the root role.\n\n\
+        Keys: q quits, up and down select a prefix, enter opens it, backspace goes back, s \
+        and c change the sort order.",
+    examples: "rusd top --sort=growth\n\
+        rusd top /registry/ --once -w json | jq '.prefixes[:3]'",
     flags: &[
         Flag::bool(
             "once",
             "Print one sample after one interval and exit (the default without a terminal)",
         ),
         Flag::new("interval", FlagKind::Duration, "2s", "Refresh interval"),
-        Flag::new("sort", FlagKind::Text, "size", "Sort prefixes by size, growth or writes"),
+        Flag::new("sort", FlagKind::Text, "size", "Sort prefixes by size, growth or writes")
+            .choices(&PREFIX_ORDERS),
         Flag::new(
             "sort-clients",
             FlagKind::Text,
             "calls",
             "Sort clients by calls, bytes, bytes written, watches or refused calls",
-        ),
+        )
+        .choices(&CLIENT_ORDERS),
     ],
     ..DEFAULT_COMMAND
 };
 
-/// The flags of `rusd top`.
-pub fn flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&TOP)
-}
-
-/// Runs `rusd top`. `arguments` are those after the command name.
-#[must_use]
-pub fn top(arguments: Vec<OsString>, environment: Environment) -> ExitCode {
-    start(&TOP, arguments, environment, |call| Box::pin(run(call)))
+/// `rusd top`.
+pub fn top() -> NativeCommand {
+    NativeCommand::new(&TOP, |call| Box::pin(run(call)))
 }
 
 async fn run(mut call: Invocation) -> Outcome {
@@ -158,6 +163,16 @@ async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Out
             }
         }
     }
+}
+
+const fn names<T, const N: usize>(choices: &[(&'static str, T); N]) -> [&'static str; N] {
+    let mut names = [""; N];
+    let mut index = 0;
+    while index < N {
+        names[index] = choices[index].0;
+        index += 1;
+    }
+    names
 }
 
 /// Parses the value of an enumerated flag.

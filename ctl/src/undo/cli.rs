@@ -4,7 +4,7 @@
 use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, Flags, text};
 use crate::client::prefix_end;
 use crate::exit::{Outcome, fail};
-use crate::native::{FlagInfo, USAGE_ERROR, flag_infos};
+use crate::native::USAGE_ERROR;
 use rusd_gocompat::quote;
 
 /// The `range_end` that extends to the last key.
@@ -54,14 +54,28 @@ const PLAINTEXT: Flag =
 const INSTANCE_ROLE: Flag =
     Flag::bool("backup-instance-role", "Use the cloud identity of this machine or pod");
 
-/// Only the flags that give access to a continuous backup.
-static ARCHIVE: Command = Command {
-    flags: &[TIMELINE, KEY_FILE, CREDENTIALS_FILE, PLAINTEXT, INSTANCE_ROLE],
-    ..DEFAULT_COMMAND
-};
+/// The flags that give access to a continuous backup.
+pub const ARCHIVE_FLAGS: &[Flag] =
+    &[TIMELINE, KEY_FILE, CREDENTIALS_FILE, PLAINTEXT, INSTANCE_ROLE];
 
 pub static UNDO: Command = Command {
     usage: "undo [KEY] [RANGE_END]",
+    about: "Revert deleted or changed keys in a running rusd or etcd cluster",
+    details: "The cluster keeps old revisions until the next compaction; anything older is only \
+        in backups (--backup, or rusd snapshot get). Without --to-revision or --before, \
+        the most recent deletes are listed, each with the revision before it.\n\n\
+        The differences between the current and the old state are shown and applied after \
+        confirmation. A key that is modified concurrently is skipped. Keys created since \
+        that revision are kept unless --delete-new is given.\n\n\
+        Leases: a key is restored with its lease if that is still alive. If the lease has \
+        expired, the key is skipped, because it would never expire; --with-expired \
+        restores it without a lease. Keys now attached to another lease are skipped. So \
+        are the keys of locks and elections, which are named after their lease.\n\n\
+        Versions: a deleted key restarts at version 1. Every write gets a new revision, \
+        never the old one, so that watchers and Kubernetes notice it. In Kubernetes, \
+        restore owners together with their dependents.",
+    examples: "rusd undo --prefix=/config/ --to-revision=1234\n\
+        rusd undo --prefix=/config/ --before=5m --dry-run",
     flags: &[
         PREFIX,
         FROM_KEY,
@@ -95,6 +109,12 @@ pub static UNDO: Command = Command {
 
 pub static GET: Command = Command {
     usage: "get FILE [KEY] [RANGE_END]",
+    about: "Print keys from a backup, or put them into a running cluster",
+    details: "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\n\
+        With --put, the keys are compared with the cluster's, shown, and written after \
+        confirmation, as in rusd undo.",
+    examples: "rusd snapshot get backup.db --prefix=/config/ --keys-only\n\
+        rusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
     flags: &[
         PREFIX,
         FROM_KEY,
@@ -122,6 +142,12 @@ const LINES: Flag =
 
 pub static HISTORY: Command = Command {
     usage: "history KEY",
+    about: "Show the revision history of a key in a running rusd or etcd cluster",
+    details: "Shows each change with its revision, its time (if a rusd member has recorded it), \
+        version, size, lease and a line diff against the previous value. Revisions before \
+        the last compaction exist only in backups: see --backup.",
+    examples: "rusd history /config/limit --limit=5\n\
+        rusd undo /config/limit --to-revision=1234",
     flags: &[
         Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"),
         LINES,
@@ -137,6 +163,12 @@ pub static HISTORY: Command = Command {
 
 pub static DIFF: Command = Command {
     usage: "diff PREFIX",
+    about: "Compare keys between two revisions in a running rusd or etcd cluster",
+    details: "Shows the keys under PREFIX that were created, changed or deleted between the two \
+        revisions, with a line diff of their values. --to defaults to the current \
+        revision.",
+    examples: "rusd diff --from=1234 --to=1300 /config/\n\
+        rusd diff --before=5m --keys-only --prefix=",
     flags: &[
         PREFIX,
         Flag::new("from", FlagKind::Int, "0", "Old revision"),
@@ -160,31 +192,6 @@ pub static DIFF: Command = Command {
     ],
     ..DEFAULT_COMMAND
 };
-
-/// The flags that give access to a continuous backup.
-pub fn archive_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&ARCHIVE).filter(|flag| !flag.is_global)
-}
-
-/// The flags of `rusd undo`.
-pub fn undo_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&UNDO)
-}
-
-/// The flags of `rusd snapshot get`.
-pub fn get_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&GET)
-}
-
-/// The flags of `rusd history`.
-pub fn history_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&HISTORY)
-}
-
-/// The flags of `rusd diff`.
-pub fn diff_flags() -> impl Iterator<Item = FlagInfo> {
-    flag_infos(&DIFF)
-}
 
 /// The selected key range.
 #[derive(Clone, Debug, PartialEq, Eq)]

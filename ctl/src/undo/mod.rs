@@ -47,13 +47,13 @@ pub use archive::{
     Archive, ArchiveFailure, ArchiveOptions, ArchiveTarget, HistoryStep, OpenArchive,
 };
 pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
-pub use cli::{archive_flags, diff_flags, get_flags, history_flags, undo_flags};
+pub use cli::ARCHIVE_FLAGS;
 pub use spool::scratch_directory;
 
 use crate::Invocation;
 use crate::client::quiet_client;
 use crate::exit::{FAILED, Outcome, fail};
-use crate::native::{Environment, USAGE_ERROR, start};
+use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::print::Format;
 use crate::settings::Settings;
 use cli::KeyRange;
@@ -61,35 +61,25 @@ use cluster::Cluster;
 use plan::{Confirmation, Plan, RestoreOptions, Source};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::process::ExitCode;
 
-/// Runs `rusd undo`. `arguments` are those after the command name.
-#[must_use]
-pub fn undo(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
-    start(&cli::UNDO, arguments, environment, move |call| Box::pin(run_undo(call, open)))
+/// `rusd undo`.
+pub fn undo(open: OpenArchive) -> NativeCommand {
+    NativeCommand::new(&cli::UNDO, move |call| Box::pin(run_undo(call, open)))
 }
 
-/// Runs `rusd history`. `arguments` are those after the command name.
-#[must_use]
-pub fn history(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
-    start(&cli::HISTORY, arguments, environment, move |call| Box::pin(run_history(call, open)))
+/// `rusd history`.
+pub fn history(open: OpenArchive) -> NativeCommand {
+    NativeCommand::new(&cli::HISTORY, move |call| Box::pin(run_history(call, open)))
 }
 
-/// Runs `rusd diff`. `arguments` are those after the command name.
-#[must_use]
-pub fn diff(arguments: Vec<OsString>, environment: Environment, open: OpenArchive) -> ExitCode {
-    start(&cli::DIFF, arguments, environment, move |call| Box::pin(run_diff(call, open)))
+/// `rusd diff`.
+pub fn diff(open: OpenArchive) -> NativeCommand {
+    NativeCommand::new(&cli::DIFF, move |call| Box::pin(run_diff(call, open)))
 }
 
-/// Runs `rusd snapshot get`. `arguments` are those after the command name. `open` reads the backup,
-/// whose format this crate does not know.
-#[must_use]
-pub fn snapshot_get(
-    arguments: Vec<OsString>,
-    environment: Environment,
-    open: OpenBackup,
-) -> ExitCode {
-    start(&cli::GET, arguments, environment, move |call| Box::pin(get(call, open)))
+/// `rusd snapshot get`. `open` reads the backup, whose format this crate does not know.
+pub fn snapshot_get(open: OpenBackup) -> NativeCommand {
+    NativeCommand::new(&cli::GET, move |call| Box::pin(get(call, open)))
 }
 
 async fn run_history(mut call: Invocation, open: OpenArchive) -> Outcome {
