@@ -6,7 +6,7 @@
 //! | part | its segments come from | read from disk |
 //! |---|---|---|
 //! | records since | the index, as each record is applied | the edges; what predates the start |
-//! | older live records | the previous compaction | the segments in which a record has died |
+//! | older live records | the previous compaction | the segments in which only some have died |
 //!
 //! So after a restart the first compaction reads everything.
 
@@ -45,6 +45,8 @@ pub(super) struct CompactionHash {
     /// The previous compaction's segments, which move to `retained` as they are brought up to date.
     previous: Segments,
     retained: Segments,
+    /// For each of `previous`, whether one of its records is still live.
+    has_live: Vec<bool>,
 }
 
 impl Store {
@@ -72,6 +74,7 @@ impl Store {
             added: Segments::default(),
             changes: None,
             next_key: Some(Vec::new()),
+            has_live: vec![false; previous.list.len()],
             previous,
             retained: Segments::default(),
         }
@@ -88,6 +91,12 @@ impl CompactionHash {
         self.changes.get_or_insert_with(|| self.added.total());
         if let Some(from) = self.next_key.take() {
             return Ok(Some(self.invalidate_dead(store, &from) / STEPS_PER_RECORD));
+        }
+        // A segment without live records adds nothing to the hash, so it need not be read.
+        for (segment, has_live) in self.previous.list.iter_mut().zip(self.has_live.drain(..)) {
+            if !has_live {
+                segment.crc.get_or_insert_default();
+            }
         }
         while let Some(segment) = self.previous.list.pop_front() {
             if segment.crc.is_none() {
@@ -121,6 +130,12 @@ impl CompactionHash {
                 break;
             }
             steps += 1;
+            if let Some(live) = entry.change_at(self.state.kept_at)
+                && !live.tombstone()
+                && let Some(at) = self.previous.position(live.revision().main)
+            {
+                self.has_live[at] = true;
+            }
             // One dead record per segment is enough; a key may have millions.
             let mut after = 0;
             while let Some(dead) = entry.first_dead_after(after, self.state.revision) {

@@ -76,10 +76,16 @@ impl Segments {
         self.list.drain(..count).collect()
     }
 
+    /// The position of the segment that holds `main`.
+    pub(super) fn position(&self, main: i64) -> Option<usize> {
+        let at = self.list.partition_point(|segment| segment.last < main);
+        self.list.get(at).is_some_and(|segment| segment.first <= main).then_some(at)
+    }
+
     /// Discards the CRC of the segment that holds `main`. Returns that segment's last revision.
     pub(super) fn invalidate(&mut self, main: i64) -> Option<i64> {
-        let at = self.list.partition_point(|segment| segment.last < main);
-        let segment = self.list.get_mut(at).filter(|segment| segment.first <= main)?;
+        let at = self.position(main)?;
+        let segment = &mut self.list[at];
         segment.crc = None;
         Some(segment.last)
     }

@@ -314,6 +314,14 @@ fn a_compaction_reads_only_what_changed() {
     fixture.work();
     let reads = fixture.frames.reads();
     assert!(reads <= 6, "{reads} frames read for three changes");
+    for key in 0..1000 {
+        put_unmodelled(&mut fixture, key, &value);
+    }
+    fixture.frames.reads();
+    fixture.compact(fixture.revision);
+    fixture.work();
+    let reads = fixture.frames.reads();
+    assert!(reads <= 10, "{reads} frames read although nearly all of them are dead");
 }
 
 #[test]
