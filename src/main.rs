@@ -7,6 +7,7 @@ mod allocator;
 mod memcpy;
 
 fn main() -> std::process::ExitCode {
+    allocator::register();
     let (hash, date, is_changed) = rusd_build_info::commit!();
     rusd::names::Commit::set(hash, date, is_changed);
     let code = match rusd_ctl::args(std::env::args_os()) {

@@ -1,6 +1,6 @@
-//! `rusd help`, `--help`, and suggestions for mistyped arguments.
+//! `rusd help`, `--help`, `-h`, and suggestions for mistyped arguments.
 
-use super::{print, print_stderr};
+use super::{ctl, print, print_stderr};
 use crate::config::{Diagnostic, suggestions, value};
 use std::process::ExitCode;
 
@@ -18,7 +18,7 @@ const USAGE: &str = "Usage:
     Print the version of rusd and the etcd version it is compatible with.
 
   rusd -h | --help
-    Show all flags and commands.
+    Show the flags and commands; --help shows all of them.
 
   rusd ctl COMMAND
     Run the built-in etcdctl. A link to rusd named etcdctl does the same.
@@ -27,18 +27,51 @@ const USAGE: &str = "Usage:
     Run a subcommand instead of starting a member.
 ";
 
+/// The text of `-h`. With the next prompt, it fits a terminal of 24 lines and 80 columns.
+const SUMMARY: &str = "\
+rusd is a distributed key-value store, compatible with etcd v3.
+
+Usage:
+  rusd [FLAGS]            Start a member; takes etcd's flags and variables
+  rusd dev --members=3    Run a local cluster until Ctrl-C
+  rusd ctl put KEY VALUE  Run the built-in etcdctl: put, get, watch, ...
+  rusd COMMAND -h         Show the help of a command
+
+Commands:
+  Inspect  status, top, doctor, history, diff, version
+  Operate  add, replace, limit, gateway, grpc-proxy
+  Recover  undo, snapshot, backup, restore, utl
+  Install  bundle, certs, completion
+
+Common flags:
+  --name NAME                   Name of this member [default]
+  --data-dir DIR                Directory for its data [NAME.etcd]
+  --listen-client-urls URLS     Where it serves clients [http://localhost:2379]
+  --advertise-client-urls URLS  Where clients reach it; set both together
+  --config-file FILE            Read all settings from a YAML or JSON file
+
+rusd --help describes all commands and flags.
+";
+
+fn is_invoked_as_etcd() -> bool {
+    let binary = std::env::args_os().next().unwrap_or_default();
+    std::path::Path::new(&binary).file_name().is_some_and(|name| name == "etcd")
+}
+
 /// Returns the usage summary. When invoked through a link named `etcd`, it uses that name and notes
 /// that this is rusd.
 pub fn usage() -> String {
-    let binary = std::env::args_os().next().unwrap_or_default();
-    match std::path::Path::new(&binary).file_name().is_some_and(|name| name == "etcd") {
-        true => format!(
-            "{}\nThis etcd is rusd {}.\n",
-            USAGE.replace("\n  rusd ", "\n  etcd "),
-            env!("CARGO_PKG_VERSION")
-        ),
-        false => USAGE.to_owned(),
+    if !is_invoked_as_etcd() {
+        return USAGE.to_owned();
     }
+    let usage = USAGE.replace("\n  rusd ", "\n  etcd ");
+    format!("{usage}\nThis etcd is rusd {}.\n", env!("CARGO_PKG_VERSION"))
+}
+
+/// Answers `-h` or `--help`. Under the name `etcd` both list all flags, which scripts search.
+pub fn show_for(arguments: &[String]) -> ExitCode {
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    if has("-h") && !has("--help") && !is_invoked_as_etcd() { print(SUMMARY) } else { show() }
 }
 
 /// Writes the usage to stderr and the flags to stdout, as etcd does.
@@ -55,8 +88,9 @@ fn flags(width: Option<usize>) -> String {
     }
     // clap adds its `help` flag only in this step.
     command.build();
-    let mut command = command
-        .mut_arg("help", |help| help.help("Show all commands and flags.").help_heading("Other"));
+    let mut command = command.mut_arg("help", |help| {
+        help.help("Show all commands and flags; rusd -h shows a summary.").help_heading("Other")
+    });
     let text = command.render_help().to_string();
     // In etcd's help a space follows every flag name, and scripts grep for that.
     format!("{}\n", text.replace("[=<", " [=<").trim_end())
@@ -65,7 +99,9 @@ fn flags(width: Option<usize>) -> String {
 /// Formats an invalid flag or value as etcd does: the error, then the usage. Service managers show
 /// only the last lines of output, so the error is repeated at the end, with a suggestion.
 pub fn usage_error(diagnostic: &Diagnostic) -> String {
-    let advice = diagnostic.advice.as_ref().map(|advice| format!("; {advice}")).unwrap_or_default();
+    let unknown = diagnostic.message.strip_prefix("flag provided but not defined: -");
+    let advice = diagnostic.advice.clone().or_else(|| unknown.and_then(ctl::flag_advice));
+    let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
     format!("{0}\n{1}\n{0}{advice}\n", diagnostic.message, usage())
 }
 
@@ -76,6 +112,9 @@ pub fn advice(message: &str) -> Option<String> {
         return Some(format!(
             "a boolean flag takes its value after an equals sign, as in --pre-vote={word}"
         ));
+    }
+    if let Some(advice) = ctl::command_advice(word) {
+        return Some(advice);
     }
     let offered = super::visible_command();
     let name = suggestions::nearest(
@@ -92,6 +131,18 @@ pub fn advice(message: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::config::flags::{self, FLAGS};
+
+    #[test]
+    fn the_summary_names_every_command_and_only_real_flags() {
+        let words: Vec<&str> = SUMMARY.split([' ', ',', '\n']).collect();
+        for command in super::super::visible_command().get_subcommands() {
+            assert!(words.contains(&command.get_name()), "{}", command.get_name());
+        }
+        for name in SUMMARY.lines().filter_map(|line| line.strip_prefix("  --")?.split(' ').next())
+        {
+            assert!(flags::find(name).is_some(), "--{name}");
+        }
+    }
 
     #[test]
     fn typos_get_a_suggestion() {

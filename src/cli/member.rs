@@ -2,12 +2,13 @@
 //! and exit codes.
 
 use super::{
-    EXIT_FAILURE, EXIT_USAGE, help, log_without_flags, print, print_stderr, reject_config, version,
+    EXIT_FAILURE, EXIT_USAGE, banner, help, log_without_flags, print, print_stderr, reject_config,
+    version,
 };
 use crate::boot::{self, BootError};
-use crate::config::{Config, Diagnostic, Flags, ParseError, flags, suggestions};
+use crate::config::{Config, Diagnostic, Flags, Notice, ParseError, flags, suggestions};
 use crate::identity::bootstrap::BootstrapError;
-use crate::logging::{Logging, LoggingError};
+use crate::logging::{self, Logging, LoggingError};
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use std::process::ExitCode;
 
@@ -19,18 +20,18 @@ pub fn run(
 ) -> ExitCode {
     match Flags::read(arguments, environment) {
         Ok(flags) => serve(&flags, is_orchestrated),
-        Err(ParseError::Help) => help::show(),
+        Err(ParseError::Help) => help::show_for(arguments),
         Err(ParseError::Version) => print(&version::text()),
         Err(ParseError::Usage(diagnostic)) => {
             print_stderr(&help::usage_error(&diagnostic));
             ExitCode::from(EXIT_USAGE)
         }
-        Err(ParseError::Config(Diagnostic { message: sentence, advice })) => {
-            reject_config(&sentence, advice.or_else(|| help::advice(&sentence)).as_deref())
+        Err(ParseError::Config(Diagnostic { message, advice })) => {
+            reject_config(&message, advice.or_else(|| help::advice(&message)).as_deref())
         }
-        Err(ParseError::Bare(Diagnostic { message: sentence, advice })) => {
+        Err(ParseError::Bare(Diagnostic { message, advice })) => {
             let advice = advice.map(|advice| format!("rusd: {advice}\n")).unwrap_or_default();
-            print_stderr(&format!("{sentence}\n{advice}"));
+            print_stderr(&format!("{message}\n{advice}"));
             ExitCode::from(EXIT_FAILURE)
         }
         Err(ref error @ ParseError::Conflict { ref variable }) => {
@@ -71,17 +72,7 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
             );
         }
     }
-    for notice in &flags.notices {
-        match notice.warn {
-            true => tracing::warn!(
-                subject = notice.subject,
-                advice = notice.advice.as_deref(),
-                "{}",
-                notice.message
-            ),
-            false => tracing::info!(subject = notice.subject, "{}", notice.message),
-        }
-    }
+    log_notices(flags);
     let config = match Config::new(flags) {
         Ok(config) => Config { is_orchestrated, ..config },
         Err(error) if error.is_startup_error() => {
@@ -92,7 +83,14 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     };
     warn_of_defaults(flags, &config);
     raise_file_limit();
-    match boot::run(config) {
+    let is_quiet = logging::begin_quiet_start(flags);
+    let on_ready = move |config: &Config| {
+        if is_quiet {
+            logging::end_quiet_start();
+            print_stderr(&banner::text(config));
+        }
+    };
+    match boot::run_with(config, on_ready) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             match error {
@@ -135,6 +133,16 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     }
 }
 
+pub(super) fn log_notices(flags: &Flags) {
+    for Notice { warn, message, subject, advice } in &flags.notices {
+        if *warn {
+            tracing::warn!(subject, advice = advice.as_deref(), "{message}");
+        } else {
+            tracing::info!(subject, "{message}");
+        }
+    }
+}
+
 fn kind(flag: &str) -> flags::FlagKind {
     flags::kind(flag).unwrap_or(flags::FlagKind::Text)
 }
@@ -163,16 +171,7 @@ fn warn_of_defaults(flags: &Flags, config: &Config) {
 /// Raises the open file limit to the hard limit. Each client connection uses a descriptor, and many
 /// shells default to 1024.
 pub(super) fn raise_file_limit() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls get a valid pointer to an rlimit of ours and keep nothing.
-    #[allow(unsafe_code)]
-    let raised = unsafe {
-        libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 && {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0
-        }
-    };
-    if !raised {
-        tracing::warn!(error = %std::io::Error::last_os_error(), "failed to raise the open file limit");
+    if let Err(error) = rusd_sys::raise_open_file_limit() {
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }

@@ -1,10 +1,11 @@
 //! Command-line entry point: subcommand dispatch, output and exit codes. Without a subcommand the
 //! process runs a member (`member.rs`), so `rusd --flags` is a drop-in for `etcd --flags`. A
-//! subcommand is the first argument, and has its own file and a row in `SUBCOMMANDS`.
+//! subcommand is the first argument, and has its own file and a row in `SUBCOMMANDS`, unless
+//! `rusd-ctl` declares it (`native.rs`).
 //!
 //! | outcome | stdout | stderr | exit code |
 //! |---|---|---|---|
-//! | `--help`, `--version` | the text | usage, with `--help` | 0 |
+//! | `-h`, `--help`, `--version` | the text | usage, with `--help` | 0 |
 //! | a flag or value that Go's `flag` rejects | | its error, the usage, a suggestion | 2 |
 //! | inconsistent flags | | the log line `failed to verify flags` | 1 |
 //! | a member fails to start or to continue | | a log line at level `fatal` | 1 |
@@ -14,27 +15,26 @@
 
 mod archive;
 mod backup;
+mod banner;
 mod bundle;
 mod certs;
 mod completion;
+mod ctl;
+mod dev;
 mod doctor;
 mod gateway;
 mod help;
-mod history;
 mod join;
-mod limit;
 mod member;
-mod membership;
+mod native;
 mod pod_snapshots;
 mod proxy;
+#[cfg(test)]
+mod reference;
 mod restore;
 mod restore_point;
-mod signals;
 mod snapshot;
-mod status;
 mod subprocess;
-mod top;
-mod undo;
 mod utl;
 mod version;
 
@@ -43,7 +43,7 @@ pub use utl::LocalFiles;
 use crate::config::{Flags, arguments, suggestions};
 use crate::logging::Logging;
 use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use rusd_gocompat::DurationError;
 use std::error::Error;
 use std::io::{self, Write};
@@ -56,17 +56,11 @@ const EXIT_USAGE: u8 = 2;
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> ExitCode);
 
 const SUBCOMMANDS: &[Subcommand] = &[
-    (status::command, status::run),
-    (top::command, top::run),
-    (limit::command, limit::run),
+    (dev::command, dev::run),
+    (ctl::command, ctl::run),
     (doctor::command, doctor::run),
     (snapshot::command, snapshot::run),
     (utl::command, utl::run),
-    (undo::command, undo::run),
-    (history::history_command, history::run_history),
-    (history::diff_command, history::run_diff),
-    (membership::add_command, membership::run_add),
-    (membership::replace_command, membership::run_replace),
     (backup::command, backup::run),
     (restore::command, restore::run),
     (bundle::command, bundle::run),
@@ -83,7 +77,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
 
 /// Entry point of the binary.
 pub fn main() -> ExitCode {
-    signals::ignore();
+    rusd_sys::ignore_unused_signals();
     if utl::is_invoked_as_etcdutl() {
         return utl::main(1);
     }
@@ -91,7 +85,7 @@ pub fn main() -> ExitCode {
         std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
     match arguments.first().map(String::as_str) {
         Some("help") if arguments.len() == 1 => help::show(),
-        Some(word) if subcommand_names().any(|name| name == word) => run(&arguments),
+        Some(word) if is_subcommand(word) => run(&arguments),
         _ => member::run(&arguments, &environment(), false),
     }
 }
@@ -103,26 +97,53 @@ fn environment() -> Vec<(String, String)> {
 
 /// The full clap definition: member flags and all subcommands.
 fn command() -> Command {
-    arguments::command()
-        .bin_name("rusd")
-        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
+    arguments::command().bin_name("rusd").subcommands(subcommands())
 }
 
 /// The clap definition without hidden subcommands, for completion and suggestions.
 fn visible_command() -> Command {
-    let visible_command =
-        SUBCOMMANDS.iter().map(|(command, _)| command()).filter(|command| !command.is_hide_set());
-    arguments::command().bin_name("rusd").subcommands(visible_command)
+    let visible = subcommands().filter(|command| !command.is_hide_set());
+    arguments::command().bin_name("rusd").subcommands(visible)
 }
 
-fn subcommand_names() -> impl Iterator<Item = String> {
-    SUBCOMMANDS
-        .iter()
-        .map(|(command, _)| command().get_name().to_owned())
-        .chain(["help".to_owned()])
+fn subcommands() -> impl Iterator<Item = Command> {
+    native::commands()
+        .map(|command| native::describe("rusd", command.declaration))
+        .chain(SUBCOMMANDS.iter().map(|(command, _)| command()))
+}
+
+fn is_subcommand(word: &str) -> bool {
+    !word.starts_with('-')
+        && (word == "help" || subcommands().any(|command| command.get_name() == word))
+}
+
+/// A subcommand with its own parser and help, whose arguments clap leaves alone.
+fn passthrough(name: &'static str) -> Command {
+    let arguments =
+        Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
+    Command::new(name)
+        .disable_help_flag(true)
+        .after_help(format!("rusd {name} --help lists its commands."))
+        .arg(arguments)
 }
 
 fn run(arguments: &[String]) -> ExitCode {
+    let name = arguments[0].as_str();
+    let code = match (name, arguments.get(1).map(String::as_str)) {
+        ("snapshot", Some("get")) => snapshot::run_get(),
+        ("snapshot", Some("save")) => {
+            print_stderr("Error: unknown command; did you mean rusd ctl snapshot save?\n");
+            Some(ExitCode::from(EXIT_USAGE))
+        }
+        _ => native::commands()
+            .find(|command| command.declaration.name() == name)
+            .and_then(|command| native::run(command, 1)),
+    };
+    code.unwrap_or_else(|| run_with_clap(arguments))
+}
+
+/// Runs one of `SUBCOMMANDS`, or shows the help of any command.
+fn run_with_clap(arguments: &[String]) -> ExitCode {
     let sorted = match &arguments[0][..] {
         "restore" => restore::own_flags_first(arguments),
         _ => start_first(arguments),
@@ -149,7 +170,7 @@ fn run(arguments: &[String]) -> ExitCode {
     let (_, run) = SUBCOMMANDS
         .iter()
         .find(|(command, _)| command().get_name() == name)
-        .expect("clap's subcommands come from SUBCOMMANDS");
+        .expect("the other commands reach clap only for their help");
     run(matches)
 }
 

@@ -2,25 +2,19 @@
 //! `rusd-ctl` parses the arguments and prints the results; this file implements the operations for
 //! rusd's and etcd's formats.
 
-use super::log_at;
+use super::{log_at, passthrough};
 use crate::backup::inspect::inspect;
 use crate::backup::restore::{Restore, RestoreError};
 use crate::backup::{hash, migrate, rewrite};
 use crate::config::urls;
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use rusd_ctl::utl::{self, DataFiles, Hash, LockTimeout, Status};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Passes the arguments through unparsed, since they follow etcdutl's syntax.
 pub fn command() -> Command {
-    let arguments =
-        Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).hide(true);
-    Command::new("utl")
-        .about("Run the built-in etcdutl on the files of stopped members")
-        .disable_help_flag(true)
-        .arg(arguments)
+    passthrough("utl").about("Run the built-in etcdutl on the files of stopped members")
 }
 
 pub fn run(_: &ArgMatches) -> ExitCode {

@@ -2,3 +2,8 @@
 //!
 //! A test belongs here if it takes seconds and needs nothing but the `rusd` binary: no other tool,
 //! no root, and nothing that only Linux has.
+
+mod cluster;
+mod services;
+
+mod first_steps;

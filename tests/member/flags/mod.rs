@@ -318,7 +318,7 @@ fn version_and_help_are_printed() {
             "{lines:?}"
         );
     }
-    for spelling in [&["-h"], &["--help"]] {
+    for spelling in [&["-help"], &["--help"]] {
         let ended = sandbox.run(&rusd_testkit::rusd(), &row(spelling, 0, ""));
         assert_eq!(ended.code, Some(0));
         assert!(
