@@ -42,11 +42,12 @@ func atScale() Scenario {
 		Workloads: []Workload{
 			{ID: "scale-fill", Title: "scale: create all pods", Run: write(0)},
 			{ID: "scale-update", Title: "scale: update each pod once, with periodic compaction", Needs: "scale-fill", Run: write(1)},
-			{ID: "scale-list", Title: "scale: LIST each of 50 namespaces, pages of 500", Needs: "scale-fill", Run: func(r *Round) (report.Sample, error) {
-				return r.podPhase(0, r.kube.ListNamespaces)
-			}},
 			{ID: "scale-compact", Title: "scale: physical compaction", Needs: "scale-update", Run: compactPods},
 			{ID: "scale-restart", Title: "scale: restart, until the first linearizable get", Needs: "scale-fill", Run: restartCleanly},
+			// After the restart, because the cache of recent writes would serve ten times the share of the smaller store.
+			{ID: "scale-list", Title: "scale: LIST each of 50 namespaces, pages of 500", Needs: "scale-restart", Run: func(r *Round) (report.Sample, error) {
+				return r.podPhase(0, r.kube.ListNamespaces)
+			}},
 			{ID: "scale-snapshot", Title: "scale: snapshot save", Note: "The client counts the bytes and discards them.", Needs: "scale-fill", Run: streamSnapshot},
 			{ID: "scale-join", Title: "scale: add a second member as learner, promote it, first linearizable get", Needs: "scale-fill", Run: joinSecond},
 		},
