@@ -75,21 +75,31 @@ impl Addresses {
     /// Advertises this host's address instead of the default localhost if the member listens on
     /// 0.0.0.0, as etcd does.
     fn replace_default_hosts(&mut self) {
-        let Some(host) = default_host() else { return };
-        replace_default_host(&self.listen_peer, &mut self.advertise_peer, DEFAULT_PEER_URL, &host);
+        replace_default_host(
+            &self.listen_peer,
+            &mut self.advertise_peer,
+            DEFAULT_PEER_URL,
+            default_host,
+        );
         replace_default_host(
             &self.listen_client,
             &mut self.advertise_client,
             DEFAULT_CLIENT_URL,
-            &host,
+            default_host,
         );
     }
 }
 
-fn replace_default_host(listen: &[Address], advertise: &mut [Address], default: &str, host: &str) {
+fn replace_default_host(
+    listen: &[Address],
+    advertise: &mut [Address],
+    default: &str,
+    find_host: fn() -> Option<String>,
+) {
     let (Some(listen), [advertise]) = (listen.first(), advertise) else { return };
     if advertise.text == default
         && listen.url.host() == "0.0.0.0"
+        && let Some(host) = find_host()
         && let Ok(address) = urls::parse(&format!("http://{host}:{}", listen.url.port()))
     {
         tracing::info!(host, "detected default host for advertise");
@@ -119,7 +129,7 @@ mod tests {
     fn a_wildcard_listener_advertises_the_default_host() {
         let mut advertise = urls::parse_list(DEFAULT_PEER_URL).expect("a list");
         let listen = urls::parse_list("http://0.0.0.0:1234").expect("a list");
-        replace_default_host(&listen, &mut advertise, DEFAULT_PEER_URL, "10.1.2.3");
+        replace_default_host(&listen, &mut advertise, DEFAULT_PEER_URL, || Some("10.1.2.3".into()));
         assert_eq!(urls::texts(&advertise), ["http://10.1.2.3:1234"]);
     }
 }
