@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lists the tests that the last run skipped, with the reasons. In CI a skipped test is a failure.
 #
-# Tests append to the file themselves (`skipped` in tests/support). `make test` calls this last.
+# Tests append to the file themselves (`skipped` in tests/support). `make test-all` calls this last.
 set -euo pipefail
 list="${1:?usage: skipped.sh FILE}"
 if [ ! -s "$list" ]; then

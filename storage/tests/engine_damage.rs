@@ -1,19 +1,17 @@
 //! Tests the engine with corrupt files, a full disk, and readers that race the writer. It must
 //! return what was stored, or an error.
 
-use rusd_testkit::skipped;
-use rusd_testkit::values;
-
 use bytes::Bytes;
 use rusd_storage::engine::{
     Completion, Engine, Faults, LogEntry, Options, RecoveryEvent, Span, StateFrame, StorageFormat,
 };
 use rusd_storage::{LogPosition, StorageError};
+use rusd_testkit::skipped;
+use rusd_testkit::values::incompressible;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
-use values::incompressible;
 
 fn position(term: u64, index: u64) -> LogPosition {
     LogPosition { term, index }

@@ -1,7 +1,4 @@
 //! Fault injection for clusters, clients and disks, and linearizability checks of the responses.
-//!
-//! Each module's head comment describes it; `cargo test --test faults fault::` runs a single
-//! module.
 
 mod fault;
 mod mixture;

@@ -7,6 +7,7 @@ use crate::fault::{membership, nemesis};
 use crate::trial::{Load, Report, Trial};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rusd_testkit::seed;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -23,10 +24,6 @@ fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
         .ok()
         .filter(|text| !text.is_empty())
         .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
-}
-
-fn seed() -> u64 {
-    number("FAULT_SEED").unwrap_or_else(|| rand::random::<u32>().into())
 }
 
 /// Runs one cluster for this long, and reports what happened.
@@ -60,7 +57,7 @@ fn run_large(
             trial.end_after(time);
             let tally = nemesis::run(&mut world, &trial.shared, &kinds).await;
             let judged = trial.verify(&mut world, tally).await;
-            println!("FAULT_SEED={seed}: {judged}\n  {:?}", judged.tally.faults);
+            println!("SEED={seed}: {judged}\n  {:?}", judged.tally.faults);
             report.lock().expect("no panic while held").add(judged);
         }
     });

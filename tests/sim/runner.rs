@@ -3,14 +3,15 @@
 //! | variables | what runs |
 //! |---|---|
 //! | none | the fixed seeds, each twice, and the traces must be equal |
-//! | `SIM_SEED` | that seed, and its timeline is printed |
-//! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SIM_SEED` or a random seed on |
+//! | `SEED` | that seed, and its timeline is printed |
+//! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
 
 use crate::SCENARIO_FLAG;
 use crate::scenario::HISTORY_FILE;
 use rusd_sim::protocol::SECOND;
 use rusd_sim::{Setup, Trace};
+use rusd_testkit::env_number;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -93,8 +94,8 @@ pub fn run(arguments: &[String]) -> bool {
     if !is_repeatable {
         rusd_testkit::skipped("replays of simulations", "they need personality(ADDR_NO_RANDOMIZE)");
     }
-    let (seed, replays) = (variable("SIM_SEED"), is_repeatable && variable("SIM_REPLAY").is_some());
-    match (seed, variable("SIM_SEEDS"), variable("SIM_MINUTES")) {
+    let (seed, replays) = (env_number("SEED"), is_repeatable && env_number("SIM_REPLAY").is_some());
+    match (seed, env_number("SIM_SEEDS"), env_number("SIM_MINUTES")) {
         (None, None, None) => batch(FIXED_SEEDS.into_iter(), Duration::MAX, is_repeatable),
         (Some(seed), None, None) => {
             pin_to(cores()[0]);
@@ -108,11 +109,6 @@ pub fn run(arguments: &[String]) -> bool {
             batch(first..count.map_or(u64::MAX, |count| first + count), time, replays)
         }
     }
-}
-
-fn variable(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
 
 fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool) -> bool {

@@ -5,19 +5,15 @@
 //! its descriptions, and log lines without timestamps, source locations and addresses. The servers
 //! are rusd: `RUSD_BIN`, or the one that cargo built last.
 //!
-//! `alike/utl.rs` does the same for etcdutl, with `utl.sh`.
+//! `utl.rs` does the same for etcdutl, with `utl.sh`.
 
-use rusd_testkit::ports;
-use rusd_testkit::skipped;
+mod normalize;
+mod side;
+mod utl;
 
-mod alike {
-    pub mod normalize;
-    pub mod side;
-    mod utl;
-}
-
-use alike::normalize::Normalized;
-use alike::side::{Side, rusd, tool};
+use normalize::Normalized;
+use rusd_testkit::{find_tool, rusd, skipped};
+use side::Side;
 use std::fmt::Write as _;
 
 /// Set `ONLY` to a substring to report only matching lines. All lines still run.
@@ -25,14 +21,16 @@ const ONLY: &str = "ONLY";
 
 #[test]
 fn output_matches_upstream_etcdctl() {
-    let (Some(etcdctl), Some(server)) = (tool("etcdctl"), rusd()) else {
-        return skipped("etcdctl beside the real one", "tools/bin/etcdctl or rusd isn't built");
+    let Some(etcdctl) = find_tool("etcdctl") else {
+        return skipped("etcdctl beside the real one", "tools/bin/etcdctl is missing");
     };
+    let server = rusd();
     let real = Side::new(&etcdctl, &server);
     let ours = Side::new(&server, &server);
     let only = std::env::var(ONLY).unwrap_or_default();
-    let lines =
-        include_str!("lines.sh").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = include_str!("../lines.sh")
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (mut count, mut different, mut report) = (0, 0, String::new());
     for line in lines {
         let (expected, found) = std::thread::scope(|scope| {

@@ -1,8 +1,8 @@
 //! One side of the differential test: an etcdctl binary and its own server.
 
-use crate::ports;
+use rusd_testkit::ports;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -10,24 +10,6 @@ use tempfile::TempDir;
 
 /// Timeout for the server's start and for each command line.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// Path of an upstream binary, if it was built.
-pub fn tool(name: &str) -> Option<PathBuf> {
-    root().join("tools/bin").join(name).canonicalize().ok()
-}
-
-/// Path of the rusd binary.
-pub fn rusd() -> Option<PathBuf> {
-    let built =
-        ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
-    std::env::var_os("RUSD_BIN")
-        .map(PathBuf::from)
-        .or_else(|| built.into_iter().find(|path| path.exists()))
-}
 
 pub struct Side {
     server: Child,

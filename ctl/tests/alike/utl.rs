@@ -4,8 +4,7 @@
 //! Logs are not compared: upstream's contain source locations.
 
 use super::normalize::without_descriptions;
-use super::side::{rusd, tool};
-use crate::{ports, skipped};
+use rusd_testkit::{find_tool, ports, rusd, skipped};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -26,13 +25,10 @@ etcdctl snapshot save snap.db
 
 #[test]
 fn output_matches_upstream_etcdutl() {
-    let (Some(real), Some(etcd), Some(etcdctl), Some(rusd)) =
-        (tool("etcdutl"), tool("etcd"), tool("etcdctl"), rusd())
+    let (Some(real), Some(etcd), Some(etcdctl), rusd) =
+        (find_tool("etcdutl"), find_tool("etcd"), find_tool("etcdctl"), rusd())
     else {
-        return skipped(
-            "etcdutl beside the real one",
-            "the tools in tools/bin or rusd aren't built",
-        );
+        return skipped("etcdutl beside the real one", "the tools in tools/bin aren't built");
     };
     let files = files(&etcd, &etcdctl);
     let (real, ours) = (Side::new(&real, files.path()), Side::new(&rusd, files.path()));

@@ -1,8 +1,8 @@
 //! Test harness: a three-member cluster, and helpers that run `rusd status` against it.
 
-use crate::ports;
+use rusd_testkit::{ports, rusd};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,24 +14,6 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Runs one cluster at a time: an overloaded machine makes members lag, which `status` would
 /// report.
 static SERIAL: Mutex<()> = Mutex::new(());
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// Path of an upstream binary, if it was built.
-pub fn tool(name: &str) -> Option<PathBuf> {
-    root().join("tools/bin").join(name).canonicalize().ok()
-}
-
-/// Path of the binary under test.
-pub fn rusd() -> Option<PathBuf> {
-    let built =
-        ["debug", "release"].map(|profile| root().join("target").join(profile).join("rusd"));
-    std::env::var_os("RUSD_BIN")
-        .map(PathBuf::from)
-        .or_else(|| built.into_iter().find(|path| path.exists()))
-}
 
 /// Runs `rusd status`. Returns its exit code and combined output.
 pub fn run(program: &Path, args: &[&str]) -> (i32, String) {
@@ -94,13 +76,9 @@ impl Cluster {
         }
     }
 
-    fn program() -> PathBuf {
-        rusd().expect("tests without it are skipped")
-    }
-
     /// Returns the exit code and combined output of `rusd status`.
     pub fn text(&self, args: &[&str]) -> (i32, String) {
-        run(&Self::program(), &[&["--endpoints", &self.endpoints][..], args].concat())
+        run(&rusd(), &[&["--endpoints", &self.endpoints][..], args].concat())
     }
 
     /// Polls `rusd status` until `predicate` holds.
@@ -142,7 +120,7 @@ impl Cluster {
     pub fn ctl(&self, args: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let output = Command::new(Self::program())
+            let output = Command::new(rusd())
                 .args(["ctl", "--endpoints", &self.endpoints])
                 .args(args)
                 .output()
@@ -162,7 +140,7 @@ impl Cluster {
     pub fn run_suggested(&self, command: &str) {
         let bin = self.directory.path().join("bin");
         std::fs::create_dir_all(&bin).expect("it is ours");
-        std::os::unix::fs::symlink(Self::program(), bin.join("rusd")).expect("it is new");
+        std::os::unix::fs::symlink(rusd(), bin.join("rusd")).expect("it is new");
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
         let output = Command::new("sh")
             .args(["-c", command])

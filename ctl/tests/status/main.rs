@@ -1,30 +1,23 @@
 //! End-to-end tests of `rusd status` against three-member clusters of rusd and of etcd, as members
 //! fail one by one.
 
-use rusd_testkit::ports;
-use rusd_testkit::skipped;
+mod cluster;
 
-mod status {
-    pub mod cluster;
-}
-
+use cluster::Cluster;
+use rusd_testkit::{find_tool, rusd, skipped};
 use serde_json::Value;
-use status::cluster::{Cluster, rusd, tool};
 use std::path::Path;
 
 #[test]
 fn reports_faults_of_a_rusd_cluster() {
-    match rusd() {
-        Some(server) => scenario(&server, "rusd"),
-        None => skipped("rusd status", "rusd isn't built"),
-    }
+    scenario(&rusd(), "rusd");
 }
 
 #[test]
 fn reports_faults_of_an_etcd_cluster() {
-    match (rusd(), tool("etcd")) {
-        (Some(_), Some(server)) => scenario(&server, "etcd"),
-        _ => skipped("rusd status beside a real etcd", "tools/bin/etcd or rusd isn't built"),
+    match find_tool("etcd") {
+        Some(server) => scenario(&server, "etcd"),
+        None => skipped("rusd status beside a real etcd", "tools/bin/etcd is missing"),
     }
 }
 
@@ -115,9 +108,7 @@ fn scenario(server: &Path, program: &str) {
 
 #[test]
 fn authentication_is_required() {
-    let Some(server) = rusd() else {
-        return skipped("rusd status with authentication", "rusd isn't built");
-    };
+    let server = rusd();
     let cluster = Cluster::start(&server);
     cluster.until("a healthy cluster", |report| report["is_well"] == true);
     for args in
@@ -136,10 +127,8 @@ fn authentication_is_required() {
 
 #[test]
 fn usage_errors_are_explained() {
-    let Some(server) = rusd() else {
-        return skipped("rusd status with bad arguments", "rusd isn't built");
-    };
-    let run = |args: &[&str]| status::cluster::run(&server, args);
+    let server = rusd();
+    let run = |args: &[&str]| cluster::run(&server, args);
     for (args, code, expected) in [
         (&["--endpoint=x"][..], 2, "unknown flag: --endpoint"),
         (&["127.0.0.1:2379"], 2, "use --endpoints=127.0.0.1:2379"),

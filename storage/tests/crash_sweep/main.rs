@@ -4,10 +4,9 @@
 //!
 //! `make crash-sweep` tests every crash point (`RUSD_SWEEP=full`); by default the tests take a
 //! sample. `RUSD_SWEEP=2000` sets the sample size, and `RUSD_PART=3/20` runs one shard of a full
-//! sweep. `RUSD_SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
+//! sweep. `SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
 //! only one of its points.
 
-use rusd_testkit::store as common;
 mod corruption;
 mod disk;
 mod engine_checker;
@@ -15,15 +14,15 @@ mod engine_model;
 mod engine_trace;
 mod member_trace;
 mod record;
-use rusd_testkit::rng;
 mod segments;
 
-use common::{LAYOUTS, conversions};
 use disk::{Disk, LOSSES, Loss};
 use engine_checker::Progress;
 use engine_trace::{Trace, TraceOptions, Tracer};
-use rng::Rng;
 use rusd_storage::engine::StorageFormat;
+use rusd_testkit::rng::Rng;
+use rusd_testkit::seed;
+use rusd_testkit::store::{LAYOUTS, conversions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -61,12 +60,6 @@ fn choose<T>(all: &mut Vec<T>, some: u64, (part, of): (u64, u64), rng: &mut Rng)
         (left, wanted) = (left - 1, wanted - u64::from(taken));
         if full() { at % of == part % of } else { taken }
     });
-}
-
-fn seed() -> u64 {
-    let seed = number("RUSD_SEED").unwrap_or_else(|| u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
-    seed
 }
 
 /// A crash point: the number of operations before the power cut, and what is lost.

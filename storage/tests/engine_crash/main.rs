@@ -2,16 +2,14 @@
 //! acknowledged; the test kills it at a random time, opens the store, and compares.
 //!
 //! The child is this same binary running the ignored test `child`. `RUSD_ROUNDS=200` runs more
-//! rounds, and `RUSD_SEED=7` sets the seed.
+//! rounds, and `SEED=7` sets the seed.
 
 mod descriptors;
 mod power;
-use rusd_testkit::rng;
-use rusd_testkit::skipped;
-use rusd_testkit::values;
 mod workload;
 
-use rng::Rng;
+use rusd_testkit::rng::Rng;
+use rusd_testkit::seed;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -132,12 +130,6 @@ static SERIAL: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
-fn seed() -> u64 {
-    let seed = number("RUSD_SEED", u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
-    seed
 }
 
 /// The storage format that the child converts to, or stays at.

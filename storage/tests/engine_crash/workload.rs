@@ -4,7 +4,6 @@
 //! Bodies are derived from the position of an entry or the span of a state frame, so a store can be
 //! checked without a model.
 
-use crate::values::mixed;
 use bytes::Bytes;
 use rusd_storage::LogPosition;
 use rusd_storage::engine::{
@@ -12,6 +11,7 @@ use rusd_storage::engine::{
     StorageFormat,
 };
 use rusd_testkit::rng::Rng;
+use rusd_testkit::values::mixed;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;

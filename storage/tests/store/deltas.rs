@@ -93,9 +93,7 @@ fn random_obstacle(random: &mut StdRng, revision: i64) -> Kind {
 
 #[tokio::test]
 async fn deltas_have_the_outcome_of_plain_txns_with_any_cache() {
-    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed: u64 = seed.unwrap_or_else(rand::random);
-    println!("SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let directories = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
     let mut plain = Member::open_with(directories[0].path(), AMPLE_BYTES);

@@ -1,6 +1,6 @@
 //! Tests the engine beyond the sizes at which its structures change: rings whose slots are reused,
 //! runs of megabytes, thousands of frames that are replaced at once, and a log far longer than the
-//! tail in memory. `RUSD_SEED` repeats a run.
+//! tail in memory. `SEED` repeats a run.
 
 use bytes::Bytes;
 use rusd_storage::LogPosition;
@@ -171,11 +171,7 @@ impl Bench {
 
 #[test]
 fn thousands_of_frames_and_entries_are_what_they_were() {
-    let seed = std::env::var("RUSD_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
+    let seed = rusd_testkit::seed();
     for format in LAYOUTS {
         run(seed, format);
     }

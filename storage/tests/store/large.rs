@@ -1,6 +1,6 @@
 //! Model-based test with thousands of keys, enough for a three-level index. Keys are written in
 //! scattered order, mostly deleted, and compacted; the store is reopened and transferred. After
-//! each step it must match a map and pass its self-check. `RUSD_SEED` repeats a run.
+//! each step it must match a map and pass its self-check. `SEED` repeats a run.
 
 use bytes::Bytes;
 use rusd_storage::command::proposal::Command as Kind;
@@ -58,11 +58,7 @@ fn check(member: &Member, model: &Model, when: &str) {
 
 #[tokio::test]
 async fn thousands_of_keys_match_a_map() {
-    let seed = std::env::var("RUSD_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut state = seed;
     let mut random = move |below: u64| {
         state =

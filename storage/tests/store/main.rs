@@ -25,7 +25,6 @@
 
 mod apply;
 mod auth;
-use rusd_testkit::store as common;
 mod defragment;
 mod deltas;
 mod divergence;

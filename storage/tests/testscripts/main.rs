@@ -5,11 +5,10 @@
 //! and snapshot transfers between its blocks. The output must always be the same, because the log
 //! is the same. `RUSD_STORY=txn/` runs only some scripts.
 //!
-//! `RUSD_REWRITE=1 cargo test -p rusd-storage --test testscripts` regenerates the output. Read the
+//! `RUSD_REWRITE=1 cargo test --workspace --test testscripts` regenerates the output. Read the
 //! diff before you commit it.
 
 mod commands;
-use rusd_testkit::store as common;
 mod parse;
 mod runner;
 mod script;

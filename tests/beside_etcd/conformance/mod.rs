@@ -5,7 +5,7 @@
 //! pair      both servers, with comparable responses: only ids and terms may differ
 //! call      one request of any kind, sent to both
 //! build     short functions that build requests
-//! random    from a seed; CONFORM_SEED and CONFORM_STEPS change it
+//! random    from a seed; SEED and CONFORM_STEPS change it
 //! range, write, txn, ...    written by hand
 //! ```
 //!

@@ -9,15 +9,10 @@ use crate::conformance::recreated::Recreated;
 use crate::conformance::watching::{Seen, Streams};
 use rusd::pb::etcdserverpb::HashKvRequest;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
+use rusd_testkit::seed;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
-fn seed() -> u64 {
-    let seed = number("CONFORM_SEED", rand::random::<u32>().into());
-    eprintln!("CONFORM_SEED={seed}");
-    seed
 }
 
 /// The requests sent to both servers so far.

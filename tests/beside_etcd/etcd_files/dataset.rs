@@ -10,14 +10,10 @@ use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::values::{compressible, incompressible};
 
-/// A generator seeded with `RUSD_SEED`, or differently on each run. The seed is printed, so a
+/// A generator seeded with `SEED`, or differently on each run. The seed is printed, so a
 /// failure can be reproduced.
 pub fn rng() -> StdRng {
-    let seed = std::env::var("RUSD_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
+    let seed = rusd_testkit::seed();
     StdRng::seed_from_u64(seed)
 }
 

@@ -2,7 +2,6 @@
 
 use super::store::{Store, wait_metric};
 use super::{assert_has, compact, etcdctl, put};
-use crate::cluster::operator::{id_of, wait_equal};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd::pb::authpb::Permission;
@@ -12,6 +11,7 @@ use rusd::pb::etcdserverpb::{
 };
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{id_of, wait_equal};
 use rusd_testkit::witness::Witness;
 use rusd_testkit::{POLL_INTERVAL, eventually};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -51,9 +51,7 @@ async fn wait_for_writes(witness: &Witness, count: i64) {
 #[tokio::test]
 async fn every_revision_is_restorable_after_leader_kills_under_load() {
     let Some(store) = Store::minio("continuous backup under leader kills").await else { return };
-    let seed =
-        std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("a seed"));
-    println!("SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut cluster = store.cluster(3, &["--rusd-backup-base-interval=4s"]).await;
     let (witness, urls) = (Witness::default(), cluster.endpoints());
     let faults = async {

@@ -5,10 +5,10 @@
 //! OpenShift's support scripts count most of these lines. Ids and times differ, and fields may be
 //! added.
 
-use crate::cluster::operator::{QUICK, add, http, newcomer, start_joining};
 use rusd::pb::etcdserverpb::{AlarmRequest, PutRequest};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{QUICK, add, http, newcomer, start_joining};
 use rusd_testkit::shim::Shim;
 use rusd_testkit::{TEST_TIMEOUT, eventually, skipped};
 use serde_json::Value;

@@ -1,13 +1,13 @@
 //! `--force-new-cluster`: after quorum loss one member continues with all its data, and the cluster
 //! grows again. Also covers misuse of the flag, which is rejected.
 
-use crate::cluster::operator::{
-    QUICK, add, ctl, error_of, grow, id_of, members, newcomer, retry, start_joining, wait_equal,
-};
-use crate::cluster::writer::Writer;
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add, ctl, error_of, grow, id_of, members, newcomer, retry, start_joining, wait_equal,
+};
+use rusd_testkit::writer::Writer;
 
 const FORCE: &str = "--force-new-cluster";
 

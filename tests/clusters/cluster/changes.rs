@@ -1,11 +1,11 @@
 //! Membership changes: adding members, promoting learners, and rejected requests.
 
-use crate::cluster::operator::{
+use rusd_testkit::client::Client;
+use rusd_testkit::cluster::{Cluster, READY};
+use rusd_testkit::operator::{
     self, QUICK, add, add_with_retry, ctl, error_of, grow, id_of, members, newcomer, promote,
     remove, remove_with_retry, retry, start_joining,
 };
-use rusd_testkit::client::Client;
-use rusd_testkit::cluster::{Cluster, READY};
 use rusd_testkit::process::Process;
 use rusd_testkit::{eventually, rusd, tool};
 use std::process::Command;

@@ -7,11 +7,11 @@
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge::{self, Bridge};
 use crate::cluster::metrics::value;
-use crate::cluster::operator::{id_of, leadership, retry, wait_equal};
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{id_of, leadership, retry, wait_equal};
 use rusd_testkit::values::incompressible;
 use std::time::Duration;
 

@@ -1,10 +1,6 @@
 //! Corruption detection: when one member's MVCC history diverges, the leader detects it and raises
 //! the CORRUPT alarm, which every member obeys. A healthy cluster must never raise it.
 
-use crate::cluster::operator::{
-    QUICK, add_with_retry, ctl, id_of, remove_with_retry, retry, start_joining, wait_equal,
-};
-use crate::cluster::writer::Writer;
 use bytes::Bytes;
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
@@ -16,6 +12,10 @@ use rusd_storage::types::LogPosition;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add_with_retry, ctl, id_of, remove_with_retry, retry, start_joining, wait_equal,
+};
+use rusd_testkit::writer::Writer;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,11 +2,11 @@
 //! and the log that is retained for a restarting member.
 
 use crate::cluster::metrics::value as metric;
-use crate::cluster::operator::{CALM, QUICK, retry, wait_equal};
-use crate::cluster::writer::Writer;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{CALM, QUICK, retry, wait_equal};
 use rusd_testkit::process::run;
+use rusd_testkit::writer::Writer;
 use rusd_testkit::{TEST_TIMEOUT, eventually};
 
 const VALUE_BYTES: usize = 20_000;

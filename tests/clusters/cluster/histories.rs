@@ -1,14 +1,14 @@
 //! Fencing of stale members. A restore or a second bootstrap creates another cluster incarnation
 //! with the same ids; then a member returns with its old data.
 
-use crate::cluster::operator::{
+use rusd_testkit::client::Client;
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{
     QUICK, add_with_retry, ctl, id_of, leadership, members, remove_with_retry, retry,
     start_joining, wait_equal, wait_votes,
 };
-use crate::cluster::writer::Writer;
-use rusd_testkit::client::Client;
-use rusd_testkit::cluster::Cluster;
 use rusd_testkit::process::run;
+use rusd_testkit::writer::Writer;
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, tool};
 use std::fs;
 use std::path::{Path, PathBuf};

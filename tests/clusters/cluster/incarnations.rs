@@ -4,8 +4,8 @@
 use crate::cluster::histories::{
     OTHER_INCARNATION, STEADY, disaster, must_exit, must_have, put, restore, restored, save,
 };
-use crate::cluster::operator::{QUICK, grow, retry, wait_equal};
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{QUICK, grow, retry, wait_equal};
 use rusd_testkit::{eventually, rusd};
 use std::fs;
 

@@ -1,10 +1,10 @@
 //! Learner promotion, in a new cluster and in a restored one. The latter's log indexes start at
 //! 2^32, so every member has over 99 % of the leader's index.
 
-use crate::cluster::operator::{QUICK, add, members, newcomer, promote, start_joining, wait_votes};
-use crate::cluster::writer::Writer;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{QUICK, add, members, newcomer, promote, start_joining, wait_votes};
 use rusd_testkit::process::run;
+use rusd_testkit::writer::Writer;
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;
 

@@ -1,9 +1,9 @@
 //! `rusd limit`: a limit set through one member is replicated and persistent.
 
-use crate::cluster::operator::{QUICK, grow, retry, wait_equal};
 use crate::cluster::undo::{command, json_lines};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{QUICK, grow, retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use serde_json::json;

@@ -2,10 +2,10 @@
 
 use crate::cluster::alerts::faulty;
 use crate::cluster::bridge::{self, Bridge};
-use crate::cluster::operator::{leadership, retry};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{leadership, retry};
 use rusd_testkit::values::incompressible;
 
 /// No timer causes an election, even on a busy machine.

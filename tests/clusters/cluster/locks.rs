@@ -3,13 +3,13 @@
 
 use crate::cluster::bridge::{self, Bridge};
 use crate::cluster::logins::{enable_auth, log_in, with_token};
-use crate::cluster::operator::CALM;
 use rusd::pb::etcdserverpb as pb;
 use rusd::pb::mvccpb::KeyValue;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::contender::{Held, SERVICES, Service};
 use rusd_testkit::eventually;
+use rusd_testkit::operator::CALM;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -2,11 +2,11 @@
 //! failure, and a watch stream keeps the token with which it was opened.
 
 use crate::cluster::metrics::value;
-use crate::cluster::operator::QUICK;
 use rusd::pb::etcdserverpb::{self as pb, AuthenticateRequest, watch_request::RequestUnion};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::QUICK;
 use rusd_testkit::process::line;
 use rusd_testkit::swaps::{delta_bytes, swap_at};
 use tokio::sync::mpsc;

@@ -1,11 +1,11 @@
 //! Metrics for peers, for clients, and for linearizable reads that no quorum confirmed.
 
-use crate::cluster::operator::{QUICK, id_of, leadership, retry, wait_equal};
 use futures::StreamExt;
 use rusd::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, watch_request};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{QUICK, id_of, leadership, retry, wait_equal};
 
 /// The value of one series; `None` if there is no such series.
 pub async fn value(cluster: &Cluster, member: usize, series: &str) -> Option<f64> {

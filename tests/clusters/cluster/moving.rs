@@ -1,12 +1,10 @@
 //! Peer URL updates and leader transfer.
 
-use crate::cluster::operator::{
-    CALM, QUICK, add_url_with_retry, id_of, members, retry, wait_equal,
-};
-use crate::cluster::writer::Writer;
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{CALM, QUICK, add_url_with_retry, id_of, members, retry, wait_equal};
+use rusd_testkit::writer::Writer;
 use rusd_testkit::{eventually, ports};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};

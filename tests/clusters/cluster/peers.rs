@@ -1,10 +1,6 @@
 //! Peer protocol validation: messages from non-members and faulty peers are rejected and logged,
 //! and the member is unaffected.
 
-use crate::cluster::operator::{
-    QUICK, add_url_with_retry, add_with_retry, id_of, leadership, newcomer, remove_with_retry,
-    retry, wait_equal,
-};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use prost::Message as _;
@@ -21,6 +17,10 @@ use rusd_storage::command::state::{LogPosition, Membership, Node, StoredMembersh
 use rusd_storage::command::{ChangeMember, Operation, Proposal, Put, Txn, change_member, proposal};
 use rusd_testkit::client::channel;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{
+    QUICK, add_url_with_retry, add_with_retry, id_of, leadership, newcomer, remove_with_retry,
+    retry, wait_equal,
+};
 use rusd_testkit::{TEST_TIMEOUT, eventually, ports};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};

@@ -1,8 +1,8 @@
 //! `rusd replace` and `rusd add`: replacing or adding a member with one command, against both a
 //! real etcd and rusd.
 
-use crate::cluster::operator::{members, newcomer};
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{members, newcomer};
 use rusd_testkit::process::{Process, RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, ports, rusd, tool};
 use std::fs;

@@ -1,9 +1,9 @@
 //! Disaster recovery with `rusd restore`: one command on each host restores a lost cluster.
 
 use crate::cluster::histories::{STEADY, disaster, must_have, put, save};
-use crate::cluster::operator::{QUICK, grow, id_of, remove_with_retry, retry, wait_equal};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, ResponseHeader};
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{QUICK, grow, id_of, remove_with_retry, retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, rusd};
 use std::fs;
@@ -285,7 +285,7 @@ async fn a_cluster_that_was_restored_with_a_huge_jump_can_grow() {
     );
     cluster.start(0);
     cluster.wait_ready(0).await;
-    crate::cluster::operator::grow(&mut cluster, 0, &[], &[0]).await;
+    rusd_testkit::operator::grow(&mut cluster, 0, &[], &[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

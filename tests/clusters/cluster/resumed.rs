@@ -3,15 +3,15 @@
 
 use crate::cluster::bridge::{self, Bridge};
 use crate::cluster::metrics::value as value_of;
-use crate::cluster::operator::{
-    QUICK, add, add_with_retry, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
-};
-use crate::cluster::writer::Writer;
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add, add_with_retry, id_of, newcomer, retry, start_joining, wait_equal, wait_votes,
+};
 use rusd_testkit::values::incompressible;
+use rusd_testkit::writer::Writer;
 
 const FLAGS: [&str; 5] =
     [QUICK[0], QUICK[1], QUICK[2], "--snapshot-count=100", "--snapshot-catchup-entries=10"];

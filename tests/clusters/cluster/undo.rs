@@ -1,6 +1,5 @@
 //! `rusd undo` recovers accidentally deleted or changed keys, against both a real etcd and rusd.
 
-use crate::cluster::operator::http;
 use rusd::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest, request_op,
@@ -8,6 +7,7 @@ use rusd::pb::etcdserverpb::{
 use rusd::pb::mvccpb::KeyValue;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::http;
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, tool};
 use serde_json::Value;

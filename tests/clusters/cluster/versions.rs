@@ -2,7 +2,6 @@
 //! they support.
 
 use crate::cluster::corruption::alter;
-use crate::cluster::operator::{CALM, QUICK, grow, newcomer, retry, start_joining, wait_equal};
 use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
@@ -10,6 +9,7 @@ use rusd_storage::command::{Proposal, Put, proposal::Command};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{CALM, QUICK, grow, newcomer, retry, start_joining, wait_equal};
 use rusd_testkit::swaps::{
     KEY, delta_bytes, pod, swap, uses_deltas, wait_for_delta, wait_for_purge,
 };
@@ -57,7 +57,7 @@ async fn peers_without_a_common_version_are_rejected() {
     cluster.kill(2);
 
     let joining = newcomer(&mut cluster, &QUICK);
-    retry("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
+    retry("added", || rusd_testkit::operator::add(&cluster, 0, joining, true)).await;
     announce(&mut cluster, joining, "6-7");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     let status = cluster.members[joining].process().wait().await;
@@ -105,7 +105,7 @@ async fn no_member_gets_a_command_that_it_cannot_read() {
     // The entry stays in the log, so a member that can't read it is rejected, whether new or
     // existing.
     let joining = newcomer(&mut cluster, &QUICK);
-    retry("added", || crate::cluster::operator::add(&cluster, 0, joining, true)).await;
+    retry("added", || rusd_testkit::operator::add(&cluster, 0, joining, true)).await;
     announce(&mut cluster, joining, "1-1");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     assert_eq!(cluster.members[joining].process().wait().await.code(), Some(1));

@@ -2,11 +2,11 @@
 
 use crate::cluster::bridge;
 use crate::cluster::histories::{STEADY, must_have, put};
-use crate::cluster::operator::{
-    QUICK, add_with_retry, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
-};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add_with_retry, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
+};
 use std::time::Duration;
 
 /// Removes the last of three members, and adds it again with an empty data dir, but doesn't start

@@ -1,11 +1,11 @@
 //! Fencing of wiped members: a member that lost its data dir has lost its votes and log, so it must
 //! not rejoin under its old id.
 
-use crate::cluster::operator::{
-    QUICK, add_with_retry, id_of, remove_with_retry, retry, start_joining, wait_equal,
-};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add_with_retry, id_of, remove_with_retry, retry, start_joining, wait_equal,
+};
 use rusd_testkit::values::incompressible;
 use std::fs;
 
@@ -72,7 +72,7 @@ async fn a_wiped_member_is_detected_once_its_peers_respond() {
     // The member opens its peer port once the probe has timed out.
     let url = cluster.members[2].peer_url();
     eventually("a bootstrapped member", || async {
-        crate::cluster::operator::http(&url, "/members").await
+        rusd_testkit::operator::http(&url, "/members").await
     })
     .await;
     cluster.resume(0);

@@ -15,7 +15,9 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 static TESTS: LazyLock<PathBuf> = LazyLock::new(|| {
     let binary = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-client.test");
     let mut build = Command::new("go");
-    build.args(["test", "-c", "-o"]).arg(&binary).arg(".").current_dir(sources());
+    // With the settings of `tools/build.sh`, whose compiled packages are in the cache.
+    build.env("CGO_ENABLED", "0");
+    build.args(["test", "-trimpath", "-c", "-o"]).arg(&binary).arg(".").current_dir(sources());
     let ended = run(build, BUILD_TIMEOUT);
     assert_eq!(ended.code, Some(0), "the Go tests don't build:\n{}{}", ended.stdout, ended.stderr);
     binary

@@ -2,7 +2,7 @@
 //! is shrunk and written to the corpus.
 //!
 //! Each input has its own seed, and the seeds of a run are consecutive numbers. With the printed
-//! seed in `FUZZ_SEED`, a run begins with the input that failed.
+//! seed in `SEED`, a run begins with the input that failed.
 
 use crate::fuzz::line::{self, Line};
 use proptest::strategy::BoxedStrategy;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-/// The default duration, for `make test`.
+/// The default duration, for `make test-all`.
 const SECONDS: u64 = 4;
 /// An input that takes longer than this is assumed to hang.
 const HANG_TIMEOUT_SECS: u64 = 300;
@@ -78,8 +78,7 @@ pub fn fuzz(target: &'static str, inputs: &BoxedStrategy<Vec<Line>>, play: fn(&[
             panic!("{} fails again: {message}", path.display());
         }
     }
-    let first = number("FUZZ_SEED").unwrap_or_else(|| u64::from(rand::random::<u32>()));
-    println!("{target}: FUZZ_SEED={first}");
+    let first = rusd_testkit::seed();
     let end = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(SECONDS));
     let now = start_watchdog(target);
     let mut seed = first;
@@ -104,7 +103,7 @@ fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     let mut runner =
         TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
-    let name = format!("{target}, FUZZ_SEED={seed}");
+    let name = format!("{target}, SEED={seed}");
     let result = runner.run(inputs, |lines| {
         fails(play, &name, &lines).map_or(Ok(()), |message| Err(TestCaseError::fail(message)))
     });
@@ -117,7 +116,7 @@ fn try_one(target: &str, seed: u64, inputs: &BoxedStrategy<Vec<Line>>, play: fn(
             let written =
                 std::fs::create_dir_all(corpus(target)).and_then(|()| std::fs::write(&path, &text));
             panic!(
-                "{target}, FUZZ_SEED={seed}: {message}\n{text}kept in {} ({written:?})",
+                "{target}, SEED={seed}: {message}\n{text}kept in {} ({written:?})",
                 path.display()
             );
         }
@@ -136,7 +135,7 @@ fn start_watchdog(target: &'static str) -> Arc<AtomicU64> {
             if seed != seen {
                 (seen, since) = (seed, Instant::now());
             } else if seed != u64::MAX && since.elapsed() > Duration::from_secs(HANG_TIMEOUT_SECS) {
-                eprintln!("{target}, FUZZ_SEED={seed}: it doesn't end");
+                eprintln!("{target}, SEED={seed}: it doesn't end");
                 std::process::abort();
             }
         }

@@ -1,6 +1,6 @@
 //! Randomized authorization test: a user requests edge-case ranges (adjacent, single-key,
 //! open-ended) while its permissions change. Each request must be allowed or denied as in etcd.
-//! `ODD_SEED` and `ODD_STEPS` vary the requests. They avoid the two documented differences:
+//! `SEED` and `ODD_STEPS` vary the requests. They avoid the two documented differences:
 //! inverted ranges, and roles with more than twelve permissions.
 
 use crate::gateway::http_client::{HttpRequest, ServerPair, post};
@@ -111,8 +111,7 @@ async fn odd_ranges_are_denied_to_whom_etcd_denies_them() {
     let number = |name, otherwise| {
         std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
     };
-    let seed = number("ODD_SEED", rand::random::<u32>().into());
-    eprintln!("ODD_SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut asking = Generator(StdRng::seed_from_u64(seed), Vec::new());
     let pair = ServerPair::start(&["--bcrypt-cost=4"]).await;
     pair.all_same(USERS.iter().map(|(path, body)| post(path, *body))).await;

@@ -165,11 +165,7 @@ fn odd(rng: &mut StdRng, most: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_bytes_are_found_like_all_others() {
-    let seed = std::env::var("SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(rand::random::<u64>);
-    eprintln!("SEED={seed}");
+    let seed = rusd_testkit::seed();
     let mut rng = StdRng::seed_from_u64(seed);
     let cluster = Cluster::running(1, &[]).await;
     let (client, channel) =

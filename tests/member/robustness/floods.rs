@@ -5,6 +5,7 @@ use crate::robustness::wire::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, Wire,
     block, call, frame,
 };
+use rusd_testkit::TEST_TIMEOUT;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -87,39 +88,63 @@ async fn floods_of_small_frames_are_endured() {
     }
 }
 
-/// Endless header lists: a single field of a megabyte, a header block that never ends, and a
-/// compressed entry that is referenced again and again.
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Answered,
+    /// Status 431.
+    TooLarge,
+    Disconnected,
+}
+
+/// Sends one call that has these encoded fields too, and reads what becomes of it.
+async fn call_with_fields(port: u16, fields: &[u8]) -> Outcome {
+    /// "431" in HPACK's Huffman code, after its length.
+    const STATUS_431: [u8; 4] = [0x83, 0x69, 0x90, 0xff];
+    let frames = std::iter::once(frame(HEADERS, END_STREAM, 1, &call(RANGE)))
+        .chain(fields.chunks(16_000).map(|part| frame(CONTINUATION, 0, 1, part)))
+        .chain([frame(CONTINUATION, END_HEADERS, 1, &[])]);
+    let mut wire = flood(port, frames).await;
+    let outcome = async {
+        loop {
+            match wire.next(2 * TEST_TIMEOUT).await {
+                Some((HEADERS, _, 1, block)) if block.ends_with(&STATUS_431) => {
+                    return Outcome::TooLarge;
+                }
+                Some((HEADERS, _, 1, _)) => return Outcome::Answered,
+                Some(_) => {}
+                None => return Outcome::Disconnected,
+            }
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, outcome).await.expect("a response, or a closed connection")
+}
+
+/// Headers just above the limit of 1 MiB fail their call. Far larger ones end the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn giant_header_lists_are_refused() {
+    use Outcome::{Answered, Disconnected, TooLarge};
     let mut victim = Victim::new(&[]).await;
-    let long = block(&[("x", &vec![b'x'; 1 << 20])]);
-    for port in victim.both_ports() {
-        let begun = || std::iter::once(frame(HEADERS, 0, 1, &call(RANGE)));
-        let field = begun().chain(long.chunks(16_000).map(|part| frame(CONTINUATION, 0, 1, part)));
-        beside_others(&mut victim, "a field of a megabyte", async {
-            drop(flood(port, field).await)
-        })
-        .await;
-        let endless = begun().chain(std::iter::repeat_n(
-            frame(CONTINUATION, 0, 1, &block(&[("y", &[b'y'; 4000])])),
-            20_000,
-        ));
-        beside_others(&mut victim, "continuations without end", async {
-            drop(flood(port, endless).await)
-        })
-        .await;
-        // 0x40 adds an entry to the header table, and 0xbe refers to the newest entry. So each byte
-        // sent stands for 4,000 bytes.
-        let mut bomb = call(RANGE);
-        bomb.extend([0x40, 1, b'z', 127, 0xa1, 0x1e]);
-        bomb.extend(vec![b'z'; 4000]);
-        bomb.extend(vec![0xbe; 10_000]);
-        let bombs = (0..50u32)
-            .map(|number| frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, &bomb));
-        beside_others(&mut victim, "a table entry named again and again", async {
-            drop(flood(port, bombs).await)
-        })
-        .await;
+    let field = |bytes| block(&[("x", &vec![b'x'; bytes])]);
+    // 0x40 adds an entry to the header table, and 0xbe refers to the newest entry. So each byte
+    // sent stands for 4,000 bytes.
+    let references = |count| {
+        [vec![0x40, 1, b'z', 127, 0xa1, 0x1e], vec![b'z'; 4000], vec![0xbe; count]].concat()
+    };
+    // The outcomes on the client port and on the peer port, which expects fewer, larger frames.
+    for (what, fields, outcomes) in [
+        ("a field of 100 KiB", field(100 << 10), [Answered, Answered]),
+        ("a field of 1 MiB", field(1 << 20), [TooLarge, Disconnected]),
+        ("20,000 fields", field(4000).repeat(20_000), [Disconnected, Disconnected]),
+        ("25 references to a table entry", references(25), [Answered, Answered]),
+        ("300 references", references(300), [TooLarge, TooLarge]),
+        ("10,000 references", references(10_000), [Disconnected, Disconnected]),
+    ] {
+        for (port, expected) in victim.both_ports().into_iter().zip(outcomes) {
+            beside_others(&mut victim, what, async {
+                assert_eq!(call_with_fields(port, &fields).await, expected, "{what}");
+            })
+            .await;
+        }
     }
 }
 
@@ -129,7 +154,6 @@ async fn giant_header_lists_are_refused() {
 async fn calls_that_never_come_whole_cost_little() {
     let mut victim = Victim::new(&[]).await;
     let port = victim.client_port();
-    let before = victim.cluster.members[0].process().open_files();
     let declared = [&[0][..], &(2u32 << 20).to_be_bytes(), b"begun"].concat();
     let calls = (0..5000u32).map(|number| {
         let id = 2 * number + 1;
@@ -145,12 +169,7 @@ async fn calls_that_never_come_whole_cost_little() {
     })
     .await;
     drop(held);
-    let process = &mut victim.cluster.members[0];
-    rusd_testkit::eventually("their connection closed", || {
-        let closed = process.process().open_files() <= before;
-        async move { closed.then_some(()) }
-    })
-    .await;
+    victim.wait_files_closed().await;
     victim.check("the end of such calls").await;
 }
 
@@ -168,5 +187,6 @@ async fn connections_that_come_and_go_leave_nothing() {
             }
         })
         .await;
+        victim.wait_files_closed().await;
     }
 }

@@ -8,17 +8,9 @@ use crate::robustness::wire::{
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use rusd_testkit::TEST_TIMEOUT;
+use rusd_testkit::seed;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
-
-fn seed() -> u64 {
-    let seed = std::env::var("ROBUST_SEED")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(|| u64::from(rand::random::<u32>()));
-    println!("ROBUST_SEED={seed}");
-    seed
-}
 
 /// Random bytes, alone or after a correct beginning, in one piece or several.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,6 @@
 //! | `floods` | floods of resets, pings, headers and streams |
 //! | `garbage` | random bytes, invalid frames, half a preface |
 //! | `memory` | requests for more data at once than the member has memory for |
-//! | `unread` | thousands of requests on one stream, which must all be answered |
 //! | `wide` | transactions with as many operations as a request can hold |
 //! | `slow` | thousands of clients that don't read, don't write, or send nothing |
 
@@ -18,7 +17,6 @@ mod floods;
 mod garbage;
 mod memory;
 mod slow;
-mod unread;
 mod victim;
 mod wide;
 pub mod wire;

@@ -11,6 +11,7 @@ const GROWTH_MIB_MAX: u64 = 300;
 pub struct Victim {
     pub cluster: Cluster,
     before_bytes: u64,
+    before_files: usize,
     growth_mib_max: u64,
     puts: u32,
 }
@@ -19,9 +20,25 @@ impl Victim {
     pub async fn new(flags: &[&str]) -> Self {
         let mut cluster = Cluster::running(1, flags).await;
         let before_bytes = cluster.members[0].process().resident_bytes();
-        let mut victim = Self { cluster, before_bytes, growth_mib_max: GROWTH_MIB_MAX, puts: 0 };
+        let mut victim = Self {
+            cluster,
+            before_bytes,
+            before_files: 0,
+            growth_mib_max: GROWTH_MIB_MAX,
+            puts: 0,
+        };
         victim.check("its start").await;
+        victim.before_files = victim.cluster.members[0].process().open_files();
         victim
+    }
+
+    /// Waits until the member has no more open files than after its start.
+    pub async fn wait_files_closed(&mut self) {
+        let process = self.cluster.members[0].process();
+        eventually(&format!("at most {} open files", self.before_files), || {
+            std::future::ready((process.open_files() <= self.before_files).then_some(()))
+        })
+        .await;
     }
 
     /// Takes the current memory as the new baseline. From here on the member may grow

@@ -13,6 +13,7 @@ use rusd_api::v3electionpb::election_client::ElectionClient;
 use rusd_api::v3lockpb::lock_client::LockClient;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -21,7 +22,6 @@ const LEADER_CHANGED: &str = "etcdserver: leader changed";
 /// Clients of all services over one channel. It connects when it is first used, and again after the
 /// connection breaks. Clones share it.
 #[derive(Clone)]
-#[allow(missing_docs)]
 pub struct Client {
     pub kv: KvClient<Channel>,
     pub watch: WatchClient<Channel>,
@@ -119,6 +119,27 @@ impl Client {
 pub fn channel(url: &str, timeout: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
     endpoint.connect_timeout(timeout.min(Duration::from_secs(1))).timeout(timeout).connect_lazy()
+}
+
+/// Sends one plain HTTP request, and returns the status and body. `None` if there is no response.
+pub async fn http_request(
+    url: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> Option<(u16, String)> {
+    let address = url.strip_prefix("http://")?;
+    let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;
+    // With HTTP/1.0 the body is never chunked, and ends with the connection.
+    let request = format!(
+        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.into()))
 }
 
 /// Runs the real `etcdctl`, with all these endpoints.

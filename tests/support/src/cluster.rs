@@ -1,6 +1,6 @@
 //! A test cluster of real server processes.
 
-use super::client::{Client, etcdctl};
+use super::client::{Client, etcdctl, http_request};
 use super::process::{Process, RunOutput, line};
 use super::{eventually, ports, rusd};
 use rusd_api::etcdserverpb::MoveLeaderRequest;
@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The log message after which a member serves.
 pub const READY: &str = "ready to serve client requests";
@@ -152,6 +151,7 @@ impl Cluster {
     }
 
     /// Number of members.
+    #[expect(clippy::len_without_is_empty, reason = "no test asks")]
     pub fn len(&self) -> usize {
         self.members.len()
     }
@@ -285,16 +285,8 @@ impl Cluster {
 
     /// The value of one series of a member's metrics; `None` if there is no such series.
     pub async fn metric(&self, member: usize, series: &str) -> Option<f64> {
-        let mut stream =
-            tokio::net::TcpStream::connect(("127.0.0.1", self.members[member].client_port))
-                .await
-                .ok()?;
-        stream
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-            .await
-            .ok()?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.ok()?;
+        let url = format!("http://127.0.0.1:{}", self.members[member].client_port);
+        let (_, text) = http_request(&url, "GET", "/metrics", "").await?;
         text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
     }
 

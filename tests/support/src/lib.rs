@@ -9,6 +9,8 @@
 //! Everything waits for conditions; [`TEST_TIMEOUT`] only keeps a broken server from hanging the
 //! run. A test that panics keeps its directory, and prints its path and the end of every log.
 
+#![allow(missing_docs, reason = "only tests use it, and an obvious item needs no comment")]
+
 #[cfg(feature = "cluster")]
 pub mod client;
 #[cfg(feature = "cluster")]
@@ -24,6 +26,8 @@ pub mod linearizability;
 pub mod mutate;
 #[cfg(feature = "cluster")]
 pub mod object_store;
+#[cfg(feature = "cluster")]
+pub mod operator;
 pub mod ports;
 pub mod process;
 pub mod rng;
@@ -37,6 +41,8 @@ pub mod swaps;
 pub mod values;
 #[cfg(feature = "cluster")]
 pub mod witness;
+#[cfg(feature = "cluster")]
+pub mod writer;
 
 pub use skipped::skipped;
 

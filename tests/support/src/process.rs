@@ -136,7 +136,10 @@ impl Process {
     /// Whether all threads are stopped by a signal.
     pub fn is_paused(&self) -> bool {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else {
-            return false;
+            // macOS has no /proc.
+            let ps =
+                Command::new("ps").args(["-o", "state=", "-p", &self.pid().to_string()]).output();
+            return ps.is_ok_and(|ps| ps.stdout.trim_ascii().starts_with(b"T"));
         };
         // The state follows the name, which is in brackets.
         let state = |stat: String| stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());

@@ -15,6 +15,7 @@ impl Rng {
     }
 
     /// Any 64-bit number.
+    #[expect(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

@@ -20,6 +20,7 @@ mod steps;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rusd_testkit::seed;
 use scenario::{Plan, Scenario};
 use std::time::{Duration, Instant};
 
@@ -30,10 +31,6 @@ fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
         .ok()
         .filter(|text| !text.is_empty())
         .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
-}
-
-fn seed() -> u64 {
-    number("COMPARE_SEED").unwrap_or_else(|| rand::random::<u32>().into())
 }
 
 /// The scenario for a seed. Most are small, so that many can run.

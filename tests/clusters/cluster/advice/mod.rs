@@ -7,12 +7,12 @@ mod table;
 
 use crate::cluster::corruption::altered_cluster;
 use crate::cluster::histories::{STEADY, disaster, move_leader, must_have, put, restored, save};
-use crate::cluster::operator::{
-    QUICK, add, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
-};
 use obey::obey;
 use rusd_testkit::client::{Client, etcdctl};
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{
+    QUICK, add, id_of, newcomer, remove_with_retry, start_joining, wait_equal,
+};
 use rusd_testkit::process::run;
 use rusd_testkit::{TEST_TIMEOUT, find_tool, ports, rusd, skipped};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Executes the remedy in a log message verbatim.
 
-use crate::cluster::operator::ctl;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::ctl;
 use rusd_testkit::process::run;
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use std::fs;

@@ -8,174 +8,201 @@ use std::path::Path;
 const FOLLOWED: &[(&str, &str)] = &[
     (
         "is mounted, and that --data-dir is right",
-        "cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again",
+        "clusters/cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again",
     ),
     (
         "first start a member that has its data with --force-new-cluster",
-        "cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first",
+        "clusters/cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first",
     ),
     (
         "replace it (rusd replace {id:x})",
-        "cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced",
+        "clusters/cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced",
     ),
-    ("remove the flag", "cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out"),
-    ("To rejoin, it must be added first", "cluster/advice/mod.rs a_removed_member_comes_back"),
+    (
+        "remove the flag",
+        "clusters/cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out",
+    ),
+    (
+        "To rejoin, it must be added first",
+        "clusters/cluster/advice/mod.rs a_removed_member_comes_back",
+    ),
     (
         "data-dir used by this member must be removed",
-        "cluster/advice/mod.rs a_removed_member_comes_back",
+        "clusters/cluster/advice/mod.rs a_removed_member_comes_back",
     ),
     (
         "found data inconsistency with peers",
-        "cluster/advice/mod.rs a_member_that_differs_is_replaced",
+        "clusters/cluster/advice/mod.rs a_member_that_differs_is_replaced",
     ),
     (
         "Replace this member (rusd replace NAME)",
-        "cluster/wiped.rs a_damaged_member_gets_the_same_remedy",
+        "clusters/cluster/wiped.rs a_damaged_member_gets_the_same_remedy",
     ),
     (
         "or restore from a backup",
-        "cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored",
+        "clusters/cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored",
     ),
     (
         "Restore all members, including those that are done",
-        "cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms",
+        "clusters/cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms",
     ),
     (
         "belongs to an etcd whose database is missing",
-        "cluster/advice/mod.rs an_etcd_without_its_database_is_restored",
+        "clusters/cluster/advice/mod.rs an_etcd_without_its_database_is_restored",
     ),
     (
         "start this etcd once more",
-        "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
+        "clusters/cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
     ),
     (
         "start the etcd once more",
-        "cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
+        "clusters/cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
     ),
     (
         "Save a snapshot, and restore it with `rusd snapshot restore`",
-        "etcd_files/round.rs data_go_there_and_back_unchanged",
+        "beside_etcd/etcd_files/round.rs data_go_there_and_back_unchanged",
     ),
     (
         "an etcd is running on this database; stop it first",
-        "etcd_files/takeover.rs an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone",
+        "beside_etcd/etcd_files/takeover.rs an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone",
     ),
-    ("stop it now, and don't start it again", "etcd_files/live.rs members_change_under_load"),
+    (
+        "stop it now, and don't start it again",
+        "beside_etcd/etcd_files/live.rs members_change_under_load",
+    ),
     (
         "restore it with the etcdutl of that version",
-        "etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before",
+        "beside_etcd/etcd_files/upgrade.rs a_cluster_goes_to_the_etcd_before",
     ),
     (
         "or use another member that has its data",
-        "cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
+        "clusters/cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "To remove them anyway, stop them first",
-        "cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
+        "clusters/cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "use the data dir of a voter",
-        "cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on",
+        "clusters/cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on",
     ),
     (
         "belong to another history of this cluster",
-        "cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on",
+        "clusters/cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on",
     ),
     (
         "If the data here are the right ones",
-        "cluster/advice/mod.rs of_two_histories_the_old_one_goes_on",
+        "clusters/cluster/advice/mod.rs of_two_histories_the_old_one_goes_on",
     ),
     (
         "does not bootstrap one; start it again",
-        "cluster/incarnations.rs a_pod_that_wrongly_bootstrapped_joins_at_its_next_start",
+        "clusters/cluster/incarnations.rs a_pod_that_wrongly_bootstrapped_joins_at_its_next_start",
     ),
     (
         "split brain: the data of member",
-        "cluster/incarnations.rs \
+        "clusters/cluster/incarnations.rs \
          a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
     ),
     (
         "Stop those whose data should not be used",
-        "cluster/histories.rs a_member_restored_from_another_backup_exits",
+        "clusters/cluster/histories.rs a_member_restored_from_another_backup_exits",
     ),
     (
         "and the leader has others in their place",
-        "cluster/advice/mod.rs what_only_one_remembers_is_given_up",
+        "clusters/cluster/advice/mod.rs what_only_one_remembers_is_given_up",
     ),
-    ("If its data are the right ones", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
-    ("so keep a copy of this data dir", "cluster/advice/mod.rs what_only_one_remembers_goes_on"),
+    (
+        "If its data are the right ones",
+        "clusters/cluster/advice/mod.rs what_only_one_remembers_goes_on",
+    ),
+    (
+        "so keep a copy of this data dir",
+        "clusters/cluster/advice/mod.rs what_only_one_remembers_goes_on",
+    ),
     (
         "has lost entries that it had acknowledged",
-        "cluster/histories.rs a_rolled_back_member_exits_until_it_is_replaced",
+        "clusters/cluster/histories.rs a_rolled_back_member_exits_until_it_is_replaced",
     ),
     (
         "Without this file it starts and votes",
-        "cluster/advice/mod.rs a_rolled_back_single_member_continues",
+        "clusters/cluster/advice/mod.rs a_rolled_back_single_member_continues",
     ),
     (
         "but failed to restart itself; start it again",
-        "cluster/wiped.rs a_replaced_member_that_reached_no_peer_joins_later",
+        "clusters/cluster/wiped.rs a_replaced_member_that_reached_no_peer_joins_later",
     ),
     (
         "Start it again to rebuild the index",
-        "cluster/advice/mod.rs a_member_rebuilds_its_index_and_compares",
+        "clusters/cluster/advice/mod.rs a_member_rebuilds_its_index_and_compares",
     ),
     (
         "Start it with the version of rusd that wrote it",
-        "store_faults/control.rs later_formats_are_refused",
+        "faults/store_faults/control.rs later_formats_are_refused",
     ),
     (
         "Stop it first, or choose another --data-dir",
-        "store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on",
+        "faults/store_faults/owners.rs a_directory_in_use_is_refused_and_its_holder_goes_on",
     ),
     (
         "this member would remove the others at its next start",
-        "cluster/restored.rs stale_member_lists_create_no_second_cluster",
+        "clusters/cluster/restored.rs stale_member_lists_create_no_second_cluster",
     ),
-    ("Give it its own --data-dir", "store_faults/owners.rs another_members_directory_is_refused"),
-    ("give each member a unique --name", "boot/registry.rs members_with_the_same_name_are_refused"),
-    ("mount it with locks", "store_faults/shares.rs a_share_without_locks_is_refused"),
+    (
+        "Give it its own --data-dir",
+        "faults/store_faults/owners.rs another_members_directory_is_refused",
+    ),
+    (
+        "give each member a unique --name",
+        "member/boot/registry.rs members_with_the_same_name_are_refused",
+    ),
+    ("mount it with locks", "faults/store_faults/shares.rs a_share_without_locks_is_refused"),
     (
         "start with the --wal-dir where it is",
-        "store_faults/log_disk.rs a_log_that_is_away_is_waited_for",
+        "faults/store_faults/log_disk.rs a_log_that_is_away_is_waited_for",
     ),
     (
         "to continue with the remaining data",
-        "store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest",
+        "faults/store_faults/log_disk.rs without_a_lost_log_the_only_member_goes_on_with_the_rest",
     ),
     (
         "once without the flag, and then with it",
-        "cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again",
+        "clusters/cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again",
     ),
     (
         "Make room on that disk",
-        "store_faults/system.rs a_full_disk_is_reported_at_startup_and_loses_nothing",
+        "faults/store_faults/system.rs a_full_disk_is_reported_at_startup_and_loses_nothing",
     ),
     (
         "free some space, the transfer is retried",
-        "space/small_disks.rs members_survive_full_disks_and_recover_in_place",
+        "member/space/small_disks.rs members_survive_full_disks_and_recover_in_place",
     ),
-    ("Let the server write there", "store_faults/system.rs a_read_only_data_dir_is_refused"),
-    ("Move the file away", "store_faults/system.rs a_file_for_a_data_dir_is_refused"),
+    ("Let the server write there", "faults/store_faults/system.rs a_read_only_data_dir_is_refused"),
+    ("Move the file away", "faults/store_faults/system.rs a_file_for_a_data_dir_is_refused"),
     (
         "no space for further writes: {why}, then `etcdctl alarm disarm`",
-        "space/quota.rs a_quota_is_kept_and_left_as_with_etcd",
+        "member/space/quota.rs a_quota_is_kept_and_left_as_with_etcd",
     ),
     (
         "this member's disk is full. Make room on it",
-        "space/small_disks.rs members_survive_full_disks_and_recover_in_place",
+        "member/space/small_disks.rs members_survive_full_disks_and_recover_in_place",
     ),
     (
         "add its successor to the file",
         "../transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on",
     ),
-    ("selects another port", "cluster/advice/mod.rs a_taken_port_is_replaced"),
-    ("` unpacks it", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
-    ("Copy it once more", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
-    ("Take an earlier backup", "cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
+    ("selects another port", "clusters/cluster/advice/mod.rs a_taken_port_is_replaced"),
+    ("` unpacks it", "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
+    (
+        "Copy it once more",
+        "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more",
+    ),
+    (
+        "Take an earlier backup",
+        "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more",
+    ),
     (
         "it can be restored with that flag",
-        "etcd_files/damaged.rs a_copied_database_is_restored_as_it_says",
+        "beside_etcd/etcd_files/damaged.rs a_copied_database_is_restored_as_it_says",
     ),
 ];
 
@@ -226,9 +253,15 @@ const FACTS: &[&str] = &["the others are permanently removed", "was applied here
 
 /// Only server messages are scanned. CLI commands have their help, and `crates/config/src` suggests
 /// corrections itself.
-const CRATES: [&str; 5] = ["src", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
-const OTHER_TEXTS: [&str; 4] =
-    ["src/cli", "crates/config/src", "crates/doctor/src", "crates/frontend/src/metrics"];
+const CRATES: [&str; 6] =
+    ["src", "crates", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
+const OTHER_TEXTS: [&str; 5] = [
+    "src/cli",
+    "crates/client",
+    "crates/config/src",
+    "crates/doctor/src",
+    "crates/frontend/src/metrics",
+];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

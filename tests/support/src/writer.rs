@@ -1,7 +1,7 @@
 //! Background writer that records which writes were acknowledged, and the longest gap between them.
 
-use rusd_testkit::client::Client;
-use rusd_testkit::cluster::Cluster;
+use crate::client::Client;
+use crate::cluster::Cluster;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

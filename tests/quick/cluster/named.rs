@@ -1,7 +1,7 @@
 //! `rusd ctl` resolves member names, URLs and the revision `now`, which saves operators a lookup.
 
-use crate::cluster::operator::{CALM, members};
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{CALM, members};
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;

@@ -1,5 +1,4 @@
 //! Shared test helpers: small databases as lists, and etcd's own tools.
-#![allow(dead_code, reason = "each test uses a part")]
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -63,16 +62,6 @@ pub fn read(database: &Database) -> Result<Buckets, ReadError> {
     Ok(buckets)
 }
 
-/// `RUSD_SEED`, or the process id. It is printed, so a failure can be reproduced.
-pub fn seed() -> u64 {
-    let seed = std::env::var("RUSD_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| u64::from(std::process::id()));
-    println!("RUSD_SEED={seed}");
-    seed
-}
-
 /// A key of the bucket `key`.
 pub fn revision(main: i64, sub: i64, tombstone: bool) -> Vec<u8> {
     Revision { main, sub, is_tombstone: tombstone }.encode()
@@ -113,15 +102,16 @@ pub fn example() -> Buckets {
     ])
 }
 
-/// Returns a tool built by `tools/build.sh`. A missing tool is only reported, because not every
-/// machine has Go.
+/// Returns a tool built by `tools/build.sh`, or reports a skipped test.
 pub fn tool(name: &str) -> Option<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/bin").join(name);
-    if !path.exists() {
-        eprintln!("{name} isn't in tools/bin, so this part is left out; tools/build.sh builds it");
-        return None;
+    let path = rusd_testkit::find_tool(name);
+    if path.is_none() {
+        rusd_testkit::skipped(
+            "written databases in etcd's tools",
+            &format!("tools/bin/{name} is missing"),
+        );
     }
-    Some(path)
+    path
 }
 
 /// Runs a tool, asserts that it succeeds, and returns its stdout.

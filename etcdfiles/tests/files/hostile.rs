@@ -4,15 +4,14 @@
 //! Half of the mutations keep the checksums valid, because data behind a bad checksum is never
 //! parsed. `FUZZ_SECONDS` extends the run.
 
-mod common;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use common::{Elements, database, etcd, revision, seed};
+use crate::common::{Elements, database, etcd, revision};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_etcdfiles::wal::Log;
+use rusd_testkit::seed;
 
 /// Duration of one test.
 fn fuzz_duration() -> Duration {
@@ -57,10 +56,10 @@ fn no_database_harms_its_reader() {
         if rng.random_range(0..8) == 0 {
             bad.truncate(rng.random_range(0..good.len()));
         }
-        if let Ok(opened) = common::open(&bad) {
+        if let Ok(opened) = crate::common::open(&bad) {
             // A page cycle would never finish, and a bad length would yield more bytes than the
             // file has.
-            if let Ok(buckets) = common::read(&opened) {
+            if let Ok(buckets) = crate::common::read(&opened) {
                 let bytes: usize = buckets
                     .iter()
                     .flat_map(|(_, elements)| elements)

@@ -1,11 +1,11 @@
 //! Leader failover: a killed leader is replaced immediately, an unresponsive one only after the
 //! election timeout.
 
-use crate::cluster::operator::{id_of, members, promote, remove, retry, wait_equal};
-use crate::cluster::writer::Writer;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{id_of, members, promote, remove, retry, wait_equal};
+use rusd_testkit::writer::Writer;
 use std::time::Duration;
 
 const LEADER_EXITED: &str = "leader is down (peer port closed)";

@@ -1,8 +1,6 @@
 //! Golden test: the exact bytes of a two-record database, and what the real etcdutl reports for it.
 
-mod common;
-
-use common::{database, example, run, save, tool};
+use crate::common::{database, example, run, save, tool};
 use sha2::{Digest, Sha256};
 
 #[test]

@@ -1,9 +1,9 @@
 //! Quorum loss logging: leaders and followers report the loss, the missing members, and the
 //! recovery.
 
-use crate::cluster::operator::{QUICK, retry};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{QUICK, retry};
 
 const LOST: &str =
     "quorum lost, no majority: 1 of 3 voters reachable, 2 needed to write or elect a leader";

@@ -1,12 +1,12 @@
 //! Member removal: it is permanent, and the others don't wait for the removed member.
 
-use crate::cluster::operator::{
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::eventually;
+use rusd_testkit::operator::{
     self, CALM, QUICK, add, add_with_retry, grow, id_of, members, newcomer, remove,
     remove_with_retry, retry, start_joining, wait_equal,
 };
-use crate::cluster::writer::Writer;
-use rusd_testkit::cluster::Cluster;
-use rusd_testkit::eventually;
+use rusd_testkit::writer::Writer;
 use std::time::{Duration, Instant};
 
 const REMOVED_MESSAGE: &str = "the member has been permanently removed from the cluster";

@@ -3,11 +3,11 @@
 //! with too many small unread frames.
 
 use futures::{Stream, StreamExt};
+use rusd::Cluster;
 use rusd::pb::etcdserverpb::lease_client::LeaseClient;
 use rusd::pb::etcdserverpb::watch_client::WatchClient;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
-use rusd_testkit::cluster::Cluster;
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
@@ -41,12 +41,11 @@ fn one_by_one<T: Send + 'static>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_keep_alives_at_once_are_answered_in_order() {
-    let cluster = Cluster::running(3, &[]).await;
-    for member in 0..3 {
+    let cluster = Cluster::start(3).await.expect("a cluster");
+    for url in cluster.client_urls() {
         let sent = Arc::new(Notify::new());
         let requests = one_by_one(|id| LeaseKeepAliveRequest { id }, sent.clone());
-        let mut lease =
-            LeaseClient::new(small_window_channel(&cluster.members[member].client_url()));
+        let mut lease = LeaseClient::new(small_window_channel(&url));
         let mut answers = lease.lease_keep_alive(requests).await.expect("a stream").into_inner();
         sent.notified().await;
         for id in 1..=COUNT {
@@ -59,13 +58,13 @@ async fn thousands_of_keep_alives_at_once_are_answered_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_watches_begin_at_once() {
-    let cluster = Cluster::running(1, &[]).await;
+    let cluster = Cluster::start(1).await.expect("a cluster");
     let create = |number: i64| {
         let create = WatchCreateRequest { key: number.to_string().into(), ..Default::default() };
         WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     };
     let sent = Arc::new(Notify::new());
-    let mut watch = WatchClient::new(small_window_channel(&cluster.members[0].client_url()));
+    let mut watch = WatchClient::new(small_window_channel(&cluster.client_urls()[0]));
     let mut answers =
         watch.watch(one_by_one(create, sent.clone())).await.expect("a stream").into_inner();
     sent.notified().await;

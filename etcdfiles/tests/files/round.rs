@@ -1,15 +1,14 @@
 //! Round-trip tests: written databases read back unchanged, with this crate's reader and with
 //! etcd's tools.
 
-mod common;
-
-use common::{
-    Buckets, Elements, database, etcd, example, open, read, revision, run, save, seed, tool,
+use crate::common::{
+    Buckets, Elements, database, etcd, example, open, read, revision, run, save, tool,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::bolt::write::{Plan, WriteError, Writer};
+use rusd_testkit::seed;
 
 /// `mvccpb.KeyValue` of a put.
 fn put(key: &str, main: i64, value: usize) -> (Vec<u8>, Vec<u8>) {

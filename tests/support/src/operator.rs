@@ -1,10 +1,10 @@
 //! Helpers for operator actions: listing members and changing the membership.
 
-use rusd::pb::etcdserverpb as pb;
-use rusd_testkit::client::{Client, etcdctl};
-use rusd_testkit::cluster::Cluster;
-use rusd_testkit::process::RunOutput;
-use rusd_testkit::{TEST_TIMEOUT, eventually};
+use crate::client::{Client, etcdctl, http_request};
+use crate::cluster::Cluster;
+use crate::process::RunOutput;
+use crate::{TEST_TIMEOUT, eventually};
+use rusd_api::etcdserverpb as pb;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -114,18 +114,7 @@ pub async fn wait_votes(cluster: &Cluster, asked: usize, id: u64) {
 
 /// Fetches a JSON endpoint of a member.
 pub async fn http(url: &str, path: &str) -> Option<serde_json::Value> {
-    use http_body_util::{BodyExt, Empty};
-    let address = url.strip_prefix("http://")?;
-    let stream = tokio::net::TcpStream::connect(address).await.ok()?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await.ok()?;
-    let connection = tokio::spawn(connection);
-    let request =
-        http::Request::get(path).header("Host", address).body(Empty::<bytes::Bytes>::new()).ok()?;
-    let body =
-        sender.send_request(request).await.ok()?.into_body().collect().await.ok()?.to_bytes();
-    connection.abort();
-    serde_json::from_slice(&body).ok()
+    serde_json::from_str(&http_request(url, "GET", path, "").await?.1).ok()
 }
 
 /// Runs `etcdctl` with the endpoints of some members only.

@@ -5,14 +5,12 @@
 //! rounds until almost nothing is left, so every page is rewritten, merged and freed. etcd must
 //! survive, and its database must stay consistent.
 
-mod common;
-
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use common::{database, etcd, run, save, tool};
+use crate::common::{database, etcd, run, save, tool};
 
 /// A real etcd process, killed on drop.
 struct Etcd(Child);
@@ -71,7 +69,7 @@ fn free_url() -> String {
 }
 
 /// Keys from `0000000` up, with values sized so that four fill a leaf.
-fn leaves(count: usize) -> common::Elements {
+fn leaves(count: usize) -> crate::common::Elements {
     let record = |index: usize| {
         let main = index as i64 + 2;
         let number = [main as u8 & 127 | 128, (main >> 7) as u8 & 127 | 128, (main >> 14) as u8];
@@ -85,7 +83,7 @@ fn leaves(count: usize) -> common::Elements {
             b"\x20\x01\x2a\x80\x07",
         ]
         .concat();
-        (common::revision(main, 0, false), [head, vec![b'v'; 896]].concat())
+        (crate::common::revision(main, 0, false), [head, vec![b'v'; 896]].concat())
     };
     (0..4 * count).map(record).collect()
 }

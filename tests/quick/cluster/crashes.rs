@@ -1,27 +1,19 @@
 //! Crash tests: `kill -9` at the critical points of a membership change.
 
-use crate::cluster::operator::{
-    QUICK, add, add_with_retry, id_of, members, newcomer, remove, remove_with_retry, start_joining,
-    wait_equal, wait_votes,
-};
-use crate::cluster::writer::Writer;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
+use rusd_testkit::operator::{
+    QUICK, add, add_with_retry, id_of, members, newcomer, remove, remove_with_retry, start_joining,
+    wait_equal, wait_votes,
+};
+use rusd_testkit::seed;
 use rusd_testkit::values::incompressible;
+use rusd_testkit::writer::Writer;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-fn seed() -> u64 {
-    let seed = std::env::var("CLUSTER_SEED")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(rand::random);
-    println!("CLUSTER_SEED={seed}");
-    seed
-}
 
 async fn ids(client: &Client) -> Option<BTreeSet<u64>> {
     Some(members(client).await.ok()?.into_iter().map(|member| member.id).collect())
