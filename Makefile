@@ -2,7 +2,6 @@
 
 .PHONY: help build build-quick test verify fix tools single-node multi-node fault fault-stories crash-sweep clean
 MINUTES ?= 10
-SEED ?=
 ROUNDS ?= 3
 ONLY ?=
 PART ?=
@@ -10,8 +9,17 @@ CARGO ?= cargo
 comma := ,
 # Where tests write what they had to skip.
 skipped = $(CURDIR)/target/skipped.txt
-# CI reuses the binary of `make test`: a plain build has other features, and would compile it all again.
-debug_build = [ "$$RUSD_BIN" -ef target/debug/rusd ] || $(CARGO) build --bin rusd
+# Always the whole workspace: with `-p` or `cargo build` the dependencies get other features, and
+# everything is compiled again. Any integration test also builds target/debug/rusd.
+cargo_test = $(CARGO) test --workspace --no-fail-fast
+debug_build = $(cargo_test) --test tidy --no-run
+# The test binaries of `make test`. All others are found by their paths, so none can be forgotten.
+quick_tests = quick tidy store testscripts handshakes go_samples
+test_roots = $(wildcard $(foreach dir,tests */tests crates/*/tests,$(dir)/*.rs $(dir)/*/main.rs))
+other_tests = $(filter-out $(quick_tests),$(basename $(notdir $(test_roots:/main.rs=))))
+# Tests mostly wait for servers, so one thread more than cores is faster.
+RUST_TEST_THREADS ?= $(shell expr $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)
+export RUST_TEST_THREADS
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 14
@@ -22,20 +30,29 @@ build: ## the release binary, target/release/rusd
 build-quick: ## the same, slightly slower at run time, but much faster to rebuild
 	$(CARGO) build --release --bin rusd --config .cargo/quick.toml
 
-test: tools ## all Rust tests except the longest fault scenarios; lists skipped tests
-	@mkdir -p target && rm -f $(skipped)
-	RUSD_SKIPPED=$(skipped) $(CARGO) test --workspace --no-fail-fast; code=$$?; scripts/skipped.sh $(skipped) && exit $$code
+test: ## tier 1: every service, failover and the store; needs only Rust and a C compiler
+	$(cargo_test) $(quick_tests:%=--test %)
 
-.PHONY: unit
-unit: ## only the unit tests, which need no tools and no servers
-	$(CARGO) test --workspace --no-fail-fast --lib --bins -- --skip against_go
+.PHONY: test-all test-rest unit
+test-all: test ## tier 2: also the tests that need etcd, root or time; lists those that it skips
+	$(MAKE) test-rest
+
+test-rest: tools ## only what test-all adds to test
+	@mkdir -p target && rm -f $(skipped)
+	export RUSD_SKIPPED=$(skipped); code=0; \
+		$(cargo_test) --lib --bins $(other_tests:%=--test %) || code=$$?; \
+		$(cargo_test) --doc || code=$$?; \
+		scripts/skipped.sh $(skipped) && exit $$code
+
+unit: ## the fast unit tests of test-all, which need no tools; ONLY=lease selects by name
+	$(cargo_test) --lib --bins -- --skip ::slow_ $(ONLY)
 
 .PHONY: release-check
-release-check: ## every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects
+release-check: ## tier 3: every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects
 	scripts/release-check.sh $(subst $(comma), ,$(ONLY))
 
 fault-stories: ## one scenario for each kind of fault on real processes: about three minutes
-	$(CARGO) test --workspace --test faults fault:: -- --include-ignored
+	$(cargo_test) --test faults fault:: -- --include-ignored
 
 verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
 	scripts/lint-scripts.sh
@@ -44,12 +61,22 @@ verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	@if ls .github/workflows/*.yml >/dev/null 2>&1; then tools/build.sh actionlint && tools/bin/actionlint; fi
 
+.PHONY: check-macos deny outside-crate
+check-macos: ## type-check for macOS, on Linux
+	scripts/check-macos.sh
+
+deny: ## advisories, licenses and sources of the dependencies; needs cargo-deny
+	$(CARGO) deny --locked check
+
+outside-crate: ## a crate outside the workspace embeds a cluster, through a git dependency
+	scripts/outside-crate.sh
+
 fix: ## format, and apply what clippy can fix
 	$(CARGO) fmt --all
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
 tools: ## the real etcd tools, built into tools/bin, MinIO and Azurite
-	tools/build.sh
+	tools/build.sh etcdctl etcd etcdutl bbolt grpcurl gorules
 	-tools/minio.sh
 	-tools/azurite.sh
 
@@ -63,7 +90,7 @@ multi-node: ## the validation plan T1..T14 on real processes
 
 .PHONY: operations
 operations: ## run the commands in docs/ on an aged cluster; SEED repeats a run; needs MinIO, and root or user namespaces
-	SEED=$(SEED) scripts/operations-test.sh
+	scripts/operations-test.sh
 
 .PHONY: ui
 ui: ## lint the web UI and test it in a real browser; KEYS sets the store size
@@ -90,7 +117,7 @@ releases: ## the older builds of rusd and etcd that `make upgrade` runs; the fir
 		RELEASE=$$commit scripts/last-release.sh || [ $$? -eq 3 ] || exit; done
 
 upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
-	$(CARGO) test --workspace --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
+	$(cargo_test) --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
 
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root
@@ -103,8 +130,8 @@ envelope-corners: ## four cells of that on a debug build, in about two minutes; 
 	tools/bin/envelope -corners -rusd target/debug/rusd $(if $(SEED),-seed $(SEED))
 
 .PHONY: model
-model: ## the model of cluster identity and membership, with EVENTS more faults than in `make test`
-	MODEL_EVENTS=$(or $(EVENTS),1) $(CARGO) test --workspace --test model -- --nocapture
+model: ## the model of cluster identity and membership, with EVENTS more faults than in `make test-all`
+	MODEL_EVENTS=$(or $(EVENTS),1) $(cargo_test) --test model -- --nocapture
 
 .PHONY: etcd-tests
 etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=TestCtlV3 chooses by name
@@ -112,31 +139,31 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 
 .PHONY: keep-store
 keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
-	RUSD_BIN=$$(scripts/last-release.sh) $(CARGO) test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
+	RUSD_BIN=$$(scripts/last-release.sh) $(cargo_test) --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 
 .PHONY: fuzz
 fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
-	FUZZ_SECONDS=$$(($(MINUTES) * 60)) FUZZ_SEED=$(SEED) $(CARGO) test --workspace --test member fuzz:: -- --nocapture --test-threads=8
+	FUZZ_SECONDS=$$(($(MINUTES) * 60)) $(cargo_test) --test member fuzz:: -- --nocapture --test-threads=8
 
 .PHONY: fuzz-parsers
-fuzz-parsers: tools ## fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
-	FUZZ_SEED=$(SEED) scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
+fuzz-parsers: ## fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
+	tools/build.sh gorules
+	scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
 
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
-	FAULT_MINUTES=$(MINUTES) FAULT_SEED=$(SEED) $(CARGO) test --workspace --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
+	FAULT_MINUTES=$(MINUTES) $(cargo_test) --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
 
 .PHONY: sim
 # MINUTES has a default, which must not turn the replay of one seed into a batch.
 sim_minutes = $(if $(SEED)$(SEEDS),$(if $(filter command line,$(origin MINUTES)),$(MINUTES)),$(MINUTES))
-sim: $(if $(RUSD_BIN),,build) ## simulated clusters under faults, for MINUTES or a number of SEEDS; SEED alone prints its timeline; REPLAY=1 runs each twice
-	RUSD_BIN=$(or $(RUSD_BIN),target/release/rusd) SIM_SEED=$(SEED) SIM_SEEDS=$(SEEDS) SIM_MINUTES=$(sim_minutes) SIM_REPLAY=$(REPLAY) \
-		$(CARGO) test --workspace --test sim
+sim: ## simulated clusters under faults, for MINUTES or a number of SEEDS; SEED alone prints its timeline; REPLAY=1 runs each twice
+	SIM_SEEDS=$(SEEDS) SIM_MINUTES=$(sim_minutes) SIM_REPLAY=$(REPLAY) $(cargo_test) --test sim
 
 .PHONY: compare
 compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response compared; SEED repeats a run, KEYS sets its size
 	tools/build.sh etcd
-	COMPARE_SECONDS=$(SECONDS) COMPARE_SEED=$(SEED) COMPARE_KEYS=$(KEYS) \
-		$(CARGO) test --workspace --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
+	COMPARE_SECONDS=$(SECONDS) COMPARE_KEYS=$(KEYS) \
+		$(cargo_test) --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
 .PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
 bench_tools = tools/build.sh etcd etcdutl bench
@@ -161,7 +188,7 @@ bench-quick: build ## the main workloads with small values, in less than three m
 bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
 	$(debug_build)
 	$(bench_tools)
-	cd tools/bench && go test -count=1 ./...
+	cd tools/bench && CGO_ENABLED=0 go test -trimpath -count=1 ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
 bench-micro: build ## criterion micro-benches of the storage
@@ -180,7 +207,7 @@ bench-list: ## list the workloads that ONLY can select
 	tools/bin/bench -list
 
 crash-sweep: ## every crash point, flipped bit and corrupt sector of small stores: hours; PART=3/20 does a part
-	RUSD_SWEEP=full RUSD_PART=$(PART) $(if $(SEED),RUSD_SEED=$(SEED)) $(CARGO) test --release -p rusd-storage --test crash_sweep -- --nocapture --test-threads=1
+	RUSD_SWEEP=full RUSD_PART=$(PART) $(CARGO) test --release -p rusd-storage --test crash_sweep -- --nocapture --test-threads=1
 
 .PHONY: package package-test
 ARCH ?= amd64 arm64

@@ -10,7 +10,7 @@ set -euo pipefail
 # Cargo calls this script again, as the wrapper of rustc.
 if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = "$0" ]; then
     case ${CARGO_CRATE_NAME:-} in
-        rusd | rusd_transport | rusd_gocompat)
+        rusd_api | rusd_frontend | rusd_server | rusd_transport | rusd_gocompat)
             exec "$@" -Cpasses=sancov-module \
                 -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares}
             ;;
@@ -35,12 +35,13 @@ fuzz() {
 export -f fuzz
 
 programs=$(RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/fuzz-parsers.sh "${CARGO:-cargo}" test --no-run --lib \
-    -p rusd -p rusd-transport --features libfuzzer --message-format=json-render-diagnostics |
+    -p rusd-frontend -p rusd-server -p rusd-transport --features rusd-testkit/libfuzzer \
+    --message-format=json-render-diagnostics |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 tests=()
 while read -r program; do
     while read -r name _; do
-        [[ $name != *::fuzz_*"$word"* ]] || tests+=("$program" "${name%:}")
+        [[ $name != *::?(slow_)fuzz_*"$word"* ]] || tests+=("$program" "${name%:}")
     done < <("$program" --list)
 done <<<"$programs"
 [ ${#tests[@]} -gt 0 ] || { echo "$0: no fuzz test has '$word' in its name" >&2; exit 2; }

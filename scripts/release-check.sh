@@ -12,11 +12,12 @@ minutes=${MINUTES:-30}
 # Each suite's arguments to make. ONLY keeps `envelope` from rewriting docs/envelope.md.
 declare -A arguments=(
     [etcd-tests]="etcd-tests"
+    [outside-crate]="outside-crate"
     [k8s]="k8s"
     [upgrade]="upgrade"
     [fault-stories]="fault-stories"
     [fault]="fault MINUTES=$minutes"
-    [sim]="sim MINUTES=$minutes"
+    [sim]="build sim RUSD_BIN=target/release/rusd MINUTES=$minutes"
     [compare]="compare SECONDS=$((minutes * 60))"
     [fuzz]="fuzz MINUTES=$minutes"
     [fuzz-parsers]="fuzz-parsers MINUTES=$minutes"
@@ -26,7 +27,7 @@ declare -A arguments=(
     [packages]="package package-test"
     [envelope]="envelope ONLY=*"
 )
-[ $# -gt 0 ] || set -- etcd-tests k8s upgrade fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
+[ $# -gt 0 ] || set -- etcd-tests outside-crate k8s upgrade fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
 for suite in "$@"; do
     [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
 done
