@@ -151,7 +151,7 @@ fuzz-parsers: ## fuzz each parser that faces a network for MINUTES, guided by co
 	scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
 
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
-	FAULT_MINUTES=$(MINUTES) $(cargo_test) --test faults -- --ignored --exact --nocapture linearizability::mixture::a_long_mixture
+	FAULT_MINUTES=$(MINUTES) $(cargo_test) --test faults -- --ignored --exact --nocapture mixture::a_long_mixture
 
 .PHONY: sim
 # MINUTES has a default, which must not turn the replay of one seed into a batch.
