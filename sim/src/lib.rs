@@ -11,6 +11,8 @@
 //! process runs until all its threads wait, and reports what it has sent and when it is due again.
 //! Time then jumps to the next event. Every choice comes from a seed, so a run can be repeated.
 
+#![cfg(target_os = "linux")]
+
 pub mod control;
 mod coordinator;
 mod network;

@@ -1,6 +1,5 @@
 //! `sd_notify`: readiness and status datagrams for systemd (`Type=notify`).
 
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -36,7 +35,7 @@ pub fn is_enabled() -> bool {
 fn send(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let result = match path.as_bytes() {
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
+        [b'@', name @ ..] => rusd_sys::system().abstract_address(name),
         _ => SocketAddr::from_pathname(&path),
     };
     let result = result.and_then(|address| {

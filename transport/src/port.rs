@@ -13,6 +13,7 @@ use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type
 use std::fmt;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -96,6 +97,14 @@ impl Port {
             BoundSocket::Unix(port) => BoundSocket::Unix(port.try_clone()?),
         };
         Ok(Self { listener, plain: self.plain, acceptor: self.acceptor.clone() })
+    }
+
+    /// The port number; `None` for a Unix socket.
+    pub fn tcp_port(&self) -> Option<u16> {
+        match &self.listener {
+            BoundSocket::Tcp(port) => port.local_addr().ok().map(|address| address.port()),
+            BoundSocket::Unix(_) => None,
+        }
     }
 
     /// Whether it accepts connections without TLS.
@@ -262,7 +271,7 @@ fn configure_socket(stream: TcpStream, user_timeout: Duration) -> Socket {
     let set = stream
         .set_nodelay(true)
         .and_then(|()| socket.set_tcp_keepalive(&probes))
-        .and_then(|()| socket.set_tcp_user_timeout(Some(user_timeout)));
+        .and_then(|()| rusd_sys::system().set_stall_timeout(stream.as_fd(), user_timeout));
     if let Err(error) = set {
         tracing::debug!(%error, "failed to set socket options");
     }

@@ -2,10 +2,10 @@
 
 use crate::go_errors;
 use crate::tls::Certificate;
-use socket2::SockRef;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -134,11 +134,11 @@ impl Stream {
         self.tcp()?.local_addr().ok()
     }
 
-    /// Sets `TCP_USER_TIMEOUT`: the kernel closes the connection when the remote host acknowledges
-    /// nothing for `timeout`. A slow connection stays open.
+    /// Makes the kernel close the connection when the remote host acknowledges nothing for
+    /// `timeout`. A slow connection stays open.
     pub fn fail_when_stalled(&self, timeout: Duration) {
         if let Some(Err(error)) =
-            self.tcp().map(|stream| SockRef::from(stream).set_tcp_user_timeout(Some(timeout)))
+            self.tcp().map(|stream| rusd_sys::system().set_stall_timeout(stream.as_fd(), timeout))
         {
             tracing::debug!(%error, "failed to set socket options");
         }

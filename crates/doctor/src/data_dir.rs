@@ -2,9 +2,9 @@
 //! expected data.
 
 use super::target::{Target, check_markers};
-use super::{Finding, mounts, processes, shell_quote};
+use super::{Finding, mounts, shell_quote};
 use rusd_identity::IdentityError;
-use std::ffi::CString;
+use rusd_sys::{Mount, effective_user, processes, system};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,12 +14,11 @@ const MAX_FILES_SCANNED: usize = 1000;
 
 /// Checks `--data-dir` and `--wal-dir`.
 pub fn check(target: &Target) -> Vec<Finding> {
-    let mounts = mounts::all();
     let mut findings = Vec::new();
     for (flag, directory) in directories(target) {
         let existing = mounts::nearest_existing(directory);
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
-        if let Some(point) = mounts::missing(&mounts, &absolute) {
+        if let Some(point) = mounts::missing(&absolute) {
             let text = format!(
                 "{} is in /etc/fstab but not mounted: --{flag}={} would be on a different disk, \
                  and the member's data may be on the missing one",
@@ -31,13 +30,18 @@ pub fn check(target: &Target) -> Vec<Finding> {
         }
         findings.extend(check_access(flag, directory, &existing));
         findings.extend(
-            mounts::of(&mounts, &existing)
-                .and_then(|mount| check_file_system(flag, directory, mount)),
+            system()
+                .mount_of(&existing)
+                .and_then(|mount| check_file_system(flag, directory, &mount)),
         );
     }
     findings.extend(check_content(target));
     if findings.is_empty() {
-        findings.push(Finding::ok(describe_owner(target)));
+        let mut text = describe_owner(target);
+        if !system().can_inspect_processes() {
+            text.push_str("; a running member's flags are found only on Linux, so pass them too");
+        }
+        findings.push(Finding::ok(text));
     }
     findings
 }
@@ -75,7 +79,7 @@ pub fn check_writable(flag: &str, directory: &Path, existing: &Path) -> Option<F
             format!("`mv {above} {above}.old`, or choose another --{flag}"),
         ));
     }
-    let error = may_write(existing).err()?;
+    let error = rusd_sys::check_writable(existing).err()?;
     let text = format!("{user} can't write to {above}, which --{flag}={shown} needs: {error}");
     Some(Finding::error(
         text,
@@ -135,25 +139,6 @@ fn find_foreign_file(directory: &Path, owner: u32) -> Option<(PathBuf, u32)> {
     None
 }
 
-fn effective_user() -> u32 {
-    // SAFETY: the call takes nothing and can't fail.
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::geteuid()
-    }
-}
-
-/// Tests write access without creating a file.
-fn may_write(directory: &Path) -> std::io::Result<()> {
-    let path = CString::new(directory.as_os_str().as_encoded_bytes())?;
-    // SAFETY: the path is a valid C string, and nothing keeps it.
-    #[allow(unsafe_code)]
-    let result = unsafe {
-        libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS)
-    };
-    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
-}
-
 /// Returns the user's name, or the numeric ID if `/etc/passwd` has none.
 fn user_name(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
@@ -166,7 +151,7 @@ fn user_name(id: u32) -> String {
 }
 
 /// Warns about file systems known to cause data loss or leader changes.
-fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Option<Finding> {
+fn check_file_system(flag: &str, directory: &Path, mount: &Mount) -> Option<Finding> {
     let (shown, kind) = (shell_quote(directory.display()), mount.kind.as_str());
     let (why, next) = match kind {
         _ if mount.is_read_only => {
@@ -188,7 +173,7 @@ fn check_file_system(flag: &str, directory: &Path, mount: &mounts::Mount) -> Opt
             "a container's writable layer: all data is lost with the container",
             "mount a volume there",
         ),
-        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "glusterfs" => (
+        "nfs" | "nfs4" | "cifs" | "smb3" | "smbfs" | "9p" | "ceph" | "glusterfs" => (
             "a network file system: it adds write latency, and locks and fsync may be \
                  unreliable",
             "choose a local disk",

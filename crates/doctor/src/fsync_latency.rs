@@ -10,6 +10,7 @@ use super::target::Target;
 use super::{Finding, millis, mounts, shell_quote};
 use rusd_config::Config;
 use rusd_storage::engine::disk_space;
+use rusd_sys::system;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -115,14 +116,10 @@ struct ScratchFile {
 
 impl ScratchFile {
     fn new(directory: &Path) -> io::Result<Self> {
-        let mounts = mounts::all();
-        if mounts::of(&mounts, directory)
+        if system()
+            .mount_of(directory)
             .is_some_and(|mount| TMPFILE_FILE_SYSTEMS.contains(&mount.kind.as_str()))
-            && let Ok(file) = OpenOptions::new()
-                .write(true)
-                .mode(0o600)
-                .custom_flags(libc::O_TMPFILE)
-                .open(directory)
+            && let Ok(file) = system().create_unnamed(directory)
         {
             return Ok(Self { file, name: None });
         }

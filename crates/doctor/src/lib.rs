@@ -40,7 +40,6 @@ mod mounts;
 mod peers;
 mod ports;
 mod probe;
-mod processes;
 mod quorum;
 mod running;
 mod space;

@@ -14,7 +14,7 @@ const RECOMMENDED_MEMORY_BYTES: u64 = 256 << 20;
 /// Checks the limits of the running member, or of this process if no member is running.
 pub fn check(target: &Target) -> Vec<Finding> {
     let running_limit = target.running.as_ref().and_then(|process| process.open_files_max());
-    let files = running_limit.or_else(open_files_max).unwrap_or(RECOMMENDED_OPEN_FILES);
+    let files = running_limit.unwrap_or_else(rusd_sys::max_open_file_limit);
     let memory = memory_limit::memory_bytes();
     let mut findings = Vec::new();
     if files < RECOMMENDED_OPEN_FILES {
@@ -39,13 +39,4 @@ pub fn check(target: &Target) -> Vec<Finding> {
         findings.push(Finding::ok(format!("{files} open files and {} of memory", size(memory))));
     }
     findings
-}
-
-/// Returns the hard limit, to which a member raises its soft limit.
-fn open_files_max() -> Option<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call gets a valid pointer to an rlimit of ours and keeps nothing.
-    #[allow(unsafe_code)]
-    let succeeded = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0;
-    succeeded.then_some(limit.rlim_max)
 }

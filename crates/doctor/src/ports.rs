@@ -1,10 +1,10 @@
 //! Port availability checks. Each port is bound briefly, as a member binds it, but never listened
 //! on, so a member that starts concurrently still gets it.
 
-use super::processes::{self, Process};
 use super::target::Target;
 use super::{Finding, shell_quote};
 use rusd_config::urls;
+use rusd_sys::processes::{self, Process};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -4,12 +4,12 @@
 //! settings decide which files are read and where they are sent, so another person's process is
 //! used only if `--data-dir` names it.
 
-use super::processes::{self, Process};
 use super::target::member_dir;
 use rusd_config::{Config, Flags};
 use rusd_ctl::status::LocalConnection;
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
+use rusd_sys::processes::{self, Process};
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,12 +1,12 @@
 //! The member under diagnosis, as described by its flags and the plain files in its data directory.
 //! The store itself is never opened.
 
-use super::processes::{self, Process};
 use super::{Finding, shell_quote};
 use rusd_config::{Config, Flags, flags};
 use rusd_identity::{self as identity, IdentityError, StoredIdentity, bootstrap};
 use rusd_logging::Logging;
 use rusd_server::access::Tokens;
+use rusd_sys::processes::{self, Process};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings, TlsError};
 use std::path::{Path, PathBuf};

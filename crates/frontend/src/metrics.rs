@@ -4,7 +4,6 @@
 //! State that the member holds anyway (sizes, Raft indexes) is read at scrape time. The modules
 //! below then write each metric, with its name and help, to a `Page`.
 
-mod allocator;
 mod client_stats;
 mod continuous;
 mod health;
@@ -21,8 +20,8 @@ mod runtime;
 mod state;
 mod stubs;
 
-pub use allocator::AllocatorStats;
 pub use rpcs::{CallKind, InFlightRpc, Method};
+pub use rusd_sys::heap::AllocatorStats;
 
 use health::Health;
 use page::Page;

@@ -11,7 +11,6 @@
 //! | a snapshot from the leader | replaces all entries, once the commit index reaches it |
 //! | a torn record at the end | none: it was never acknowledged |
 
-mod lock;
 mod messages;
 mod segments;
 
@@ -85,7 +84,7 @@ pub fn exists(directory: &Path) -> io::Result<bool> {
 /// Whether an etcd is using the WAL in `directory`. A running etcd locks the newest segment.
 pub fn is_in_use(directory: &Path) -> io::Result<bool> {
     match segments::newest(directory) {
-        Ok(Some(path)) => lock::is_held(&std::fs::File::open(path)?),
+        Ok(Some(path)) => rusd_sys::system().is_locked(&std::fs::File::open(path)?),
         Ok(None) => Ok(false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),

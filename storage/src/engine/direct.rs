@@ -1,11 +1,11 @@
-//! Direct I/O (`O_DIRECT`) for the journal. A small record that is synced at once gains nothing
+//! Direct I/O for the journal. A small record that is synced at once gains nothing
 //! from the page cache, which would write a whole page and take longer.
 //!
 //! Direct writes must be whole sectors from aligned memory. So the last partial sector is kept here
 //! and rewritten with the next record.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Common sector sizes; the smaller is tried first.
@@ -30,7 +30,7 @@ pub struct DirectWriter {
 impl DirectWriter {
     /// Returns `None` if the file system lacks direct I/O. The file's first sector must be zeroed.
     pub fn open(path: &Path) -> Option<Self> {
-        let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok()?;
+        let file = rusd_sys::system().open_direct(path).ok()?;
         let mut direct = Self { file, sector: 0, buffer: Vec::new(), end: 0, tail: Vec::new() };
         for sector in SECTOR_SIZES {
             direct.sector = sector;

@@ -13,7 +13,6 @@ use crate::error::{StorageError, advice};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::ops::Deref;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -25,33 +24,14 @@ pub fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> St
 
 /// Preallocates blocks past the end of a file without changing its length.
 pub fn allocate(file: &File, end: u64, bytes: u64) -> io::Result<()> {
-    // SAFETY: fallocate on a descriptor that `file` owns and keeps open.
-    #[allow(unsafe_code)]
-    let result = unsafe {
-        libc::fallocate(
-            file.as_raw_fd(),
-            libc::FALLOC_FL_KEEP_SIZE,
-            end.cast_signed(),
-            bytes.cast_signed(),
-        )
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    rusd_sys::system().preallocate(file, end, bytes)
 }
 
 /// Asks btrfs to overwrite the blocks of an empty file in place. Otherwise every write needs new
 /// blocks, and fails on a full disk although the file has enough. Other file systems refuse this,
 /// and the result is false.
 pub fn disable_copy_on_write(file: &File) -> bool {
-    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
-    let mut flags: libc::c_int = 0;
-    // SAFETY: both calls get a descriptor that `file` keeps open, and a pointer to an int.
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) == 0 && {
-            flags |= FS_NOCOW_FL;
-            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) == 0
-        }
-    }
+    rusd_sys::system().disable_copy_on_write(file)
 }
 
 /// Syncs a directory, making its entries durable.

@@ -20,7 +20,7 @@
 //! | `open`, `start` | crash recovery: read-only verification, then repair |
 //! | `sled_reader` | read-only parser of sled's files |
 //! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
-//! | `space`, `headroom`, `reserved_blocks` | free space and disk-full protection |
+//! | `space`, `headroom` | free space and disk-full protection |
 
 mod body;
 mod checkpoint;
@@ -47,7 +47,6 @@ mod readable;
 mod reclaim;
 mod relocate;
 mod replay;
-mod reserved_blocks;
 mod sections;
 mod segments;
 mod sled_reader;

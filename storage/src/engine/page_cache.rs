@@ -12,7 +12,6 @@
 use super::files::keep_owner;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -73,11 +72,8 @@ fn fingerprint(file: &File) -> io::Result<String> {
 }
 
 fn drop_cache(file: &File) {
-    // SAFETY: `file` owns the descriptor and keeps it open. The call affects only the page cache.
-    #[allow(unsafe_code)]
-    let code = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-    if code != 0 {
-        tracing::debug!(error = %io::Error::from_raw_os_error(code), "cannot drop the page cache of the data file");
+    if let Err(error) = rusd_sys::system().drop_page_cache(file) {
+        tracing::debug!(%error, "cannot drop the page cache of the data file");
     }
 }
 

@@ -1,6 +1,5 @@
 //! Free disk space, and the thresholds derived from the disk's size.
 
-use super::reserved_blocks::may_use_reserved_blocks;
 use std::path::Path;
 
 /// The headroom is an eighth of the disk, within these bounds.
@@ -69,20 +68,8 @@ pub fn format_mib(bytes: u64) -> String {
 
 /// The space on the file system containing `path`; `None` if unknown.
 pub fn disk_space(path: &Path) -> Option<Space> {
-    let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
-    let mut stats = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the path is a valid C string, and `stats` is large enough for the result, which is
-    // read only if the call succeeded.
-    #[allow(unsafe_code)]
-    let stats = unsafe {
-        (libc::statfs(path.as_ptr(), stats.as_mut_ptr()) == 0).then(|| stats.assume_init())?
-    };
-    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize as u64);
-    // On other file systems root cannot use the difference between the two counts.
-    let keeps_for_root = stats.f_type as u64 == libc::EXT4_SUPER_MAGIC as u64;
-    let free =
-        if keeps_for_root && may_use_reserved_blocks() { stats.f_bfree } else { stats.f_bavail };
-    Some(Space { total: bytes(stats.f_blocks), free: bytes(free) })
+    let space = rusd_sys::system().disk_space(path).ok()?;
+    Some(Space { total: space.total, free: space.free })
 }
 
 /// Bytes available to this process on the file system containing `path`; `None` if unknown.

@@ -65,11 +65,7 @@ pub fn clients() -> usize {
 
 /// Returns the process's file descriptor limit.
 pub fn open_files_max() -> usize {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call gets a valid pointer to an rlimit of ours and keeps nothing.
-    #[allow(unsafe_code)]
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0;
-    if known { usize::try_from(limit.rlim_cur).unwrap_or(usize::MAX) } else { 1024 }
+    usize::try_from(rusd_sys::open_file_limit()).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

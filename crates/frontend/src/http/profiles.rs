@@ -5,11 +5,6 @@
 
 mod report;
 mod sampler;
-#[cfg_attr(
-    not(any(target_arch = "x86_64", target_arch = "aarch64")),
-    path = "profiles/no_unwind.rs"
-)]
-mod unwind;
 
 use axum::Router;
 use axum::extract::Query;

@@ -2,9 +2,9 @@
 //! hold here: Tokio's tasks and threads, and jemalloc's statistics. Garbage collector metrics are
 //! zero.
 
-use super::allocator::AllocatorStats;
 use super::page::Page;
 use rusd_config::memory_limit;
+use rusd_sys::heap::AllocatorStats;
 use tokio::runtime::{Handle, RuntimeMetrics};
 
 pub(super) fn read(page: &mut Page, runtimes: &[Handle]) {

@@ -176,3 +176,15 @@ unsafe extern "C" fn statfs(path: *const c_char, stats: *mut libc::statfs) -> c_
         (stats.f_bfree, stats.f_bavail) = (free_blocks, free_blocks);
     }))
 }
+
+/// The name that rustix calls.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: u64, bytes: u64) -> c_int {
+    unsafe { fallocate(fd, mode, offset, bytes) }
+}
+
+/// The name that rustix calls. On a 64-bit system both structs are the same.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statfs64(path: *const c_char, stats: *mut libc::statfs64) -> c_int {
+    unsafe { statfs(path, stats.cast()) }
+}

@@ -42,6 +42,7 @@ impl Drop for Watchdog {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

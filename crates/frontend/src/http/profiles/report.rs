@@ -1,10 +1,10 @@
 //! Symbolizes samples and encodes them in pprof's format. Only the used fields of `profile.proto`
 //! are declared.
 
-use super::sampler::{PERIOD, Samples};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
+use rusd_sys::{SAMPLE_PERIOD, Samples};
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::io::Write;
@@ -191,7 +191,7 @@ fn profile(samples: &Samples) -> Profile {
     }];
     let (mut locations, mut threads): (HashMap<u64, u64>, HashMap<i32, u64>) =
         (HashMap::new(), HashMap::new());
-    let period = i64::try_from(PERIOD.as_nanos()).unwrap_or(i64::MAX);
+    let period = i64::try_from(SAMPLE_PERIOD.as_nanos()).unwrap_or(i64::MAX);
     for ((thread, stack), count) in &samples.counts {
         let mut location_id = Vec::with_capacity(stack.len() + 1);
         for address in stack {
@@ -223,10 +223,11 @@ fn profile(samples: &Samples) -> Profile {
 }
 
 fn name_of(thread: i32) -> String {
-    let name = std::fs::read_to_string(format!("/proc/self/task/{thread}/comm"));
-    name.map_or_else(|_| "exited thread".into(), |name| format!("thread {}", name.trim_end()))
+    let name = rusd_sys::system().thread_name(thread);
+    name.map_or_else(|| "exited thread".into(), |name| format!("thread {name}"))
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::super::sampler;

@@ -1,55 +1,12 @@
-//! Sampling CPU profiler, driven by SIGPROF.
-//!
-//! Unwinding inside a signal handler can deadlock or crash the process. So the handler only copies
-//! the registers and the top of the stack into a preallocated slot, as `perf --call-graph dwarf`
-//! does, and an ordinary thread unwinds the copy.
+//! Runs one CPU profile at a time, because a process has only one profiling timer.
 
-use super::unwind::{Registers, StackUnwinder};
-use libc::{c_int, c_void, siginfo_t};
-use std::collections::HashMap;
-use std::fs::File;
+use rusd_sys::{Samples, system};
 use std::io;
-use std::mem::zeroed;
-use std::os::unix::fs::FileExt;
-use std::ptr::null_mut;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::mpsc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
 
-/// CPU time between two samples.
-pub const PERIOD: Duration = Duration::from_millis(10);
-/// Callers beyond this much of the stack are missing from a sample.
-const STACK_COPY_BYTES: usize = 64 << 10;
-/// Bounds the memory of a profile. Further stacks are counted under their thread only.
-const MAX_DISTINCT_STACKS: usize = 1 << 15;
-
-/// Samples waiting to be unwound; enough for 64 busy cores. A sample that finds no free slot is
-/// dropped. The handler only uses `try_lock`, and std's mutex neither allocates nor blocks then.
-static SLOTS: [Mutex<Option<Slot>>; 64] = [const { Mutex::new(None) }; 64];
-static IS_RUNNING: AtomicBool = AtomicBool::new(false);
-
-struct Slot {
-    /// `/proc/self/mem`: reading past the end of a stack through it is an error, not a crash.
-    /// Without it samples have no callers.
-    memory: Option<Arc<File>>,
-    stack: Box<[u8]>,
-    sample: Option<RawSample>,
-}
-
-struct RawSample {
-    thread: i32,
-    registers: Registers,
-    stack_bytes: usize,
-}
-
-/// The result of a profile.
-pub struct Samples {
-    /// Sample counts by thread id and call stack, innermost address first.
-    pub counts: HashMap<(i32, Vec<u64>), i64>,
-    /// How long the profile ran.
-    pub elapsed: Duration,
-}
+static TIMER: Semaphore = Semaphore::const_new(1);
 
 /// Why profiling failed.
 #[derive(Debug, thiserror::Error)]
@@ -57,119 +14,18 @@ pub enum SampleError {
     /// Another profile is running.
     #[error("cpu profiling already in use")]
     Busy,
-    /// The kernel rejected the timer or the signal handler.
+    /// The system has no profiler, or rejected the timer or the signal handler.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 /// Profiles the process for `duration`. Dropping the future stops the profile.
 pub async fn sample(duration: Duration) -> Result<Samples, SampleError> {
-    if IS_RUNNING.swap(true, Ordering::Acquire) {
-        return Err(SampleError::Busy);
-    }
-    let guard = ProfileGuard;
+    let permit = TIMER.try_acquire().map_err(|_| SampleError::Busy)?;
     let (_cancel_on_drop, cancelled) = mpsc::sync_channel(0);
     let profile = tokio::task::spawn_blocking(move || {
-        let _guard = guard;
-        collect(duration, &cancelled)
+        let _permit = permit;
+        system().profile(duration, &cancelled)
     });
     Ok(profile.await.map_err(io::Error::other)??)
-}
-
-fn collect(duration: Duration, cancelled: &Receiver<()>) -> io::Result<Samples> {
-    let mut unwinder = StackUnwinder::for_this_process();
-    let memory = File::open("/proc/self/mem").ok().map(Arc::new);
-    for slot in &SLOTS {
-        *lock(slot) = Some(Slot {
-            memory: memory.clone(),
-            stack: vec![0; STACK_COPY_BYTES].into(),
-            sample: None,
-        });
-    }
-    install_handler()?;
-    set_timer(PERIOD)?;
-    let (start, mut counts) = (Instant::now(), HashMap::new());
-    while start.elapsed() < duration
-        && cancelled.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout)
-    {
-        for slot in &SLOTS {
-            if let Some(slot) = &mut *lock(slot)
-                && let Some(sample) = slot.sample.take()
-            {
-                let mut key = (
-                    sample.thread,
-                    unwinder.unwind(sample.registers, &slot.stack[..sample.stack_bytes]),
-                );
-                if counts.len() >= MAX_DISTINCT_STACKS && !counts.contains_key(&key) {
-                    key.1 = Vec::new();
-                }
-                *counts.entry(key).or_default() += 1;
-            }
-        }
-    }
-    Ok(Samples { counts, elapsed: start.elapsed() })
-}
-
-fn lock(slot: &Mutex<Option<Slot>>) -> MutexGuard<'_, Option<Slot>> {
-    slot.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Stops the timer and frees the slots on drop. The handler stays installed, because a signal may
-/// still be pending.
-struct ProfileGuard;
-
-impl Drop for ProfileGuard {
-    fn drop(&mut self) {
-        if let Err(error) = set_timer(Duration::ZERO) {
-            tracing::warn!(%error, "failed to disable the profiling timer");
-        }
-        SLOTS.iter().for_each(|slot| *lock(slot) = None);
-        IS_RUNNING.store(false, Ordering::Release);
-    }
-}
-
-fn set_timer(period: Duration) -> io::Result<()> {
-    let period = libc::timeval { tv_sec: 0, tv_usec: period.subsec_micros().into() };
-    let timer = libc::itimerval { it_interval: period, it_value: period };
-    // SAFETY: the pointer is valid, and the call does not keep it.
-    #[allow(unsafe_code)]
-    let set = unsafe { libc::setitimer(libc::ITIMER_PROF, &raw const timer, null_mut()) };
-    if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-fn install_handler() -> io::Result<()> {
-    // SAFETY: all zeros are a valid `sigaction`, and the handler is async-signal-safe.
-    #[allow(unsafe_code)]
-    let set = unsafe {
-        let mut action: libc::sigaction = zeroed();
-        action.sa_sigaction =
-            on_signal as extern "C" fn(c_int, *mut siginfo_t, *mut c_void) as usize;
-        action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-        libc::sigaction(libc::SIGPROF, &raw const action, null_mut())
-    };
-    if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-extern "C" fn on_signal(_: c_int, _: *mut siginfo_t, context: *mut c_void) {
-    // SAFETY: the kernel passes a valid context, `gettid` cannot fail, and `errno` is this
-    // thread's. It is restored because the interrupted code may be about to read it.
-    #[allow(unsafe_code)]
-    unsafe {
-        let errno = *libc::__errno_location();
-        record(libc::syscall(libc::SYS_gettid) as i32, Registers::of(&*context.cast()));
-        *libc::__errno_location() = errno;
-    }
-}
-
-/// Runs in the signal handler: must not allocate or block.
-fn record(thread: i32, registers: Registers) {
-    for mut slot in SLOTS.iter().filter_map(|slot| slot.try_lock().ok()) {
-        if let Some(Slot { memory, stack, sample: sample @ None }) = &mut *slot {
-            let copied = memory
-                .as_ref()
-                .and_then(|memory| memory.read_at(stack, registers.stack_start()).ok());
-            *sample = Some(RawSample { thread, registers, stack_bytes: copied.unwrap_or(0) });
-            return;
-        }
-    }
 }

@@ -1,10 +1,17 @@
 //! Finds the process that holds a lock or a port by reading `/proc`. Trying the lock would hold it
 //! briefly, and a member starting at that instant would exit.
+//!
+//! A system without `/proc` shows only that a lock is held, and no process.
 
+use crate::proc_files::{self, soft_limit};
+use crate::system;
+use procfs_core::net::{TcpNetEntries, TcpState};
+use procfs_core::process::Limits;
+use procfs_core::{ExplicitSystemInfo, FromRead, FromReadSI, Locks};
 use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +26,7 @@ impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match fs::read_to_string(self.file("comm")) {
             Ok(name) => write!(f, "process {} ({})", self.pid, name.trim_end()),
+            Err(_) if !system().can_inspect_processes() => write!(f, "another process"),
             Err(_) if self.pid == 0 => write!(f, "a process in another container"),
             Err(_) => write!(f, "process {}", self.pid),
         }
@@ -98,10 +106,11 @@ impl Process {
             return Ok(());
         }
         let groups = self.ids("Groups:");
+        // rustix's calls would change only this thread.
         // SAFETY: the pointer and length are those of a live vector, which the call only reads.
         #[allow(unsafe_code)]
         let succeeded = unsafe {
-            libc::setgroups(groups.len(), groups.as_ptr()) == 0
+            libc::setgroups(groups.len() as _, groups.as_ptr()) == 0
                 && libc::setgid(group) == 0
                 && libc::setuid(user) == 0
         };
@@ -110,16 +119,14 @@ impl Process {
 
     /// The numbers in a line of its `status` file.
     fn ids(&self, field: &str) -> Vec<u32> {
-        let status = fs::read_to_string(self.file("status")).unwrap_or_default();
-        let ids = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
+        let status = proc_files::read(self.file("status"));
+        let ids = proc_files::field(&status, field);
         ids.split_whitespace().filter_map(|id| id.parse().ok()).collect()
     }
 
     /// Its open file limit.
     pub fn open_files_max(&self) -> Option<u64> {
-        let limits = fs::read_to_string(self.file("limits")).ok()?;
-        let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-        line.split_whitespace().next()?.parse().ok()
+        Some(soft_limit(&proc_files::parse::<Limits>(self.file("limits"))?.max_open_files))
     }
 }
 
@@ -130,26 +137,29 @@ fn split_nul(fields: &[u8]) -> impl Iterator<Item = String> {
 
 /// Returns the process that holds a lock on `path`.
 pub fn lock_holder(path: &Path) -> Option<Process> {
-    let (file, path) = (fs::metadata(path).ok()?, path.canonicalize().ok()?);
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    let device = (libc::major(file.dev()), libc::minor(file.dev()));
+    if !system().can_inspect_processes() {
+        let is_locked = system().is_locked(&fs::File::open(path).ok()?).ok()?;
+        return is_locked.then_some(Process { pid: 0 });
+    }
+    let file = fs::metadata(path).ok()?;
+    let path = path.canonicalize().ok()?;
+    let locks = proc_files::read("/proc/locks");
+    let device = (rustix::fs::major(file.dev() as _), rustix::fs::minor(file.dev() as _));
     // On some file systems `stat` reports a different device than `/proc/locks`.
     let mut found = locks_of(&locks, file.ino()).map(|(pid, on)| (Process { pid }, on == device));
     found.find(|(process, is_same)| *is_same || process.has_open(&path)).map(|(process, _)| process)
 }
 
-/// Finds the locks on an inode in `/proc/locks`, each with its process and device: `1: FLOCK
-/// ADVISORY  WRITE 1234 fe:00:131076 0 EOF`.
+/// Finds the locks on an inode in `/proc/locks`, each with its process and device.
 fn locks_of(locks: &str, inode: u64) -> impl Iterator<Item = (u32, (u32, u32))> {
-    locks.lines().filter(|line| !line.contains("->")).filter_map(move |line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (pid, place) = (fields.get(4)?, fields.get(5)?);
-        let place: Vec<&str> = place.split(':').collect();
-        let [major, minor, of] = place[..] else { return None };
-        let hexadecimal = |text| u32::from_str_radix(text, 16).ok();
-        let device = (hexadecimal(major)?, hexadecimal(minor)?);
+    // An arrow marks a process that waits for the lock.
+    let held = locks.lines().filter(|line| !line.contains("->"));
+    let held =
+        held.filter_map(|line| <Locks as FromRead>::from_read(line.as_bytes()).ok()?.0.pop());
+    held.filter(move |lock| lock.inode == inode).map(|lock| {
         // A negative PID is a process that isn't visible from this namespace.
-        (of.parse() == Ok(inode)).then(|| (pid.parse().unwrap_or(0), device))
+        let pid = lock.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+        (pid, (lock.devmaj, lock.devmin))
     })
 }
 
@@ -161,44 +171,39 @@ pub fn port_owner(at: SocketAddr) -> Option<Process> {
 
 /// Returns the socket that listens on an address, as it appears among open files.
 pub fn listening_socket(at: SocketAddr) -> Option<PathBuf> {
-    let lists = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .map(|path| fs::read_to_string(path).unwrap_or_default());
+    let lists = ["/proc/net/tcp", "/proc/net/tcp6"].map(proc_files::read);
     let socket = lists.iter().find_map(|list| listener(list, at))?;
     Some(PathBuf::from(format!("socket:[{socket}]")))
 }
 
 /// Lists the visible processes.
 pub fn all() -> impl Iterator<Item = Process> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let directory = fs::read_dir("/proc").ok().filter(|_| system().can_inspect_processes());
+    let entries = directory.into_iter().flatten().flatten();
     entries.filter_map(|entry| Some(Process { pid: entry.file_name().to_str()?.parse().ok()? }))
 }
 
-/// Finds the inode of a listening socket: `0: 0100007F:1F90 00000000:0000 0A 00000000:00000000
-/// 00:00000000 00000000 0 0 INODE ...`.
+/// Finds the inode of a listening socket in `/proc/net/tcp`.
 fn listener(list: &str, at: SocketAddr) -> Option<u64> {
-    list.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (address, port) = fields.get(1)?.split_once(':')?;
-        let (address, port) = (ip(address)?, u16::from_str_radix(port, 16).ok()?);
-        let (address, wanted) = (address.to_canonical(), at.ip().to_canonical());
-        let is_match = port == at.port()
-            && (address == wanted || address.is_unspecified() || wanted.is_unspecified());
-        (is_match && fields.get(3) == Some(&"0A")).then(|| fields.get(9)?.parse().ok())?
-    })
+    // This parser uses only the byte order.
+    let host = ExplicitSystemInfo {
+        boot_time_secs: 0,
+        ticks_per_second: 0,
+        page_size: 0,
+        is_little_endian: cfg!(target_endian = "little"),
+    };
+    let sockets = <TcpNetEntries as FromReadSI>::from_read(list.as_bytes(), &host).ok()?.0;
+    let wanted = at.ip().to_canonical();
+    let found = sockets.iter().find(|socket| {
+        let address = socket.local_address.ip().to_canonical();
+        socket.state == TcpState::Listen
+            && socket.local_address.port() == at.port()
+            && (address == wanted || address.is_unspecified() || wanted.is_unspecified())
+    });
+    found.map(|socket| socket.inode)
 }
 
-/// Parses an address written as 32-bit hexadecimal words in native byte order.
-fn ip(text: &str) -> Option<IpAddr> {
-    let mut bytes = Vec::new();
-    for at in (0..text.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(bytes) => Some(bytes.into()),
-        Err(_) => <[u8; 16]>::try_from(&bytes[..]).ok().map(IpAddr::from),
-    }
-}
-
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;
