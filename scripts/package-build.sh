@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds the release binaries. They are statically linked, so they run on any Linux, even on an
+# Builds the release binaries. Those for Linux are statically linked, so they run even on an
 # otherwise empty file system.
 #
-# package-build.sh [amd64] [arm64]
+# package-build.sh [amd64] [arm64] [macos-amd64] [macos-arm64]
 #
-# Without arguments it builds both. Writes target/package/ARCH/rusd, and rusd.debug beside it.
+# Without arguments it builds the two for Linux. Writes target/package/ARCH/rusd, and rusd.debug
+# beside it. Those for macOS are built on a Mac, and keep their symbols instead.
 #
 # Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C code (jemalloc,
 # aws-lc) is compiled by musl-gcc (Debian's musl-tools) for the host architecture, and by zig when
@@ -25,18 +26,25 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 objcopy() { LD_LIBRARY_PATH=$sysroot/lib "$sysroot/lib/rustlib/$host/bin/rust-objcopy" "$@"; }
 
 for arch in "${archs[@]}"; do
-    case $arch in
+    case ${arch#macos-} in
         amd64) cpu=x86_64 ;;
         arm64) cpu=aarch64 ;;
         *) echo "package-build: no such processor: $arch" >&2; exit 1 ;;
     esac
     target=$cpu-unknown-linux-musl
+    if [[ $arch = macos-* ]]; then
+        [ "$(uname -s)" = Darwin ] || { echo "package-build: $arch needs Apple's SDK; build it on a Mac" >&2; exit 1; }
+        target=$cpu-apple-darwin
+    fi
     if [ ! -d "$sysroot/lib/rustlib/$target" ]; then
         echo "package-build: first run: rustup target add $target" >&2
         exit 1
     fi
     build=("${CARGO:-cargo}" build)
-    if [ "$cpu" != "$(uname -m)" ] || ! command -v musl-gcc >/dev/null; then
+    if [[ $arch = macos-* ]]; then
+        # The first version that can keep preallocated blocks when a file is closed.
+        build=(env MACOSX_DEPLOYMENT_TARGET=13.0 "${build[@]}")
+    elif [ "$cpu" != "$(uname -m)" ] || ! command -v musl-gcc >/dev/null; then
         if ! command -v cargo-zigbuild >/dev/null; then
             echo "package-build: $arch needs zig: pip install ziglang cargo-zigbuild" >&2
             exit 1
@@ -52,6 +60,10 @@ for arch in "${archs[@]}"; do
     out=target/package/$arch
     mkdir -p "$out"
     built=${CARGO_TARGET_DIR:-target}/$target/shipped/rusd
+    if [[ $arch = macos-* ]]; then
+        cp "$built" "$out/rusd"
+        continue
+    fi
     objcopy --only-keep-debug --compress-debug-sections=zlib "$built" "$out/rusd.debug"
     objcopy --strip-all "$built" "$out/rusd"
     (cd "$out" && objcopy --add-gnu-debuglink=rusd.debug rusd)

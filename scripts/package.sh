@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Writes the release artifacts to dist/.
 #
-# package.sh [amd64] [arm64]
+# package.sh [amd64] [arm64] [macos-amd64] [macos-arm64]
 #
 # Without arguments it packages every architecture that scripts/package-build.sh has built. IMAGE
 # sets the image name.
@@ -9,6 +9,7 @@
 #   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the binary, with links under etcd's names
 #   ...-debug.tar.gz                              rusd.debug, to be unpacked beside it: symbols
 #                                                 and line numbers for backtraces and profiles
+#   rusd-vVERSION-CPU-apple-darwin.tar.gz         the binary and links for macOS
 #   rusd_VERSION_ARCH.deb, rusd-dbgsym_...        for Debian and Ubuntu
 #   rusd-VERSION-image.tar                        multi-architecture container image (OCI)
 #   rusd-chart-VERSION.tgz                        for helm
@@ -21,7 +22,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 if [ $# -eq 0 ]; then
-    for arch in amd64 arm64; do [ ! -x "target/package/$arch/rusd" ] || archs+=("$arch"); done
+    for arch in amd64 arm64 macos-amd64 macos-arm64; do [ ! -x "target/package/$arch/rusd" ] || archs+=("$arch"); done
 fi
 [ ${#archs[@]} -gt 0 ] || { echo "package: nothing is built yet: scripts/package-build.sh" >&2; exit 1; }
 version=$(scripts/package-version.sh)
@@ -43,6 +44,8 @@ for arch in "${archs[@]}"; do
     case $arch in
         amd64) target=x86_64-unknown-linux-musl ;;
         arm64) target=aarch64-unknown-linux-musl ;;
+        macos-amd64) target=x86_64-apple-darwin ;;
+        macos-arm64) target=aarch64-apple-darwin ;;
         *) echo "package: no such processor: $arch" >&2; exit 1 ;;
     esac
     program=$PWD/target/package/$arch/rusd
@@ -61,13 +64,16 @@ for arch in "${archs[@]}"; do
         cp "$program.debug" "$work/$name"
         pack "$name-debug.tar.gz" "$name"
     fi
+    [[ $arch != macos-* ]] || continue
     packaging/deb.sh "$arch" "$program" "$work/docs" "$out" >/dev/null
     images+=("$arch=$program")
 done
 
-packaging/roots/pem.sh "$work/roots"
-ROOTS=$work/roots packaging/image.sh "$work/image" "${images[@]}"
-tar -C "$work/image" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$out/rusd-$version-image.tar" .
+if [ ${#images[@]} -gt 0 ]; then
+    packaging/roots/pem.sh "$work/roots"
+    ROOTS=$work/roots packaging/image.sh "$work/image" "${images[@]}"
+    tar -C "$work/image" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$out/rusd-$version-image.tar" .
+fi
 
 # The version and the image's name are written into the chart and kubeadm's settings only here.
 image=${IMAGE:-localhost/rusd/etcd}

@@ -90,3 +90,22 @@ jobs:
           path: logs
           if-no-files-found: ignore
           retention-days: 14
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+
+      - name: Rust
+        run: |
+          rustup toolchain install 1.95 --profile minimal
+          rustup default 1.95
+
+      - name: System calls
+        run: cargo test --locked -p rusd-sys
+
+      # The default limit of 256 open files is too low for parallel tests.
+      - name: Build and test
+        if: success() || failure()
+        run: ulimit -Sn 8192 && make test

@@ -22,6 +22,10 @@ jobs:
             runner: ubuntu-24.04
           - arch: arm64
             runner: ubuntu-24.04-arm
+          - arch: macos-amd64
+            runner: macos-15-intel
+          - arch: macos-arm64
+            runner: macos-15
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
@@ -31,16 +35,29 @@ jobs:
         if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(scripts/package-version.sh)"
 
-      - name: Install Rust and a C compiler for musl
+      - name: Install Rust
         run: |
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
+
+      - name: Install musl
+        if: runner.os == 'Linux'
+        run: |
           rustup target add "$(uname -m)-unknown-linux-musl"
           sudo apt-get update
           sudo apt-get install -y musl-tools
 
       - name: Build
         run: scripts/package-build.sh ${{ matrix.arch }}
+
+      # The Linux binaries are tested in their packages.
+      - name: Test
+        if: runner.os == 'macOS'
+        env:
+          RUSD_BIN: target/package/${{ matrix.arch }}/rusd
+        run: |
+          brew install bash coreutils
+          PATH="$(brew --prefix)/bin:$(brew --prefix coreutils)/libexec/gnubin:$PATH" scripts/single-node-test.sh
 
       - uses: actions/upload-artifact@v4
         with:
@@ -75,7 +92,7 @@ jobs:
           rustup default 1.95
           # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
-          scripts/package.sh amd64 arm64
+          scripts/package.sh amd64 arm64 macos-amd64 macos-arm64
 
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -25,11 +25,11 @@ jobs:
           rustup default 1.95
 
       - name: Replay
-        run: make sim SEEDS=40 REPLAY=1
+        run: make build sim RUSD_BIN=target/release/rusd SEEDS=40 REPLAY=1
 
       - name: Simulate
         if: success() || failure()
-        run: make sim MINUTES=90
+        run: make build sim RUSD_BIN=target/release/rusd MINUTES=90
 
       # A seed repeats a run only with the same binary, so it is kept with the timelines.
       - name: Failed seeds
