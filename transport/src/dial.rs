@@ -74,7 +74,7 @@ impl Dialer {
     /// Connects to the first of these URLs that accepts a connection. Only `https://` gets TLS.
     ///
     /// # Errors
-    /// Returns the error of the last valid URL.
+    /// Returns the error of the last valid URL. [`crate::DialError::of`] gives its cause.
     pub async fn dial(&self, urls: &[String]) -> io::Result<Stream> {
         let is_unix_tls = |url: &str| self.is_client && url.starts_with("unixs:");
         let targets: Vec<Target> = urls

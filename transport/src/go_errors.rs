@@ -1,5 +1,6 @@
 //! Go-compatible TLS error messages. Runbooks, alerts and etcd's own tests search logs for them.
 
+use crate::DialError;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use std::io;
 
@@ -37,10 +38,13 @@ pub(crate) fn of(error: &Error) -> String {
 
 /// Returns the same error, with Go's message if it came from TLS.
 pub(crate) fn to_go_error(error: io::Error) -> io::Error {
-    match error.get_ref().is_some_and(|inner| inner.is::<Error>()) {
-        true => io::Error::new(error.kind(), of_io(&error)),
-        false => error,
-    }
+    let cause = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        None => return error,
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => DialError::NotTls,
+        Some(alert @ Error::AlertReceived(_)) => DialError::TlsAlert(of(alert)),
+        Some(other) => DialError::Tls(of(other)),
+    };
+    io::Error::new(error.kind(), cause)
 }
 
 /// Describes a connection error: Go's message for a TLS failure, or the OS error.

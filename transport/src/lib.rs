@@ -12,6 +12,7 @@
 
 mod cork;
 mod dial;
+mod dial_error;
 pub mod dns;
 mod go_errors;
 pub mod limits;
@@ -23,6 +24,7 @@ pub mod tls;
 
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open};
+pub use dial_error::DialError;
 pub use port::{AcceptedConnection, Listener, Port};
 pub use proxy::ForwardProxy;
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};

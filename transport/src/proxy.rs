@@ -1,7 +1,7 @@
 //! Forward proxies for clients: tunnels by HTTP `CONNECT`, chosen by `HTTPS_PROXY` and `NO_PROXY`
 //! as in Go's gRPC. That proxy applies to plaintext endpoints too.
 
-use crate::dns;
+use crate::{DialError, dns};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
@@ -78,9 +78,9 @@ impl ForwardProxy {
 
     /// Opens a tunnel. The proxy resolves `host`.
     pub(crate) async fn tunnel(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        self.request_tunnel(host, port)
-            .await
-            .map_err(|error| io::Error::new(error.kind(), format!("{self:?}: {error}")))
+        self.request_tunnel(host, port).await.map_err(|error| {
+            io::Error::new(error.kind(), DialError::Proxy(format!("{self:?}: {error}")))
+        })
     }
 
     async fn request_tunnel(&self, host: &str, port: u16) -> io::Result<TcpStream> {

@@ -6,8 +6,9 @@
 mod config;
 mod message;
 
-use crate::go_errors;
+use crate::{DialError, go_errors};
 use config::ResolvConf;
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use message::{Query, Reply};
 use simple_dns::TYPE;
 use std::io;
@@ -149,7 +150,22 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
             return Ok(known);
         }
     }
-    Ok(tokio::net::lookup_host((host, port)).await?.collect())
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![(address, port).into()]);
+    }
+    let host = host.to_owned();
+    tokio::task::spawn_blocking(move || resolve_blocking(&host, port)).await?
+}
+
+/// The standard library would hide the resolver's error code.
+fn resolve_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    let found = getaddrinfo(Some(host), Some(&port.to_string()), Some(hints)).map_err(|error| {
+        let is_temporary = matches!(error.kind(), LookupErrorKind::Again);
+        let text = io::Error::from(error).to_string();
+        io::Error::other(DialError::Lookup { text, is_temporary })
+    })?;
+    found.map(|info| info.map(|info| info.sockaddr)).collect()
 }
 
 /// Finds the addresses of a name in the text of `/etc/hosts`: an address and its
@@ -206,9 +222,11 @@ fn names_in_file(text: &str, address: IpAddr) -> impl Iterator<Item = String> {
 pub async fn addresses(host: &str) -> Result<Vec<IpAddr>, LookupError> {
     let failure = match resolve(host, 0).await {
         Ok(found) if !found.is_empty() => return Ok(found.iter().map(SocketAddr::ip).collect()),
-        // `getaddrinfo`'s error code is not available here, only its message.
-        Err(error) if error.to_string().contains("emporary") => Failure::Misbehaving,
-        Ok(_) | Err(_) => Failure::NoSuchHost,
+        Ok(_) => Failure::NoSuchHost,
+        Err(error) => match DialError::of(&error) {
+            Some(DialError::Lookup { is_temporary: true, .. }) => Failure::Misbehaving,
+            _ => Failure::NoSuchHost,
+        },
     };
     Err(LookupError { name: host.into(), server: ResolvConf::load().await.servers[0], failure })
 }

@@ -15,15 +15,14 @@ use futures::future::join_all;
 use rusd_identity::remote::{self, PeerHttpError};
 use rusd_network::cause::innermost;
 use rusd_network::membership::Verdict;
-use rusd_transport::{Dialer, port_is_open};
+use rusd_transport::{DialError, Dialer, port_is_open};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// Timeout for the probe's response. It affects only the wording of a log line.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The handshake error when the peer does not use TLS.
-const NO_TLS: &str = "first record does not look like a TLS handshake";
 
 /// A member's name, or its id if it has none yet. Initial members get their names from
 /// `--initial-cluster` before they start.
@@ -123,20 +122,18 @@ async fn diagnose(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
 
 async fn diagnose_error(dialer: &Dialer, url: &str, error: &PeerHttpError) -> String {
     let text = innermost(error);
-    if text.contains(NO_TLS) {
-        return "it does not use TLS, but its URL is https".into();
-    }
-    if text.starts_with("remote error: tls:") {
-        return format!("it rejects this member's certificate ({text})");
-    }
-    if text.contains("tls:") || text.contains("x509:") {
-        return format!("this member rejects its certificate ({text})");
-    }
-    if text.contains("lookup") {
-        return format!("its name doesn't resolve ({text})");
+    if let Some(cause) = error.io().and_then(DialError::of) {
+        return match cause {
+            DialError::NotTls => "it does not use TLS, but its URL is https".into(),
+            DialError::TlsAlert(_) => format!("it rejects this member's certificate ({text})"),
+            DialError::Tls(_) => format!("this member rejects its certificate ({text})"),
+            DialError::Lookup { .. } => format!("its name doesn't resolve ({text})"),
+            DialError::Proxy(_) => text,
+        };
     }
     // A refused connection reveals nothing about TLS.
-    if text != "connection refused" && speaks_tls(dialer, url).await {
+    let is_refused = error.io().is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    if !is_refused && speaks_tls(dialer, url).await {
         return "it uses TLS, but its URL is http".into();
     }
     match error {
@@ -153,8 +150,7 @@ async fn speaks_tls(dialer: &Dialer, url: &str) -> bool {
     match tokio::time::timeout(RESPONSE_TIMEOUT, dialer.dial(&[format!("https://{rest}")])).await {
         Ok(Ok(_)) => true,
         Ok(Err(error)) => {
-            let text = error.to_string();
-            (text.contains("tls:") || text.contains("x509:")) && !text.contains(NO_TLS)
+            matches!(DialError::of(&error), Some(DialError::Tls(_) | DialError::TlsAlert(_)))
         }
         Err(_) => false,
     }
