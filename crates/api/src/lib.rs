@@ -53,7 +53,11 @@ mod validation_error;
 /// A nested transaction, decoded with a depth limit.
 pub type NestedTxn = rusd_storage::command::Nested<etcdserverpb::TxnRequest>;
 
+#[doc(hidden)]
 pub use codec::Codec;
+#[doc(hidden)]
 pub use request::txn;
+#[doc(hidden)]
 pub use response::{members, put_response, txn_op};
+#[doc(hidden)]
 pub use validation_error::ValidationError;

@@ -1,6 +1,6 @@
 //! Request validation errors, which depend on the request alone and are checked first.
 
-/// A malformed request. Messages and codes are in `grpc::status`.
+/// A malformed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValidationError {
     /// A key is missing.
@@ -17,4 +17,18 @@ pub enum ValidationError {
     DuplicateKey,
     /// The sort order or the sort target is unknown.
     InvalidSortOption,
+}
+
+impl From<ValidationError> for tonic::Status {
+    fn from(refusal: ValidationError) -> Self {
+        Self::invalid_argument(match refusal {
+            ValidationError::EmptyKey => "etcdserver: key is not provided",
+            ValidationError::EmptyOperation => "etcdserver: key not found",
+            ValidationError::ValueProvided => "etcdserver: value is provided",
+            ValidationError::LeaseProvided => "etcdserver: lease is provided",
+            ValidationError::TooManyOps => "etcdserver: too many operations in txn request",
+            ValidationError::DuplicateKey => "etcdserver: duplicate key given in txn request",
+            ValidationError::InvalidSortOption => "etcdserver: invalid sort option",
+        })
+    }
 }
