@@ -14,13 +14,16 @@ pub const INTERRUPTED: u8 = 5;
 pub const BAD_ARGS: u8 = 128;
 
 /// Why a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Exit {
     /// Print this message and exit with this code.
+    #[error("{1}")]
     Error(u8, String),
     /// Exit with this code. The error has already been written to stderr.
+    #[error("exit code {0}")]
     Reported(u8),
     /// A usage error: print this message and the usage.
+    #[error("{0}")]
     Usage(String),
 }
 

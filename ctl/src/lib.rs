@@ -29,10 +29,11 @@
 //!
 //! ```text
 //! args: arguments -> a command of tree.rs, its flags -> commands: the implementations
-//!                    settings.rs: flags, environment -> client: connections, RPCs, watches
+//!                    settings.rs: flags, environment -> client: sets up `rusd-client`
 //!                                                       print: responses in five formats
 //! ```
 
+pub mod admin;
 mod args;
 mod client;
 mod commands;
@@ -41,8 +42,7 @@ mod exit;
 pub mod limits;
 mod log;
 pub mod members;
-mod native;
-mod pb;
+pub mod native;
 mod print;
 mod settings;
 pub mod status;
@@ -56,8 +56,8 @@ pub use client::HttpResponse;
 pub use etcd_quota::EtcdQuota;
 use exit::{Exit, Outcome};
 use futures::future::LocalBoxFuture;
-pub use native::FlagInfo;
 use print::stderr_line;
+use rusd_client::pb;
 use rusd_gocompat::escape_unprintable;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

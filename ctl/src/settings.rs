@@ -5,6 +5,7 @@ use crate::args::text;
 use crate::exit::{self, BAD_ARGS, BAD_VALUE, Exit, FAILED, Outcome, fail};
 use crate::print::{Format, Printer, stderr_line};
 use crate::{Invocation, log};
+use rusd_client::User;
 use rusd_transport::{ForwardProxy, dns};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
@@ -43,15 +44,6 @@ pub struct TlsSettings {
     pub server_name: String,
     pub is_plaintext: bool,
     pub skips_verification: bool,
-}
-
-/// The client's credentials.
-#[derive(Clone, Debug, Default)]
-pub enum User {
-    #[default]
-    Anonymous,
-    Token(String),
-    Password(String, String),
 }
 
 impl Invocation {
@@ -232,24 +224,22 @@ impl Invocation {
     fn user(&self) -> Outcome<User> {
         match self.flags.text("auth-jwt-token") {
             token if !token.is_empty() => Ok(User::Token(token)),
-            _ => User::read(&self.flags.text("user"), self.flags.text("password"), "Password: "),
+            _ => read_user(&self.flags.text("user"), self.flags.text("password"), "Password: "),
         }
     }
 }
 
-impl User {
-    /// Parses `user` or `user:password`. Prompts if no password is given.
-    pub fn read(user: &str, password: String, prompt: &str) -> Outcome<Self> {
-        Ok(match (user, user.split_once(':')) {
-            ("", _) => Self::Anonymous,
-            _ if !password.is_empty() => Self::Password(user.to_owned(), password),
-            (_, Some((user, password))) => Self::Password(user.to_owned(), password.to_owned()),
-            _ => Self::Password(
-                user.to_owned(),
-                prompt_password(prompt).or_else(|error| fail(FAILED, error))?,
-            ),
-        })
-    }
+/// Parses `user` or `user:password`. Prompts if no password is given.
+pub fn read_user(user: &str, password: String, prompt: &str) -> Outcome<User> {
+    Ok(match (user, user.split_once(':')) {
+        ("", _) => User::Anonymous,
+        _ if !password.is_empty() => User::Password(user.to_owned(), password),
+        (_, Some((user, password))) => User::Password(user.to_owned(), password.to_owned()),
+        _ => User::Password(
+            user.to_owned(),
+            prompt_password(prompt).or_else(|error| fail(FAILED, error))?,
+        ),
+    })
 }
 
 /// The environment variable of a flag.

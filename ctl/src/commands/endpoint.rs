@@ -73,9 +73,9 @@ fn print<T: Serialize>(
 }
 
 #[derive(Serialize)]
-struct Health {
+pub struct Health {
     endpoint: String,
-    health: bool,
+    pub health: bool,
     took: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
@@ -84,8 +84,10 @@ struct Health {
 pub async fn health(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let endpoints = endpoints(&call, &settings).await?;
-    let checks: FuturesUnordered<_> =
-        endpoints.iter().map(|endpoint| health_of(&settings, endpoint)).collect();
+    let checks: FuturesUnordered<_> = endpoints
+        .iter()
+        .map(|endpoint| health_of(&settings, endpoint, log::ENDPOINT_CLIENT))
+        .collect();
     let found: Vec<Health> =
         checks.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
     let simple = |text: &mut OutputBuffer, one: &Health| {
@@ -127,14 +129,18 @@ pub async fn health(mut call: Invocation) -> Outcome {
 }
 
 /// A member is healthy if it serves a linearizable read and there is no alarm.
-async fn health_of(settings: &Settings, endpoint: &str) -> Outcome<Health> {
+pub async fn health_of(
+    settings: &Settings,
+    endpoint: &str,
+    logger: log::Logger,
+) -> Outcome<Health> {
     let unhealthy = |error: String| Health {
         endpoint: endpoint.to_owned(),
         health: false,
         took: String::new(),
         error,
     };
-    let client = match client_of(settings, &[endpoint.to_owned()], log::ENDPOINT_CLIENT).await {
+    let client = match client_of(settings, &[endpoint.to_owned()], logger).await {
         Ok(client) => client,
         Err(Exit::Error(crate::exit::NO_CONNECTION, error)) => return Ok(unhealthy(error)),
         Err(other) => return Err(other),

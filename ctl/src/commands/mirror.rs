@@ -12,7 +12,7 @@ use crate::pb::{
     WatchCreateRequest,
 };
 use crate::print::stdout;
-use crate::settings::{TlsSettings, User};
+use crate::settings::{TlsSettings, read_user};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,11 +35,8 @@ struct Mirror {
 pub async fn mirror(mut call: Invocation) -> Outcome {
     call.expect_args(1, "make-mirror takes one destination argument")?;
     let flags = &call.flags;
-    let user = User::read(
-        &flags.text("dest-user"),
-        flags.text("dest-password"),
-        "Destination Password: ",
-    )?;
+    let user =
+        read_user(&flags.text("dest-user"), flags.text("dest-password"), "Destination Password: ")?;
     let secure = TlsSettings {
         certificate: flags.text("dest-cert"),
         key: flags.text("dest-key"),

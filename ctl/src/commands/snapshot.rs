@@ -22,6 +22,14 @@ const CHECKSUM_BYTES: u64 = 32;
 
 pub async fn save(mut call: Invocation) -> Outcome {
     call.expect_args(1, "snapshot save expects one argument <filename>")?;
+    let version = download(&mut call, false).await?;
+    let version = if version.is_empty() { version } else { format!("Server version {version}\n") };
+    stdout(format!("Snapshot saved at {}\n{version}", call.arg(0)).as_bytes());
+    Ok(())
+}
+
+/// Saves a snapshot at the first argument, and returns its version.
+pub async fn download(call: &mut Invocation, is_quiet: bool) -> Outcome<String> {
     let settings = call.settings().await?;
     let shown = call.arg(0);
     let path = OsString::from_vec(call.args[0].clone());
@@ -29,21 +37,15 @@ pub async fn save(mut call: Invocation) -> Outcome {
     let deadline = if call.flags.is_set("command-timeout") { settings.deadline() } else { None };
     let mut part = path.clone();
     part.push(".part");
-    let saved =
-        with_deadline(deadline, fetch(&settings, Path::new(&part), Path::new(&path), &shown)).await;
+    let saved = with_deadline(
+        deadline,
+        fetch(&settings, Path::new(&part), Path::new(&path), &shown, is_quiet),
+    )
+    .await;
     if !matches!(saved, Ok(Ok(_))) {
         let _ = std::fs::remove_file(&part);
     }
-    match saved {
-        Ok(Ok(version)) => {
-            let version =
-                if version.is_empty() { version } else { format!("Server version {version}\n") };
-            stdout(format!("Snapshot saved at {shown}\n{version}").as_bytes());
-            Ok(())
-        }
-        Ok(Err(exit)) => Err(exit),
-        Err(_) => fail(INTERRUPTED, crate::client::DEADLINE_EXCEEDED),
-    }
+    saved.unwrap_or_else(|_| fail(INTERRUPTED, crate::client::DEADLINE_EXCEEDED))
 }
 
 fn failed(what: &str, error: &io::Error) -> Exit {
@@ -55,7 +57,15 @@ fn failed(what: &str, error: &io::Error) -> Exit {
 }
 
 /// Downloads to `part` and renames it to `path` once complete. Returns the snapshot's version.
-async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Outcome<String> {
+async fn fetch(
+    settings: &Settings,
+    part: &Path,
+    path: &Path,
+    shown: &str,
+    is_quiet: bool,
+) -> Outcome<String> {
+    let logger = if is_quiet { log::SILENT } else { None };
+    let client_logger = logger.or(log::ENDPOINT_CLIENT);
     let [endpoint] = &settings.endpoints[..] else {
         let endpoints = settings.endpoints.join(" ");
         return fail(
@@ -64,12 +74,12 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         );
     };
     let client =
-        client_of(settings, &settings.endpoints, log::ENDPOINT_CLIENT).await.map_err(|exit| {
-            match exit {
+        client_of(settings, &settings.endpoints, client_logger).await.map_err(
+            |exit| match exit {
                 Exit::Error(NO_CONNECTION, message) => Exit::Error(INTERRUPTED, message),
                 other => other,
-            }
-        })?;
+            },
+        )?;
     // Readable by the owner only.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
     let mut file = opened.map_err(|error| {
@@ -77,10 +87,10 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();
         Exit::Error(INTERRUPTED, format!("could not open {shown}.part (open {shown}.part: {why})"))
     })?;
-    log::info(None, "created temporary db file", &[("path", format!("{shown}.part").into())]);
+    log::info(logger, "created temporary db file", &[("path", format!("{shown}.part").into())]);
     let (start, stream_failed) = (Instant::now(), |failure: RpcError| {
         log::warn(
-            log::ENDPOINT_CLIENT,
+            client_logger,
             "failed to receive from snapshot stream; closing",
             &[("error", failure.status().into())],
         );
@@ -88,18 +98,18 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
     });
     let opened =
         client.server_stream::<_, SnapshotResponse>(method::SNAPSHOT, SnapshotRequest {}).await;
-    log::info(log::ENDPOINT_CLIENT, "opened snapshot stream; downloading", &[]);
+    log::info(client_logger, "opened snapshot stream; downloading", &[]);
     let mut chunks = opened.map_err(stream_failed)?;
     let (mut version, mut size) = (None, 0);
     while let Some(chunk) = chunks.message().await.map_err(stream_failed)? {
         if version.is_none() {
-            log::info(None, "fetching snapshot", &[("endpoint", endpoint.as_str().into())]);
+            log::info(logger, "fetching snapshot", &[("endpoint", endpoint.as_str().into())]);
         }
         version.get_or_insert(chunk.version);
         size += chunk.blob.len() as u64;
         file.write_all(&chunk.blob).map_err(|error| failed("could not write snapshot", &error))?;
     }
-    log::info(log::ENDPOINT_CLIENT, "completed snapshot read; closing", &[]);
+    log::info(client_logger, "completed snapshot read; closing", &[]);
     if size % PAGE_BYTES != CHECKSUM_BYTES {
         return fail(INTERRUPTED, format!("sha256 checksum not found [bytes: {size}]"));
     }
@@ -111,7 +121,7 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         ("took", format_duration(start.elapsed()).into()),
         ("etcd-version", version.as_str().into()),
     ];
-    log::info(None, "fetched snapshot", &fields);
+    log::info(logger, "fetched snapshot", &fields);
     std::fs::rename(part, path)
         .map_err(|error| failed(&format!("could not rename {shown}.part to {shown}"), &error))?;
     // Sync the directory, so that the rename survives a power loss. If it may not be read, or its
@@ -125,6 +135,6 @@ async fn fetch(settings: &Settings, part: &Path, path: &Path, shown: &str) -> Ou
         .or_else(|_| file.sync_all())
         .map_err(|error| failed("could not fsync snapshot", &error))?;
     let note = EtcdQuota::for_snapshot(size).to_string();
-    log::info(None, "saved", &[("path", shown.into()), ("note", note.into())]);
+    log::info(logger, "saved", &[("path", shown.into()), ("note", note.into())]);
     Ok(version)
 }

@@ -3,10 +3,10 @@
 use super::split;
 use crate::Invocation;
 use crate::args::{Arg, Flags, text};
-use crate::client::{WatchStream, Watcher, client, prefix_end};
+use crate::client::{WatchStream, WatchUpdate, Watcher, client, prefix_end};
 use crate::exit::{BAD_ARGS, Exit, FAILED, INTERRUPTED, INVALID_INPUT, Outcome, fail};
 use crate::pb::WatchCreateRequest;
-use crate::print::{Printer, WatchUpdate, event_type, stderr_line, stdout};
+use crate::print::{Printer, event_type, print_update, stderr_line, stdout};
 use rusd_gocompat::quote;
 use std::ffi::{OsStr, OsString};
 use std::io::BufRead;
@@ -155,7 +155,7 @@ async fn follow(mut watching: WatchStream, command: Vec<Arg>, printer: Printer) 
         if update.is_progress() {
             stdout(format!("progress notify: {}\n", update.header.revision).as_bytes());
         }
-        update.print(printer)?;
+        print_update(&update, printer)?;
         if !command.is_empty() {
             run(&update, &command).await?;
         }

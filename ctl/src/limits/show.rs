@@ -66,7 +66,9 @@ pub async fn list(mut call: Invocation) -> Outcome {
 }
 
 async fn fetch(settings: &Settings, endpoint: &str) -> Result<ListResponse, String> {
-    let client = member_client(settings, &[endpoint.to_owned()]).await?;
+    let client = member_client(settings, &[endpoint.to_owned()])
+        .await
+        .map_err(|failure| failure.reason())?;
     client.call(method::LIMITS_LIST, ListRequest {}, settings.deadline()).await.map_err(describe)
 }
 

@@ -180,7 +180,7 @@ fn existing_member_is_not_taken_for_the_new_one() {
 
 #[test]
 fn only_transient_errors_are_retried() {
-    let failure = |code, text: &str| RpcError { code, text: text.into(), is_timeout: false };
+    let failure = |code, text: &str| RpcError::new(code, text);
     assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
     assert!(is_transient(&RpcError::timed_out("it hangs".into())));
     assert!(!is_transient(&failure(

@@ -187,6 +187,33 @@ async fn run_replace(mut call: Invocation) -> Outcome {
     admin.wait_if_requested(&wanted, added.id, waits).await
 }
 
+/// `rusd add --wait=false`, without its instructions for the operator.
+pub(crate) async fn add_quietly(mut call: Invocation, name: &str, urls: &str) -> Outcome {
+    let wanted =
+        MemberSpec { id: 0, name: name.into(), peer_urls: peer_urls(urls)?, is_learner: false };
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let cluster = admin.inspect().await?;
+    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
+    if preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))?.is_none() {
+        admin.add(&cluster, &wanted).await?;
+    }
+    Ok(())
+}
+
+/// `rusd replace --wait=false`, without its instructions for the operator.
+pub(crate) async fn replace_quietly(mut call: Invocation, name: &str, urls: &str) -> Outcome {
+    let peer_urls = peer_urls(urls)?;
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let (cluster, former) = admin.confirm_dead(name, &[], false).await?;
+    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
+    preflight.check_urls_unused(&peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
+    change::remove(&admin.client, former.id).await?;
+    let added = admin.add(&cluster, &MemberSpec { peer_urls, ..former }).await;
+    added
+        .map(drop)
+        .or_else(|why| fail(FAILED, format!("it was removed but not added again: {why}")))
+}
+
 /// Quotes a variable's value as etcdctl does, unless a shell would expand something in it.
 fn quote_setting(value: &str) -> String {
     let quoted = quote(value);

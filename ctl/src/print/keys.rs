@@ -6,10 +6,10 @@ use crate::exit::Outcome;
 use crate::pb::event::EventType;
 use crate::pb::response_op::Response;
 use crate::pb::{
-    DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
-    WatchResponse,
+    DeleteRangeResponse, Event, KeyValue, PutResponse, RangeResponse, TxnResponse, WatchResponse,
 };
 use prost::Message;
+use rusd_client::WatchUpdate;
 use std::fmt::Write as _;
 
 /// A printable KV response.
@@ -107,58 +107,36 @@ impl PrintKv for TxnResponse {
     }
 }
 
-/// A watch response in the shape that etcd's Go client gives it.
-#[derive(Clone, Debug, Default, serde::Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct WatchUpdate {
-    pub header: ResponseHeader,
-    /// `None` if there are no events, which is `null` in JSON.
-    pub events: Option<Vec<Event>>,
-    pub compact_revision: i64,
-    pub canceled: bool,
-    pub created: bool,
-    pub cancel_reason: String,
-    /// Why the watch ended, if the server gave no reason in a response.
-    #[serde(skip)]
-    pub error: Option<String>,
-}
-
-impl WatchUpdate {
-    pub fn events(&self) -> &[Event] {
-        self.events.as_deref().unwrap_or_default()
+pub fn print_update(update: &WatchUpdate, printer: Printer) -> Outcome {
+    if printer.format == Format::Table {
+        return printer.format.unsupported();
     }
-
-    pub fn print(&self, printer: Printer) -> Outcome {
-        if printer.format == Format::Table {
-            return printer.format.unsupported();
+    let binary = || {
+        let response = WatchResponse {
+            header: Some(update.header),
+            events: update.events().to_vec(),
+            compact_revision: update.compact_revision,
+            canceled: update.canceled,
+            created: update.created,
+            ..WatchResponse::default()
+        };
+        Ok(response.encode_to_vec())
+    };
+    let simple = |text: &mut OutputBuffer| {
+        for event in update.events() {
+            text.line(event_type(event));
+            event.prev_kv.iter().chain(&event.kv).for_each(|found| kv(printer, found, text));
         }
-        let binary = || {
-            let response = WatchResponse {
-                header: Some(self.header),
-                events: self.events().to_vec(),
-                compact_revision: self.compact_revision,
-                canceled: self.canceled,
-                created: self.created,
-                ..WatchResponse::default()
-            };
-            Ok(response.encode_to_vec())
-        };
-        let simple = |text: &mut OutputBuffer| {
-            for event in self.events() {
-                text.line(event_type(event));
-                event.prev_kv.iter().chain(&event.kv).for_each(|found| kv(printer, found, text));
-            }
-        };
-        let fields = |fields: &mut Fields| {
-            fields.header(Some(&self.header));
-            for event in self.events() {
-                fields.field("Type", event_type(event));
-                event.prev_kv.iter().for_each(|kv| fields.kv("Prev", kv));
-                fields.kv("", &event.kv.clone().unwrap_or_default());
-            }
-        };
-        printer.print(self, binary, simple, Some(fields))
-    }
+    };
+    let fields = |fields: &mut Fields| {
+        fields.header(Some(&update.header));
+        for event in update.events() {
+            fields.field("Type", event_type(event));
+            event.prev_kv.iter().for_each(|kv| fields.kv("Prev", kv));
+            fields.kv("", &event.kv.clone().unwrap_or_default());
+        }
+    };
+    printer.print(update, binary, simple, Some(fields))
 }
 
 pub fn event_type(event: &Event) -> &'static str {
@@ -167,6 +145,7 @@ pub fn event_type(event: &Event) -> &'static str {
 
 #[test]
 fn watch_update_serializes_as_in_go() {
+    use crate::pb::ResponseHeader;
     let update = WatchUpdate {
         header: ResponseHeader { revision: 3, ..ResponseHeader::default() },
         ..WatchUpdate::default()

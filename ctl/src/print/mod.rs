@@ -15,7 +15,7 @@ mod size;
 mod table;
 
 pub use fields::{Fields, lease};
-pub use keys::{PrintKv, WatchUpdate, event_type};
+pub use keys::{PrintKv, event_type, print_update};
 pub use size::iec_bytes;
 pub use table::table;
 

@@ -4,7 +4,7 @@
 use super::foreign::{self, ForeignEndpoint};
 use super::inspector::{Inspector, ProbeResult, Unreachable};
 use super::member::{CERTIFICATE_WARN_SECS, Member, Recheck};
-use crate::client::{Client, NO_RESPONSE, NOT_FOR_LEARNERS, method};
+use crate::client::{Client, NOT_FOR_LEARNERS, method};
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::pb::inspect::{ClientsRequest, ClientsResponse};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
@@ -129,20 +129,19 @@ async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> 
     let requests = inspector.endpoints().iter().map(|endpoint| async move {
         let request = async {
             let client = inspector.client(endpoint).await?;
-            client
-                .members(false, Some(Instant::now() + REQUEST_TIMEOUT))
-                .await
-                .map_err(|failure| failure.reason())
+            client.members(false, Some(Instant::now() + REQUEST_TIMEOUT)).await
         };
-        timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(|_| Err(NO_RESPONSE.into()))
+        timeout(REQUEST_TIMEOUT, request).await
     });
     let mut responses: FuturesUnordered<_> = requests.collect();
     let mut error = None;
     while let Some(response) = responses.next().await {
         match response {
-            Ok(response) => return Ok(Some(response)),
-            Err(why) if AUTH_ERRORS.contains(&&why[..]) => error = Some(why),
-            Err(_) => {}
+            Ok(Ok(response)) => return Ok(Some(response)),
+            Ok(Err(failure)) if AUTH_ERRORS.contains(&&failure.text[..]) => {
+                error = Some(failure.text)
+            }
+            _ => {}
         }
     }
     match error {

@@ -2,7 +2,8 @@
 //! offset.
 
 use crate::client::{
-    Client, EndpointConnector, HttpResponse, NO_RESPONSE, http_get, member_client,
+    Client, EndpointConnector, HttpResponse, NO_RESPONSE, RpcError, connector, http_get,
+    member_client,
 };
 use crate::exit::Outcome;
 use crate::pb::StatusResponse;
@@ -36,7 +37,7 @@ pub struct ProbeResult {
     pub endpoint: String,
     pub client: Option<Client>,
     /// The response to the Status RPC, or its error.
-    pub status: Result<StatusResponse, String>,
+    pub status: Result<StatusResponse, RpcError>,
     pub page: HttpResponse,
     /// Expiry of its server certificate, in Unix seconds.
     pub certificate_ends: Option<i64>,
@@ -57,13 +58,8 @@ impl Inspector {
     /// Loads the TLS files named by the flags.
     pub fn new(settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
         let secure = TlsSettings { skips_verification: true, ..settings.secure.clone() };
-        let insecure = EndpointConnector::new(&Settings { secure, ..settings.clone() })?;
-        Ok(Self {
-            connector: EndpointConnector::new(&settings)?,
-            insecure,
-            settings,
-            timeout_per_member,
-        })
+        let insecure = connector(&Settings { secure, ..settings.clone() })?;
+        Ok(Self { connector: connector(&settings)?, insecure, settings, timeout_per_member })
     }
 
     /// Normalizes an endpoint to a URL, for comparison.
@@ -94,10 +90,15 @@ impl Inspector {
         let hangs = page.is_none();
         let page = page.and_then(Result::ok).unwrap_or_default();
         match status {
-            Err(why) if page.text.is_empty() => {
+            Err(failure) if page.text.is_empty() => {
                 let why = if hangs {
                     self.no_response_message()
                 } else {
+                    let why = if failure.is_unanswered() {
+                        self.no_response_message()
+                    } else {
+                        failure.reason()
+                    };
                     self.explain(&endpoint, read_error.unwrap_or(why)).await
                 };
                 Err(Unreachable { endpoint, why, certificate_ends })
@@ -118,7 +119,7 @@ impl Inspector {
         {
             return format!("the server uses TLS, so its URL is {https_url}");
         }
-        if why.contains(NO_RESPONSE) { self.no_response_message() } else { why }
+        why
     }
 
     fn no_response_message(&self) -> String {
@@ -155,23 +156,21 @@ impl Inspector {
     async fn fetch_status(
         &self,
         endpoint: &str,
-    ) -> (Option<Client>, Result<StatusResponse, String>) {
+    ) -> (Option<Client>, Result<StatusResponse, RpcError>) {
         let request = async {
             let client = self.client(endpoint).await?;
-            match client.status(Some(Instant::now() + self.timeout_per_member)).await {
-                Ok(status) => Ok((client, status)),
-                Err(failure) => Err(failure.reason()),
-            }
+            let status = client.status(Some(Instant::now() + self.timeout_per_member)).await;
+            status.map(|status| (client, status))
         };
         match timeout(self.timeout_per_member, request).await {
             Ok(Ok((client, status))) => (Some(client), Ok(status)),
             Ok(Err(why)) => (None, Err(why)),
-            Err(_) => (None, Err(NO_RESPONSE.into())),
+            Err(_) => (None, Err(RpcError::timed_out(NO_RESPONSE.into()))),
         }
     }
 
     /// Connects to an endpoint and authenticates.
-    pub async fn client(&self, endpoint: &str) -> Result<Client, String> {
+    pub async fn client(&self, endpoint: &str) -> Result<Client, RpcError> {
         member_client(&self.settings, &[endpoint.to_owned()]).await
     }
 

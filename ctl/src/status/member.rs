@@ -2,7 +2,7 @@
 
 use super::continuous::ContinuousBackup;
 use super::inspector::{ProbeResult, Unreachable};
-use crate::client::{HttpResponse, NO_RESPONSE, NOT_FOR_LEARNERS};
+use crate::client::{HttpResponse, NOT_FOR_LEARNERS};
 use crate::pb::{self, HashKvResponse, StatusResponse};
 use chrono::{DateTime, Utc};
 use serde::{Serialize, Serializer};
@@ -197,10 +197,10 @@ impl Member {
         match &seen.status {
             Ok(status) => self.read_status(status, recheck),
             // A learner issues no tokens, and no other endpoint was given.
-            Err(why) if why == NOT_FOR_LEARNERS => {}
+            Err(why) if why.is(NOT_FOR_LEARNERS) => {}
             // Authentication needs a leader.
-            Err(why) if why.contains(NO_RESPONSE) && !self.has_leader => {}
-            Err(why) => self.complaints.push(why.clone()),
+            Err(why) if why.is_unanswered() && !self.has_leader => {}
+            Err(why) => self.complaints.push(why.reason()),
         }
     }
 

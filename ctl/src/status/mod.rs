@@ -114,10 +114,7 @@ pub async fn check(
     let connection = connection_args(&call);
     let inspect =
         async { Cluster::inspect(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
-    let cluster = inspect.await.map_err(|exit| match exit {
-        Exit::Error(_, message) | Exit::Usage(message) => CheckError(message),
-        Exit::Reported(code) => CheckError(format!("exit code {code}")),
-    })?;
+    let cluster = inspect.await.map_err(|exit| CheckError(exit.to_string()))?;
     let now_secs = chrono::Utc::now().timestamp();
     Ok(CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings())
 }

@@ -193,7 +193,9 @@ impl Observer {
         if member.client_ur_ls.is_empty() {
             return Err("added but never started".into());
         }
-        member_client(&self.settings, &member.client_ur_ls).await
+        member_client(&self.settings, &member.client_ur_ls)
+            .await
+            .map_err(|failure| failure.reason())
     }
 }
 

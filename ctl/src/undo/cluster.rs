@@ -176,7 +176,7 @@ fn range_results(
             "the server returned {} responses to {requested} requests",
             response.responses.len()
         );
-        return Err(RpcError { code: Code::Internal, text, is_timeout: false });
+        return Err(RpcError::new(Code::Internal, text));
     }
     Ok(response.responses.into_iter().map(|response| match response.response {
         Some(Response::ResponseRange(mut response)) => response.kvs.pop(),

@@ -5,6 +5,7 @@ use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::plan::Confirmation;
 use crate::args::Flags;
+use crate::client::http_get;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use chrono::{SecondsFormat, Utc};
@@ -14,13 +15,10 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// The HTTP path at which a member serves its samples.
 const TIMES_PATH: &str = "/rusd/revisions";
-/// Upper bound on that response.
-const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// A sample may be older than requested by this much, or by 10%: members take one every 5 seconds
 /// while there are writes, and thin out old ones.
 const MAX_SAMPLE_GAP: Duration = Duration::from_secs(10);
@@ -172,25 +170,17 @@ pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
 
 async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
-    // An HTTP/1.0 response is not chunked and ends with the connection.
-    stream
-        .write_all(format!("GET {TIMES_PATH} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())
-        .await?;
-    let mut response = Vec::new();
-    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await?;
-    Ok(read(&response))
+    Ok(read(&http_get(&mut stream, TIMES_PATH).await?.text))
 }
 
-fn read(response: &[u8]) -> Option<RevisionTimes> {
-    let end = response.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let is_found = response.split(|byte| *byte == b' ').nth(1) == Some(&b"200"[..]);
-    serde_json::from_slice(&response[end + 4..]).ok().filter(|_| is_found)
+fn read(page: &str) -> Option<RevisionTimes> {
+    serde_json::from_str(page).ok()
 }
 
 #[test]
 fn times_map_to_revisions_and_back() {
-    let response = b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{\"known_seconds\":90.5,\"revisions\":[[90.5,7],[60,9],[5,20]]}";
-    let times = read(response).expect("a valid response");
+    let page = r#"{"known_seconds":90.5,"revisions":[[90.5,7],[60,9],[5,20]]}"#;
+    let times = read(page).expect("a valid response");
     let before = |seconds| times.before(Duration::from_secs(seconds)).map(|(revision, _)| revision);
     assert_eq!(
         (before(91), before(90), before(60), before(30), before(5), before(1)),
@@ -201,7 +191,7 @@ fn times_map_to_revisions_and_back() {
         (None, Some(Duration::from_secs(60)), None)
     );
     assert_eq!(times.before(Duration::from_secs(30)), Some((9, Duration::from_secs(60))));
-    for wrong in [&b""[..], b"HTTP/1.0 404 Not Found\r\n\r\n{}", b"HTTP/1.0 200 OK\r\n\r\nhello"] {
+    for wrong in ["", "{}", "hello"] {
         assert_eq!(read(wrong), None);
     }
 }

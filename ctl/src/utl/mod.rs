@@ -123,6 +123,11 @@ pub fn main<F: DataFiles>(
     start(Tree::<F>::PROGRAM, arguments, environment)
 }
 
+/// The commands and flags of etcdutl.
+pub fn declaration<F: DataFiles>() -> &'static Command {
+    Tree::<F>::PROGRAM
+}
+
 /// The part of etcdctl 3.5 that has since moved to etcdutl.
 pub(crate) fn in_old_etcdctl<F: DataFiles>() -> &'static Command {
     Tree::<F>::OLD_ETCDCTL

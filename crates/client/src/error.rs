@@ -1,6 +1,5 @@
 //! RPC errors, formatted as etcd's Go client formats them.
 
-use crate::exit::{Exit, FAILED};
 use std::fmt;
 use tonic::{Code, Status};
 
@@ -65,13 +64,21 @@ etcdserver: invalid downgrade target version
 etcdserver: cluster has a downgrade job in progress
 etcdserver: no inflight downgrade job";
 
+/// The revision is no longer stored.
 pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+/// The request exceeds the server's `--max-request-bytes`.
 pub const TOO_LARGE: &str = "etcdserver: request is too large";
+/// The txn exceeds the server's `--max-txn-ops`.
 pub const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";
+/// The lease has ended, or never existed.
 pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
+/// The member is a learner, and has not processed the request.
 pub const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
+/// The member knows no leader.
 pub const NO_LEADER: &str = "etcdserver: no leader";
+/// The user's roles do not allow the request.
 pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
+/// Authentication cannot be enabled yet.
 pub const ROOT_ROLE_NOT_GRANTED: &str = "etcdserver: root user does not have root role";
 /// Go's message for an expired deadline.
 pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
@@ -81,13 +88,27 @@ pub const NO_RESPONSE: &str = "no response in time";
 /// Why an RPC failed.
 #[derive(Clone, Debug)]
 pub struct RpcError {
+    /// `Unavailable` also for a broken connection.
     pub code: Code,
+    /// The status message, by which etcd's API identifies an error.
     pub text: String,
     /// Whether the caller's own deadline expired.
     pub is_timeout: bool,
+    /// Why the latest attempt to connect failed, if the client has no connection.
+    pub connect_error: Option<Box<ConnectError>>,
 }
 
 impl RpcError {
+    /// An error with this status.
+    pub fn new(code: Code, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), is_timeout: false, connect_error: None }
+    }
+
+    /// Whether the deadline expired without any other sign of a fault.
+    pub fn is_unanswered(&self) -> bool {
+        self.is_timeout && self.connect_error.is_none()
+    }
+
     /// The full gRPC status, as logged.
     pub fn status(&self) -> String {
         format!("rpc error: code = {} desc = {}", code(self.code), self.text)
@@ -95,22 +116,21 @@ impl RpcError {
 
     /// The cause in a few words, without gRPC's wrapping, for rusd's own commands.
     pub fn reason(&self) -> String {
-        let Some((_, cause)) = self.text.split_once("connection error: desc = \"") else {
-            return if self.is_timeout { NO_RESPONSE.into() } else { self.text.clone() };
-        };
-        let cause = cause.strip_suffix('"').unwrap_or(cause);
-        let wrappers = ["connect: ", "Error while dialing: ", "server preface: ", "transport: "];
-        let inner = wrappers.iter().find_map(|wrapper| cause.split_once(wrapper));
-        inner.map_or(cause, |(_, inner)| inner).to_owned()
+        match &self.connect_error {
+            Some(error) => error.reason(),
+            None if self.is_timeout => NO_RESPONSE.into(),
+            None => self.text.clone(),
+        }
     }
 
+    /// Whether this is the server's error with that message.
     pub fn is(&self, text: &str) -> bool {
         self.text == text
     }
 
     /// The caller's deadline expired; `cause` is what it was waiting for.
     pub fn timed_out(cause: String) -> Self {
-        Self { code: Code::DeadlineExceeded, text: cause, is_timeout: true }
+        Self { is_timeout: true, ..Self::new(Code::DeadlineExceeded, cause) }
     }
 }
 
@@ -122,15 +142,11 @@ impl From<Status> for RpcError {
         let is_broken = std::error::Error::source(&status).is_some()
             && (matches!(status.code(), Code::Unknown | Code::Internal) || was_dropped);
         let code = if is_broken { Code::Unavailable } else { status.code() };
-        Self { code, text: status.message().to_owned(), is_timeout: false }
+        Self::new(code, status.message())
     }
 }
 
-impl From<RpcError> for Exit {
-    fn from(failure: RpcError) -> Self {
-        Self::Error(FAILED, failure.to_string())
-    }
-}
+impl std::error::Error for RpcError {}
 
 impl fmt::Display for RpcError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,6 +155,55 @@ impl fmt::Display for RpcError {
             () if self.is_timeout => f.write_str(DEADLINE_EXCEEDED),
             () => f.write_str(&self.status()),
         }
+    }
+}
+
+/// A client needs at least one endpoint.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("etcdclient: no available endpoints")]
+pub struct NoEndpoints;
+
+/// The step at which a connection failed. It is displayed as in grpc-go.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    /// The address is invalid, does not resolve, or is not reached through the proxy.
+    Address(String),
+    /// The OS reports an error.
+    Socket {
+        /// Host and port.
+        address: String,
+        /// The OS's message.
+        text: String,
+    },
+    /// The TLS handshake failed.
+    Handshake(String),
+    /// The server did not begin HTTP/2.
+    Preface(String),
+    /// The connection was not ready in time.
+    TimedOut,
+}
+
+impl ConnectError {
+    /// The cause in a few words, without gRPC's wrapping.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Address(text) | Self::Socket { text, .. } | Self::Preface(text) => text.clone(),
+            Self::Handshake(text) => format!("authentication handshake failed: {text}"),
+            Self::TimedOut => "i/o timeout".into(),
+        }
+    }
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const DIALING: &str = "transport: Error while dialing";
+        let step: &str = match self {
+            Self::Address(_) | Self::TimedOut => DIALING,
+            Self::Socket { address, .. } => &format!("{DIALING}: dial tcp {address}: connect"),
+            Self::Handshake(_) => "transport",
+            Self::Preface(_) => "error reading server preface",
+        };
+        write!(f, "connection error: desc = \"{step}: {}\"", self.reason())
     }
 }
 
@@ -162,9 +227,12 @@ fn only_known_errors_are_shown_without_a_code() {
 
 #[test]
 fn reasons_omit_grpcs_wrapping() {
-    let refused = super::connect::dial_error("dial tcp a:1: connect: connection refused");
-    let reason = |text: &str| RpcError::timed_out(text.into()).reason();
-    assert_eq!(reason(&format!("latest balancer error: {refused}")), "connection refused");
-    assert_eq!(reason(DEADLINE_EXCEEDED), NO_RESPONSE);
+    let refused = ConnectError::Socket { address: "a:1".into(), text: "connection refused".into() };
+    let silent = RpcError::timed_out(DEADLINE_EXCEEDED.into());
+    assert_eq!(silent.reason(), NO_RESPONSE);
+    assert_eq!(
+        RpcError { connect_error: Some(refused.into()), ..silent }.reason(),
+        "connection refused"
+    );
     assert_eq!(RpcError::from(Status::unavailable(NO_LEADER)).reason(), NO_LEADER);
 }

@@ -5,52 +5,52 @@ pub struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     #[serde(
         rename = "key",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::base64"
     )]
     pub key: ::prost::alloc::vec::Vec<u8>,
     /// Revision of the put that began this generation of the key.
     #[prost(int64, tag = "2")]
     #[serde(
         rename = "create_revision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub create_revision: i64,
     /// Revision of the last change.
     #[prost(int64, tag = "3")]
     #[serde(
         rename = "mod_revision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub mod_revision: i64,
     /// Puts since creation, from 1.
     #[prost(int64, tag = "4")]
-    #[serde(rename = "version", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "version", skip_serializing_if = "crate::serializers::is_zero")]
     pub version: i64,
     #[prost(bytes = "vec", tag = "5")]
     #[serde(
         rename = "value",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::base64"
     )]
     pub value: ::prost::alloc::vec::Vec<u8>,
     /// 0: none.
     #[prost(int64, tag = "6")]
-    #[serde(rename = "lease", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "lease", skip_serializing_if = "crate::serializers::is_zero")]
     pub lease: i64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
     #[prost(enumeration = "event::EventType", tag = "1")]
-    #[serde(rename = "type", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "type", skip_serializing_if = "crate::serializers::is_zero")]
     pub r#type: i32,
     /// A DELETE holds only key and mod_revision.
     #[prost(message, optional, tag = "2")]
-    #[serde(rename = "kv", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "kv", skip_serializing_if = "crate::serializers::is_zero")]
     pub kv: ::core::option::Option<KeyValue>,
     #[prost(message, optional, tag = "3")]
-    #[serde(rename = "prev_kv", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "prev_kv", skip_serializing_if = "crate::serializers::is_zero")]
     pub prev_kv: ::core::option::Option<KeyValue>,
 }
 /// Nested message and enum types in `Event`.

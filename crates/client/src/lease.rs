@@ -17,11 +17,13 @@ const CHANNEL_CAPACITY: usize = 16;
 
 /// A lease that is kept alive for this client, and expires once it no longer is.
 pub struct Session {
+    /// The lease's ID.
     pub lease: i64,
     responses: Receiver<LeaseKeepAliveResponse>,
 }
 
 impl Session {
+    /// Grants a lease.
     pub async fn new(client: &Client, ttl_secs: i64) -> Result<Self, RpcError> {
         let request = LeaseGrantRequest { ttl: ttl_secs, ..LeaseGrantRequest::default() };
         let granted: LeaseGrantResponse = client.call(method::LEASE_GRANT, request, None).await?;

@@ -4,17 +4,17 @@
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResponseHeader {
     #[prost(uint64, tag = "1")]
-    #[serde(rename = "cluster_id", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "cluster_id", skip_serializing_if = "crate::serializers::is_zero")]
     pub cluster_id: u64,
     /// The member that answers.
     #[prost(uint64, tag = "2")]
-    #[serde(rename = "member_id", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "member_id", skip_serializing_if = "crate::serializers::is_zero")]
     pub member_id: u64,
     #[prost(int64, tag = "3")]
-    #[serde(rename = "revision", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "revision", skip_serializing_if = "crate::serializers::is_zero")]
     pub revision: i64,
     #[prost(uint64, tag = "4")]
-    #[serde(rename = "raft_term", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "raft_term", skip_serializing_if = "crate::serializers::is_zero")]
     pub raft_term: u64,
     /// Whom the answering member takes for the leader; 0 if it knows none. etcd has it from 3.8 on.
     #[prost(uint64, tag = "5")]
@@ -143,17 +143,17 @@ pub mod range_request {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "kvs", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "kvs", skip_serializing_if = "crate::serializers::is_zero")]
     pub kvs: ::prost::alloc::vec::Vec<super::mvccpb::KeyValue>,
     #[prost(bool, tag = "3")]
-    #[serde(rename = "more", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "more", skip_serializing_if = "crate::serializers::is_zero")]
     pub more: bool,
     /// All keys in the range, whatever limit and filters say.
     #[prost(int64, tag = "4")]
-    #[serde(rename = "count", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "count", skip_serializing_if = "crate::serializers::is_zero")]
     pub count: i64,
 }
 #[derive(serde::Serialize)]
@@ -163,7 +163,7 @@ pub struct RangeStreamResponse {
     #[prost(message, optional, tag = "1")]
     #[serde(
         rename = "range_response",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub range_response: ::core::option::Option<RangeResponse>,
 }
@@ -186,10 +186,10 @@ pub struct PutRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, optional, tag = "2")]
-    #[serde(rename = "prev_kv", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "prev_kv", skip_serializing_if = "crate::serializers::is_zero")]
     pub prev_kv: ::core::option::Option<super::mvccpb::KeyValue>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -205,13 +205,13 @@ pub struct DeleteRangeRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRangeResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
-    #[serde(rename = "deleted", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "deleted", skip_serializing_if = "crate::serializers::is_zero")]
     pub deleted: i64,
     #[prost(message, repeated, tag = "3")]
-    #[serde(rename = "prev_kvs", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "prev_kvs", skip_serializing_if = "crate::serializers::is_zero")]
     pub prev_kvs: ::prost::alloc::vec::Vec<super::mvccpb::KeyValue>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -381,13 +381,13 @@ pub struct TxnRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
-    #[serde(rename = "succeeded", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "succeeded", skip_serializing_if = "crate::serializers::is_zero")]
     pub succeeded: bool,
     #[prost(message, repeated, tag = "3")]
-    #[serde(rename = "responses", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "responses", skip_serializing_if = "crate::serializers::is_zero")]
     pub responses: ::prost::alloc::vec::Vec<ResponseOp>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -402,7 +402,7 @@ pub struct CompactionRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactionResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -493,34 +493,34 @@ pub struct WatchProgressRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
-    #[serde(rename = "watch_id", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "watch_id", skip_serializing_if = "crate::serializers::is_zero")]
     pub watch_id: i64,
     #[prost(bool, tag = "3")]
-    #[serde(rename = "created", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "created", skip_serializing_if = "crate::serializers::is_zero")]
     pub created: bool,
     #[prost(bool, tag = "4")]
-    #[serde(rename = "canceled", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "canceled", skip_serializing_if = "crate::serializers::is_zero")]
     pub canceled: bool,
     #[prost(int64, tag = "5")]
     #[serde(
         rename = "compact_revision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub compact_revision: i64,
     #[prost(string, tag = "6")]
     #[serde(
         rename = "cancel_reason",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub cancel_reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "7")]
-    #[serde(rename = "fragment", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "fragment", skip_serializing_if = "crate::serializers::is_zero")]
     pub fragment: bool,
     #[prost(message, repeated, tag = "11")]
-    #[serde(rename = "events", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "events", skip_serializing_if = "crate::serializers::is_zero")]
     pub events: ::prost::alloc::vec::Vec<super::mvccpb::Event>,
 }
 /// TTLs are in seconds.
@@ -536,16 +536,16 @@ pub struct LeaseGrantRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrantResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
-    #[serde(rename = "ID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "ID", skip_serializing_if = "crate::serializers::is_zero")]
     pub id: i64,
     #[prost(int64, tag = "3")]
-    #[serde(rename = "TTL", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "TTL", skip_serializing_if = "crate::serializers::is_zero")]
     pub ttl: i64,
     #[prost(string, tag = "4")]
-    #[serde(rename = "error", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "error", skip_serializing_if = "crate::serializers::is_zero")]
     pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -557,7 +557,7 @@ pub struct LeaseRevokeRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRevokeResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -569,14 +569,14 @@ pub struct LeaseKeepAliveRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeepAliveResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
-    #[serde(rename = "ID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "ID", skip_serializing_if = "crate::serializers::is_zero")]
     pub id: i64,
     /// 0: the lease is gone.
     #[prost(int64, tag = "3")]
-    #[serde(rename = "TTL", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "TTL", skip_serializing_if = "crate::serializers::is_zero")]
     pub ttl: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -590,23 +590,23 @@ pub struct LeaseTimeToLiveRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseTimeToLiveResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
-    #[serde(rename = "ID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "ID", skip_serializing_if = "crate::serializers::is_zero")]
     pub id: i64,
     /// -1: no such lease.
     #[prost(int64, tag = "3")]
-    #[serde(rename = "TTL", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "TTL", skip_serializing_if = "crate::serializers::is_zero")]
     pub ttl: i64,
     #[prost(int64, tag = "4")]
-    #[serde(rename = "grantedTTL", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "grantedTTL", skip_serializing_if = "crate::serializers::is_zero")]
     pub granted_ttl: i64,
     #[prost(bytes = "vec", repeated, tag = "5")]
     #[serde(
         rename = "keys",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::each_base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::each_base64"
     )]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -616,17 +616,17 @@ pub struct LeaseLeasesRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseStatus {
     #[prost(int64, tag = "1")]
-    #[serde(rename = "ID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "ID", skip_serializing_if = "crate::serializers::is_zero")]
     pub id: i64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseLeasesResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "leases", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "leases", skip_serializing_if = "crate::serializers::is_zero")]
     pub leases: ::prost::alloc::vec::Vec<LeaseStatus>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -645,27 +645,27 @@ pub struct LeaseCheckpointRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseCheckpointResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
     #[prost(uint64, tag = "1")]
-    #[serde(rename = "ID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "ID", skip_serializing_if = "crate::serializers::is_zero")]
     pub id: u64,
     /// Empty until a member added at run time has started.
     #[prost(string, tag = "2")]
-    #[serde(rename = "name", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "name", skip_serializing_if = "crate::serializers::is_zero")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
-    #[serde(rename = "peerURLs", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "peerURLs", skip_serializing_if = "crate::serializers::is_zero")]
     pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
-    #[serde(rename = "clientURLs", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "clientURLs", skip_serializing_if = "crate::serializers::is_zero")]
     pub client_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
-    #[serde(rename = "isLearner", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "isLearner", skip_serializing_if = "crate::serializers::is_zero")]
     pub is_learner: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -679,13 +679,13 @@ pub struct MemberAddRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberAddResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, optional, tag = "2")]
-    #[serde(rename = "member", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "member", skip_serializing_if = "crate::serializers::is_zero")]
     pub member: ::core::option::Option<Member>,
     #[prost(message, repeated, tag = "3")]
-    #[serde(rename = "members", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "members", skip_serializing_if = "crate::serializers::is_zero")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -697,10 +697,10 @@ pub struct MemberRemoveRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberRemoveResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "members", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "members", skip_serializing_if = "crate::serializers::is_zero")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -714,10 +714,10 @@ pub struct MemberUpdateRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberUpdateResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "members", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "members", skip_serializing_if = "crate::serializers::is_zero")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -729,10 +729,10 @@ pub struct MemberListRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberListResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "members", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "members", skip_serializing_if = "crate::serializers::is_zero")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -744,10 +744,10 @@ pub struct MemberPromoteRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberPromoteResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "members", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "members", skip_serializing_if = "crate::serializers::is_zero")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -805,20 +805,20 @@ pub mod alarm_request {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlarmMember {
     #[prost(uint64, tag = "1")]
-    #[serde(rename = "memberID", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "memberID", skip_serializing_if = "crate::serializers::is_zero")]
     pub member_id: u64,
     #[prost(enumeration = "AlarmType", tag = "2")]
-    #[serde(rename = "alarm", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "alarm", skip_serializing_if = "crate::serializers::is_zero")]
     pub alarm: i32,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlarmResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "alarms", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "alarms", skip_serializing_if = "crate::serializers::is_zero")]
     pub alarms: ::prost::alloc::vec::Vec<AlarmMember>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -827,52 +827,52 @@ pub struct StatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(rename = "version", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "version", skip_serializing_if = "crate::serializers::is_zero")]
     pub version: ::prost::alloc::string::String,
     #[prost(int64, tag = "3")]
-    #[serde(rename = "dbSize", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "dbSize", skip_serializing_if = "crate::serializers::is_zero")]
     pub db_size: i64,
     #[prost(uint64, tag = "4")]
-    #[serde(rename = "leader", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "leader", skip_serializing_if = "crate::serializers::is_zero")]
     pub leader: u64,
     /// The committed index.
     #[prost(uint64, tag = "5")]
-    #[serde(rename = "raftIndex", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "raftIndex", skip_serializing_if = "crate::serializers::is_zero")]
     pub raft_index: u64,
     #[prost(uint64, tag = "6")]
-    #[serde(rename = "raftTerm", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "raftTerm", skip_serializing_if = "crate::serializers::is_zero")]
     pub raft_term: u64,
     #[prost(uint64, tag = "7")]
     #[serde(
         rename = "raftAppliedIndex",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub raft_applied_index: u64,
     #[prost(string, repeated, tag = "8")]
-    #[serde(rename = "errors", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "errors", skip_serializing_if = "crate::serializers::is_zero")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "9")]
-    #[serde(rename = "dbSizeInUse", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "dbSizeInUse", skip_serializing_if = "crate::serializers::is_zero")]
     pub db_size_in_use: i64,
     #[prost(bool, tag = "10")]
-    #[serde(rename = "isLearner", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "isLearner", skip_serializing_if = "crate::serializers::is_zero")]
     pub is_learner: bool,
     #[prost(string, tag = "11")]
     #[serde(
         rename = "storageVersion",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub storage_version: ::prost::alloc::string::String,
     #[prost(int64, tag = "12")]
-    #[serde(rename = "dbSizeQuota", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "dbSizeQuota", skip_serializing_if = "crate::serializers::is_zero")]
     pub db_size_quota: i64,
     #[prost(message, optional, tag = "13")]
     #[serde(
         rename = "downgradeInfo",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
@@ -880,12 +880,12 @@ pub struct StatusResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DowngradeInfo {
     #[prost(bool, tag = "1")]
-    #[serde(rename = "enabled", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "enabled", skip_serializing_if = "crate::serializers::is_zero")]
     pub enabled: bool,
     #[prost(string, tag = "2")]
     #[serde(
         rename = "targetVersion",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub target_version: ::prost::alloc::string::String,
 }
@@ -895,7 +895,7 @@ pub struct DefragmentRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefragmentResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -904,10 +904,10 @@ pub struct HashRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(uint32, tag = "2")]
-    #[serde(rename = "hash", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "hash", skip_serializing_if = "crate::serializers::is_zero")]
     pub hash: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -919,22 +919,22 @@ pub struct HashKvRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashKvResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(uint32, tag = "2")]
-    #[serde(rename = "hash", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "hash", skip_serializing_if = "crate::serializers::is_zero")]
     pub hash: u32,
     /// -1: never compacted.
     #[prost(int64, tag = "3")]
     #[serde(
         rename = "compact_revision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub compact_revision: i64,
     #[prost(int64, tag = "4")]
     #[serde(
         rename = "hash_revision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub hash_revision: i64,
 }
@@ -944,23 +944,23 @@ pub struct SnapshotRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(uint64, tag = "2")]
     #[serde(
         rename = "remaining_bytes",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub remaining_bytes: u64,
     #[prost(bytes = "vec", tag = "3")]
     #[serde(
         rename = "blob",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::base64"
     )]
     pub blob: ::prost::alloc::vec::Vec<u8>,
     #[prost(string, tag = "4")]
-    #[serde(rename = "version", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "version", skip_serializing_if = "crate::serializers::is_zero")]
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -972,7 +972,7 @@ pub struct MoveLeaderRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveLeaderResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1028,10 +1028,10 @@ pub mod downgrade_request {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DowngradeResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(rename = "version", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "version", skip_serializing_if = "crate::serializers::is_zero")]
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1045,7 +1045,7 @@ pub struct AuthEnableRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthEnableResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1054,7 +1054,7 @@ pub struct AuthDisableRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthDisableResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1063,15 +1063,15 @@ pub struct AuthStatusRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthStatusResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
-    #[serde(rename = "enabled", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "enabled", skip_serializing_if = "crate::serializers::is_zero")]
     pub enabled: bool,
     #[prost(uint64, tag = "3")]
     #[serde(
         rename = "authRevision",
-        skip_serializing_if = "crate::print::json::is_zero"
+        skip_serializing_if = "crate::serializers::is_zero"
     )]
     pub auth_revision: u64,
 }
@@ -1086,10 +1086,10 @@ pub struct AuthenticateRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthenticateResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(rename = "token", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "token", skip_serializing_if = "crate::serializers::is_zero")]
     pub token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1108,7 +1108,7 @@ pub struct AuthUserAddRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserAddResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1120,10 +1120,10 @@ pub struct AuthUserGetRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserGetResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(rename = "roles", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "roles", skip_serializing_if = "crate::serializers::is_zero")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1132,10 +1132,10 @@ pub struct AuthUserListRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserListResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(rename = "users", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "users", skip_serializing_if = "crate::serializers::is_zero")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1147,7 +1147,7 @@ pub struct AuthUserDeleteRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserDeleteResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1164,7 +1164,7 @@ pub struct AuthUserChangePasswordRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserChangePasswordResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1178,7 +1178,7 @@ pub struct AuthUserGrantRoleRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserGrantRoleResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1192,7 +1192,7 @@ pub struct AuthUserRevokeRoleRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserRevokeRoleResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1204,7 +1204,7 @@ pub struct AuthRoleAddRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleAddResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1216,10 +1216,10 @@ pub struct AuthRoleGetRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuthRoleGetResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(rename = "perm", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "perm", skip_serializing_if = "crate::serializers::is_zero")]
     pub perm: ::prost::alloc::vec::Vec<super::authpb::Permission>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1228,10 +1228,10 @@ pub struct AuthRoleListRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleListResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(rename = "roles", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "roles", skip_serializing_if = "crate::serializers::is_zero")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1243,7 +1243,7 @@ pub struct AuthRoleDeleteRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleDeleteResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1257,7 +1257,7 @@ pub struct AuthRoleGrantPermissionRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleGrantPermissionResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1273,7 +1273,7 @@ pub struct AuthRoleRevokePermissionRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleRevokePermissionResponse {
     #[prost(message, optional, tag = "1")]
-    #[serde(rename = "header", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "header", skip_serializing_if = "crate::serializers::is_zero")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

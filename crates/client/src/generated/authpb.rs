@@ -19,20 +19,20 @@ pub struct User {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
     #[prost(enumeration = "permission::Type", tag = "1")]
-    #[serde(rename = "permType", skip_serializing_if = "crate::print::json::is_zero")]
+    #[serde(rename = "permType", skip_serializing_if = "crate::serializers::is_zero")]
     pub perm_type: i32,
     #[prost(bytes = "vec", tag = "2")]
     #[serde(
         rename = "key",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::base64"
     )]
     pub key: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     #[serde(
         rename = "range_end",
-        skip_serializing_if = "crate::print::json::is_zero",
-        serialize_with = "crate::print::json::base64"
+        skip_serializing_if = "crate::serializers::is_zero",
+        serialize_with = "crate::serializers::base64"
     )]
     pub range_end: ::prost::alloc::vec::Vec<u8>,
 }

@@ -3,7 +3,8 @@
 //! All endpoints are dialled at once, each with its own backoff, and the first that is ready wins.
 //! RPCs wait for that. They then stay on this connection until one of them abandons it.
 
-use super::connect::{EndpointConnector, dial_error};
+use crate::connect::EndpointConnector;
+use crate::error::ConnectError;
 use futures::future::select_ok;
 use parking_lot::Mutex;
 use rusd_transport::Stream;
@@ -38,7 +39,7 @@ pub struct Balancer {
     connector: EndpointConnector,
     when_down: WhenDown,
     current: tokio::sync::Mutex<Option<Arc<Connection>>>,
-    last_error: Mutex<Option<String>>,
+    last_error: Mutex<Option<ConnectError>>,
 }
 
 /// A connection that was ready.
@@ -73,7 +74,7 @@ impl Balancer {
     }
 
     /// Why the latest attempt to connect failed, unless another has succeeded since.
-    pub fn last_error(&self) -> Option<String> {
+    pub fn last_error(&self) -> Option<ConnectError> {
         self.last_error.lock().clone()
     }
 
@@ -102,13 +103,14 @@ impl Balancer {
         }
         let mut backoff = BACKOFF_RANGE.0;
         loop {
-            let connecting = self.connector.connect(&self.endpoints[endpoint], self.uses_tls());
+            let connecting =
+                self.connector.connect_with(&self.endpoints[endpoint], self.uses_tls());
             let error = match timeout(CONNECT_TIMEOUT, connecting).await {
                 Ok(Ok(channel)) => {
                     return Ok(Connection { channel, endpoint, is_abandoned: false.into() });
                 }
                 Ok(Err(error)) => error,
-                Err(_) => dial_error("i/o timeout"),
+                Err(_) => ConnectError::TimedOut,
             };
             *self.last_error.lock() = Some(error);
             if self.when_down == WhenDown::Fail {

@@ -1,12 +1,9 @@
-//! A minimal HTTP/1 client for members' HTTP endpoints, and a reader for Prometheus text from
-//! `/metrics`.
+//! A page from a member's HTTP endpoints, and a reader for the Prometheus text of `/metrics`.
 
+use http::{Response, StatusCode, header};
+use rusd_client::http1::{self, HttpError, MAX_PAGE_BYTES};
 use rusd_transport::Stream;
 use std::io;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-/// With many histograms, a member's metrics take a few hundred KiB.
-const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
 /// An HTTP/1 response.
 #[derive(Clone, Debug, Default)]
@@ -17,34 +14,25 @@ pub struct HttpResponse {
     pub text: String,
 }
 
-/// Sends a GET request. The server closes the connection after responding.
+/// Fetches a page. It is empty if the port serves only gRPC.
 pub async fn http_get(stream: &mut Stream, path: &str) -> io::Result<HttpResponse> {
-    // An HTTP/1.0 response is not chunked and ends with the connection.
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
-    let mut response = Vec::new();
-    match stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await {
-        // Some servers close a TLS connection without `close_notify`.
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof || response.is_empty() => {
-            return Err(error);
-        }
-        _ => {}
+    match http1::get(stream, "localhost", path, MAX_PAGE_BYTES).await {
+        Ok(response) => Ok(HttpResponse::read(&response)),
+        Err(HttpError::Protocol(_)) => Ok(HttpResponse::default()),
+        Err(HttpError::Io(error)) => Err(error),
+        Err(error) => Err(io::Error::other(error)),
     }
-    Ok(HttpResponse::read(&String::from_utf8_lossy(&response)))
 }
 
 impl HttpResponse {
-    fn read(response: &str) -> Self {
-        let (head, text) = response.split_once("\r\n\r\n").unwrap_or((response, ""));
-        let is_ok = head.split(' ').nth(1) == Some("200");
-        let date = head
-            .lines()
-            .filter_map(|line| line.split_once(':'))
-            .find(|(name, _)| name.eq_ignore_ascii_case("date"));
-        let date =
-            date.and_then(|(_, date)| chrono::DateTime::parse_from_rfc2822(date.trim()).ok());
+    fn read(response: &Response<impl AsRef<[u8]>>) -> Self {
+        let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
+        let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
+        let body: &[u8] =
+            if response.status() == StatusCode::OK { response.body().as_ref() } else { &[] };
         Self {
             date_secs: date.map(|date| date.timestamp()),
-            text: if is_ok { text.to_owned() } else { String::new() },
+            text: String::from_utf8_lossy(body).into_owned(),
         }
     }
 
@@ -80,9 +68,14 @@ impl HttpResponse {
 
 #[test]
 fn parses_date_and_metrics() {
-    let metrics = HttpResponse::read(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\ndate: Thu, 01 Jan 1970 00:01:00 GMT\r\n\r\n\
-         # HELP a b\na_more 1\na 2.5e+01\nb{side=\"peer\"} -3\nv{server_version=\"3.7.4\"} 1\n",
+    let read = |status: u16, date: &str, body: &str| {
+        let response = Response::builder().status(status).header(header::DATE, date).body(body);
+        HttpResponse::read(&response.expect("a valid response"))
+    };
+    let metrics = read(
+        200,
+        "Thu, 01 Jan 1970 00:01:00 GMT",
+        "# HELP a b\na_more 1\na 2.5e+01\nb{side=\"peer\"} -3\nv{server_version=\"3.7.4\"} 1\n",
     );
     assert_eq!(
         (metrics.date_secs, metrics.metric("a"), metrics.metric("b{side=\"peer\"}")),
@@ -92,12 +85,9 @@ fn parses_date_and_metrics() {
         (metrics.label("v"), metrics.label("a"), metrics.metric("v")),
         (Some("3.7.4"), None, None)
     );
-    let peers = HttpResponse::read(
-        "HTTP/1.1 200 OK\r\n\r\np{Local=\"1\",Remote=\"2\"} 1\np{Local=\"1\",Remote=\"3\"} 0\np \
-         1\n",
-    );
+    let peers =
+        read(200, "", "p{Local=\"1\",Remote=\"2\"} 1\np{Local=\"1\",Remote=\"3\"} 0\np 1\n");
     assert_eq!(peers.labels("p", "Remote").collect::<Vec<_>>(), ["2"]);
-    let refused = HttpResponse::read("HTTP/1.0 404 Not Found\r\nDate: nonsense\r\n\r\na 1\n");
+    let refused = read(404, "nonsense", "a 1\n");
     assert_eq!((refused.date_secs, refused.metric("a")), (None, None));
-    assert_eq!(HttpResponse::read("").text, "");
 }

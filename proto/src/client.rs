@@ -1,4 +1,4 @@
-//! Code generation for the built-in `etcdctl`: messages only. Responses also serialize to JSON as
+//! Code generation for `rusd-client`: messages only. Responses also serialize to JSON as
 //! in Go: `.proto` field names, zero values omitted, bytes in base64.
 
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -22,14 +22,14 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
             for field in &message.field {
                 let with = match (field.r#type(), field.label()) {
                     (Type::Bytes, Label::Repeated) => {
-                        ", serialize_with = \"crate::print::json::each_base64\""
+                        ", serialize_with = \"crate::serializers::each_base64\""
                     }
-                    (Type::Bytes, _) => ", serialize_with = \"crate::print::json::base64\"",
+                    (Type::Bytes, _) => ", serialize_with = \"crate::serializers::base64\"",
                     _ => "",
                 };
                 let rule = format!(
                     "#[serde(rename = {:?}, skip_serializing_if = \
-                     \"crate::print::json::is_zero\"{with})]",
+                     \"crate::serializers::is_zero\"{with})]",
                     field.name()
                 );
                 // etcdctl 3.7 doesn't know what later servers add to their headers,

@@ -9,6 +9,7 @@ use crate::pb::{
 /// An RPC method.
 #[derive(Clone, Copy, Debug)]
 pub struct Method {
+    /// Its HTTP/2 path.
     pub path: &'static str,
     /// Whether it is safe to retry after it may have been applied.
     pub is_retryable: bool,
@@ -22,6 +23,7 @@ impl Method {
 }
 
 /// All RPCs that the commands use.
+#[allow(missing_docs)]
 pub mod method {
     use super::Method;
 
@@ -85,6 +87,7 @@ pub mod method {
 }
 
 impl ClientInner {
+    /// Reads keys.
     pub async fn range(
         &self,
         request: RangeRequest,
@@ -93,6 +96,7 @@ impl ClientInner {
         self.call(method::RANGE, request, deadline).await
     }
 
+    /// Deletes keys.
     pub async fn delete(
         &self,
         request: DeleteRangeRequest,
@@ -116,10 +120,12 @@ impl ClientInner {
         self.call(Method { is_retryable: reads, ..method::TXN }, request, deadline).await
     }
 
+    /// The status of the member at the current endpoint.
     pub async fn status(&self, deadline: Deadline) -> Result<StatusResponse, RpcError> {
         self.call(method::STATUS, StatusRequest {}, deadline).await
     }
 
+    /// The member list. A linearizable one needs a quorum.
     pub async fn members(
         &self,
         linearizable: bool,

@@ -5,9 +5,9 @@ use super::error::{COMPACTED, NO_LEADER, RpcError};
 use super::{Client, method};
 use crate::pb::watch_request::RequestUnion;
 use crate::pb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    Event, ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
+    WatchRequest, WatchResponse,
 };
-use crate::print::WatchUpdate;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,6 +32,7 @@ enum WatchCommand {
 pub struct WatchStream(Receiver<WatchUpdate>);
 
 impl WatchStream {
+    /// Waits for the next update.
     pub async fn next(&mut self) -> Option<WatchUpdate> {
         self.0.recv().await
     }
@@ -45,6 +46,7 @@ impl Watcher {
         Self(commands)
     }
 
+    /// Starts a watch.
     pub async fn watch(&self, request: WatchCreateRequest) -> WatchStream {
         let (responses, watching) = mpsc::channel(CHANNEL_CAPACITY);
         // The task lives at least as long as the watcher.
@@ -144,7 +146,12 @@ fn open(
     let (responses, received) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut stream = match client
-            .stream(method::WATCH, ReceiverStream::new(requests), needs_leader, None)
+            .stream::<_, WatchResponse>(
+                method::WATCH,
+                ReceiverStream::new(requests),
+                needs_leader,
+                None,
+            )
             .await
         {
             Ok(stream) => stream,
@@ -230,7 +237,29 @@ async fn dispatch(
     *watches = remaining;
 }
 
+/// A watch response in the shape that etcd's Go client gives it.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[allow(missing_docs)]
+pub struct WatchUpdate {
+    pub header: ResponseHeader,
+    /// `None` if there are no events, which is `null` in JSON.
+    pub events: Option<Vec<Event>>,
+    pub compact_revision: i64,
+    pub canceled: bool,
+    pub created: bool,
+    pub cancel_reason: String,
+    /// Why the watch ended, if the server gave no reason in a response.
+    #[serde(skip)]
+    pub error: Option<String>,
+}
+
 impl WatchUpdate {
+    /// The events, if any.
+    pub fn events(&self) -> &[Event] {
+        self.events.as_deref().unwrap_or_default()
+    }
+
     /// Why the watch was cancelled.
     pub fn reason(&self) -> String {
         match &self.error {

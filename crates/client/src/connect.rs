@@ -1,13 +1,12 @@
 //! Opens a connection to one endpoint: parses its address, and sets up the proxy, TLS and HTTP/2.
 
 use super::preface;
-use crate::exit::{BAD_ARGS, Outcome, fail};
-use crate::settings::Settings;
+use crate::error::ConnectError;
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use rusd_transport::tls::{Connector, PairFiles, Settings as Tls};
-use rusd_transport::{Dialer, Stream};
+use rusd_transport::limits::{MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES};
+use rusd_transport::{DialError, Dialer, Stream};
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -20,52 +19,39 @@ const WINDOW_BYTES: u32 = 4 << 20;
 /// Opens connections to endpoints, with or without TLS.
 #[derive(Clone, Debug)]
 pub struct EndpointConnector {
-    dialer: Dialer,
-    /// For HTTP/1 rather than gRPC.
-    http_dialer: Dialer,
-    /// Whether the flags require TLS. Applies to endpoints without a scheme.
-    defaults_to_tls: bool,
-    /// Keepalive interval and timeout.
-    keep_alive: (Duration, Duration),
+    /// Has the TLS settings and the forward proxy.
+    pub dialer: Dialer,
+    /// Whether endpoints without a scheme use TLS.
+    pub defaults_to_tls: bool,
+    /// When to ping the server.
+    pub keep_alive: KeepAlive,
+    /// HTTP/2 flow control window of each response.
+    pub stream_window_bytes: u32,
+    /// The same for all responses of a connection.
+    pub connection_window_bytes: u32,
+}
+
+/// HTTP/2 keepalive settings.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeepAlive {
+    /// Idle time before a ping, raised to 10 s; zero for no pings.
+    pub interval: Duration,
+    /// Timeout for the ping's acknowledgement.
+    pub timeout: Duration,
+    /// Whether to ping while no RPC is open.
+    pub when_idle: bool,
 }
 
 impl EndpointConnector {
-    /// Loads the TLS files named by the flags.
-    pub fn new(settings: &Settings) -> Outcome<Self> {
-        let secure = &settings.secure;
-        let (certificate, key) = (&secure.certificate, &secure.key);
-        if certificate.is_empty() != key.is_empty() {
-            return fail(
-                BAD_ARGS,
-                format!(
-                    "KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"
-                ),
-            );
+    /// A connector without pings.
+    pub fn new(dialer: Dialer) -> Self {
+        Self {
+            dialer,
+            defaults_to_tls: false,
+            keep_alive: KeepAlive::default(),
+            stream_window_bytes: WINDOW_BYTES,
+            connection_window_bytes: WINDOW_BYTES,
         }
-        let name = Some(secure.server_name.as_str()).filter(|name| !name.is_empty());
-        let tls = Tls {
-            client_pair: (!key.is_empty())
-                .then(|| PairFiles { certificate: certificate.into(), key: key.into() }),
-            trusted_ca: (!secure.ca_file.is_empty()).then(|| secure.ca_file.as_str().into()),
-            insecure_skip_verify: secure.skips_verification,
-            ..Tls::default()
-        };
-        let defaults_to_tls = tls != Tls::default() || name.is_some() || !secure.is_plaintext;
-        let dialer = if tls == Tls::default() {
-            Dialer::default()
-        } else {
-            match Connector::new(&tls) {
-                Ok(connector) => Dialer::new(Arc::new(connector)),
-                Err(error) => return fail(BAD_ARGS, error),
-            }
-        };
-        let http_dialer = dialer.with_server_name(name).with_proxy(settings.proxy.clone());
-        Ok(Self {
-            dialer: http_dialer.clone().for_clients(),
-            http_dialer,
-            defaults_to_tls,
-            keep_alive: settings.keep_alive,
-        })
     }
 
     /// Whether an endpoint asks for TLS, by its scheme or else by the flags.
@@ -93,33 +79,46 @@ impl EndpointConnector {
         endpoint: &str,
         with_tls: bool,
     ) -> io::Result<Stream> {
-        self.http_dialer.dial(&[Address::of(endpoint).url(with_tls)]).await
+        self.dialer.dial(&[Address::of(endpoint).url(with_tls)]).await
     }
 
     /// Connects for gRPC, and waits until the server has answered. The channel never reconnects.
-    /// Errors are worded as in grpc-go.
-    pub(super) async fn connect(&self, endpoint: &str, with_tls: bool) -> Result<Channel, String> {
+    pub fn connect<'a>(
+        &'a self,
+        endpoint: &'a str,
+    ) -> BoxFuture<'a, Result<Channel, ConnectError>> {
+        Box::pin(self.connect_with(endpoint, self.uses_tls(endpoint)))
+    }
+
+    pub(super) async fn connect_with(
+        &self,
+        endpoint: &str,
+        with_tls: bool,
+    ) -> Result<Channel, ConnectError> {
         let address = Address::of(endpoint);
         let authority = match &address {
             Address::UnixSocket(_) => "localhost",
             Address::Host(host) if has_port(host) => host,
             Address::Host(host) => {
-                return Err(dial_error(&format!(
+                return Err(ConnectError::Address(format!(
                     "dial tcp: address {host}: missing port in address"
                 )));
             }
         };
         let mut builder = Endpoint::from_shared(format!("http://{authority}"))
-            .map_err(|error| dial_error(&error.to_string()))?
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
-        if !self.keep_alive.0.is_zero() {
+            .map_err(|error| ConnectError::Address(error.to_string()))?
+            .initial_stream_window_size(self.stream_window_bytes)
+            .initial_connection_window_size(self.connection_window_bytes)
+            .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
+            .http2_max_local_error_reset_streams(MAX_ERROR_RESETS);
+        if !self.keep_alive.interval.is_zero() {
             builder = builder
-                .http2_keep_alive_interval(self.keep_alive.0.max(MIN_KEEPALIVE_INTERVAL))
-                .keep_alive_timeout(self.keep_alive.1);
+                .http2_keep_alive_interval(self.keep_alive.interval.max(MIN_KEEPALIVE_INTERVAL))
+                .keep_alive_timeout(self.keep_alive.timeout)
+                .keep_alive_while_idle(self.keep_alive.when_idle);
         }
-        let stream = self.dialer.dial(&[address.url(with_tls)]).await;
-        let stream = stream.map_err(|error| describe(&error, authority, with_tls))?;
+        let stream = self.dialer.clone().for_clients().dial(&[address.url(with_tls)]).await;
+        let stream = stream.map_err(|error| failed_step(&error, authority, with_tls))?;
         let (stream, greeting) = preface::expect(stream);
         let mut once = Some(TokioIo::new(stream));
         let connector = service_fn(move |_: http::Uri| {
@@ -128,10 +127,29 @@ impl EndpointConnector {
         });
         let channel = builder.connect_with_connector(connector).await;
         let greeted = greeting.await.unwrap_or_else(|_| Err("EOF".into()));
-        greeted.and_then(|()| channel.map_err(|error| error.to_string())).map_err(|why| {
-            format!("connection error: desc = \"error reading server preface: {why}\"")
-        })
+        greeted
+            .and_then(|()| channel.map_err(|error| error.to_string()))
+            .map_err(ConnectError::Preface)
     }
+}
+
+/// Converts endpoints as users write them, such as `10.0.0.1:2379`, to URLs with a port. The first
+/// one's scheme decides on TLS for all, as in etcd's client; without one, `defaults_to_tls` does.
+pub fn urls_of(endpoints: &[String], defaults_to_tls: bool) -> Vec<String> {
+    let connector =
+        EndpointConnector { defaults_to_tls, ..EndpointConnector::new(Dialer::default()) };
+    let with_tls = endpoints.first().is_some_and(|first| connector.uses_tls(first));
+    let default_port = if with_tls { 443 } else { 80 };
+    let url = |endpoint: &String| match Address::of(endpoint) {
+        Address::UnixSocket(file) if !file.starts_with("//") => {
+            Address::UnixSocket(&format!("//{file}")).url(with_tls)
+        }
+        Address::Host(host) if !has_port(&host) => {
+            Address::Host(format!("{host}:{default_port}")).url(with_tls)
+        }
+        address => address.url(with_tls),
+    };
+    endpoints.iter().map(url).collect()
 }
 
 /// Where an endpoint points.
@@ -175,21 +193,15 @@ fn has_port(host: &str) -> bool {
     host.rsplit(']').next().is_some_and(|end| end.contains(':'))
 }
 
-pub(super) fn dial_error(what: &str) -> String {
-    format!("connection error: desc = \"transport: Error while dialing: {what}\"")
-}
-
-/// Formats a failure to connect as grpc-go does.
-fn describe(error: &io::Error, authority: &str, with_tls: bool) -> String {
+fn failed_step(error: &io::Error, authority: &str, with_tls: bool) -> ConnectError {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
-    let is_before_tls = !with_tls || text.starts_with("proxy ") || text.contains("lookup");
+    let is_before_tls = !with_tls
+        || matches!(DialError::of(error), Some(DialError::Proxy(_) | DialError::Lookup { .. }));
     match error.raw_os_error() {
-        Some(_) => dial_error(&format!("dial tcp {authority}: connect: {}", text.to_lowercase())),
-        None if is_before_tls => dial_error(&format!("dial tcp {authority}: {text}")),
-        None => format!(
-            "connection error: desc = \"transport: authentication handshake failed: {text}\""
-        ),
+        Some(_) => ConnectError::Socket { address: authority.into(), text: text.to_lowercase() },
+        None if is_before_tls => ConnectError::Address(format!("dial tcp {authority}: {text}")),
+        None => ConnectError::Handshake(text.into()),
     }
 }
 
@@ -207,4 +219,19 @@ fn endpoints_are_read_as_go_dials_them() {
     ] {
         assert_eq!(Address::of(endpoint).url(false), url);
     }
+}
+
+#[test]
+fn endpoints_are_urls_that_agree_about_tls() {
+    let urls = |endpoints: &[&str], has_tls| {
+        urls_of(&endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(), has_tls).join(" ")
+    };
+    assert_eq!(urls(&["a:1", "https://b:1", "unix:x"], false), "http://a:1 http://b:1 unix://x");
+    assert_eq!(
+        urls(&["a:1", "http://b:1", "unix:///x"], true),
+        "https://a:1 https://b:1 unixs:///x"
+    );
+    assert_eq!(urls(&["http://a:1", "[::1]:1"], true), "http://a:1 http://[::1]:1");
+    assert_eq!(urls(&["unixs://x", "a:1"], false), "unixs://x https://a:1");
+    assert_eq!(urls(&["https://a/"], false), "https://a:443");
 }
