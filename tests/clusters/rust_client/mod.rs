@@ -9,21 +9,24 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Enough time for a first build on a busy machine.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
+pub const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Number of steps in the program.
 const STEPS: usize = 15;
 
-/// The program. Building its dependencies calls protoc, so a replacement for protoc is built first.
-static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| build_example("rust-client", &[]));
+
+/// Builds a program. Its dependencies call protoc, so a replacement for protoc is built first.
+pub fn build_example(name: &str, variables: &[(&str, PathBuf)]) -> PathBuf {
     let target = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("rust-client");
     let protoc = target.join("debug/examples/protoc");
     // They are examples, because `cargo install --git` looks for binaries in the whole repository.
-    for program in ["protoc", "rust-client"] {
+    for (package, program) in [("protoc", "protoc"), ("rust-client", name)] {
         let mut build = Command::new(env!("CARGO"));
         build
-            .args(["build", "--locked", "-p", program, "--example", program, "--target-dir"])
+            .args(["build", "--locked", "-p", package, "--example", program, "--target-dir"])
             .arg(&target)
+            .envs(variables.iter().cloned())
             .env("PROTOC", &protoc);
         build.current_dir(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/rust-client"));
         let ended = run(build, BUILD_TIMEOUT);
@@ -35,8 +38,8 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
             ended.stderr
         );
     }
-    target.join("debug/examples/rust-client")
-});
+    target.join("debug/examples").join(name)
+}
 
 fn drive(cluster: &Cluster) {
     let mut program = Command::new(&*PROGRAM);
