@@ -17,8 +17,10 @@ use super::BootError;
 use super::assemble::store_options;
 use crate::backup::takeover::{PreparedTakeover, StagedKeys, TakeOver, TakeOverError};
 use crate::config::{Config, Login, SideTls};
-use crate::identity::remote;
-use crate::pb::etcdserverpb as pb;
+use rusd_client::{
+    ClientInner, EndpointConnector, NoEndpoints, Options, Responses, RpcError, User, WhenDown,
+    method, pb, urls_of,
+};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_transport::Dialer;
@@ -27,8 +29,6 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
 
 /// Interval between attempts to take the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,10 +38,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(4 * 60);
 /// Delay after a failed snapshot.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Connect timeout per URL.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a login. It exceeds the client's connect timeout, after which the next URL is tried.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum gRPC message size: etcd sends 32 KiB at a time, other releases perhaps more.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// The location of etcd's data, from the flags.
 pub fn takeover(config: &Config) -> TakeOver {
@@ -103,8 +103,10 @@ pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
 /// Why taking a snapshot failed.
 #[derive(Debug, thiserror::Error)]
 enum SourceError {
-    #[error("{}: {}", .0.code(), .0.message())]
-    Refused(#[from] tonic::Status),
+    #[error("{}", .0.reason())]
+    Refused(#[from] RpcError),
+    #[error(transparent)]
+    NoUrl(#[from] NoEndpoints),
     #[error("can't be written: {0}")]
     Io(#[from] std::io::Error),
     #[error(transparent)]
@@ -162,22 +164,7 @@ impl SnapshotSource {
     }
 
     async fn receive(&self, path: &Path) -> Result<(), SourceError> {
-        let channel = self.channel();
-        let mut request = tonic::Request::new(pb::SnapshotRequest {});
-        if let Some(Login { name, password }) = self.user.clone() {
-            let login = pb::AuthenticateRequest { name, password };
-            let token = pb::auth_client::AuthClient::new(channel.clone())
-                .authenticate(login)
-                .await?
-                .into_inner()
-                .token;
-            let token = MetadataValue::try_from(token)
-                .map_err(|_| tonic::Status::internal("the auth token is not ASCII"))?;
-            request.metadata_mut().insert("token", token);
-        }
-        let mut client = pb::maintenance_client::MaintenanceClient::new(channel)
-            .max_decoding_message_size(MAX_RESPONSE_BYTES);
-        let mut parts = client.snapshot(request).await?.into_inner();
+        let mut parts = self.open().await?;
         let mut file = BufWriter::new(std::fs::File::create(path)?);
         while let Some(part) = parts.message().await? {
             file.write_all(&part.blob)?;
@@ -185,16 +172,29 @@ impl SnapshotSource {
         Ok(file.flush()?)
     }
 
-    fn channel(&self) -> Channel {
+    /// Requests a snapshot at the first URL that connects. There are no retries: etcd may just have
+    /// exited, and they would add to the downtime.
+    async fn open(&self) -> Result<Responses<pb::SnapshotResponse>, SourceError> {
         let connector =
             Connector::new(&self.clients).ok().filter(|_| self.clients != Settings::default());
         let dialer =
             connector.map_or_else(Dialer::default, |connector| Dialer::new(Arc::new(connector)));
-        remote::channel(
-            &Endpoint::from_static("http://localhost"),
-            dialer,
-            self.urls.clone(),
-            CONNECT_TIMEOUT,
-        )
+        let user = self.user.clone().map(|Login { name, password }| User::Password(name, password));
+        let mut last = SourceError::NoUrl(NoEndpoints);
+        for url in self.urls.chunks(1) {
+            let client = ClientInner::new(Options {
+                user: user.clone().unwrap_or_default(),
+                dial_timeout: LOGIN_TIMEOUT,
+                max_message_bytes: (MAX_MESSAGE_BYTES, MAX_MESSAGE_BYTES),
+                when_down: WhenDown::Fail,
+                ..Options::new(urls_of(url, false), EndpointConnector::new(dialer.clone()))
+            })?;
+            let request = futures::stream::iter([pb::SnapshotRequest {}]);
+            match client.stream(method::SNAPSHOT, request, false, None).await {
+                Err(failure) if failure.connect_error.is_some() => last = failure.into(),
+                opened => return Ok(opened?),
+            }
+        }
+        Err(last)
     }
 }

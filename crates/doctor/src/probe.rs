@@ -2,13 +2,10 @@
 
 use bytes::Bytes;
 use http::{Response, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use rusd_client::http1::{self, HttpError, MAX_PAGE_BYTES};
 use rusd_identity::remote::{self, RemoteMember};
 use rusd_transport::tls::{Connector, Settings};
-use rusd_transport::{Dialer, Stream};
-use std::error::Error;
+use rusd_transport::{DialError, Dialer, Stream};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -17,8 +14,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the follow-up probe that tries the other scheme (http or https).
 const SCHEME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Far more than a member list or a page of metrics takes.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// What a member reports on its peer port.
 #[derive(Clone, Debug, Default)]
@@ -87,8 +82,8 @@ pub async fn probe(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeErr
 pub async fn metrics(dialer: &Dialer, url: &str) -> Option<String> {
     let url = url.trim_end_matches('/');
     let reading = async {
-        let mut sender = open(dialer.dial(&[url.to_owned()]).await.ok()?).await.ok()?;
-        let page = get(&mut sender, url, "/metrics").await.ok()?;
+        let mut stream = dialer.dial(&[url.to_owned()]).await.ok()?;
+        let page = get(&mut stream, url, "/metrics").await.ok()?;
         Some(String::from_utf8_lossy(page.body()).into_owned())
     };
     tokio::time::timeout(PROBE_TIMEOUT, reading).await.ok()?
@@ -103,33 +98,31 @@ async fn accepts_tls(url: &str) -> bool {
     match Dialer::new(Arc::new(connector)).dial(&[url.to_owned()]).await {
         Ok(_) => true,
         // A TLS alert that rejects this client still proves that the server uses TLS.
-        Err(error) => error.to_string().starts_with("remote error: tls"),
+        Err(error) => matches!(DialError::of(&error), Some(DialError::TlsAlert(_))),
     }
 }
 
 async fn accepts_plaintext(url: &str) -> bool {
-    let Ok(stream) = Dialer::default().dial(&[url.to_owned()]).await else { return false };
-    let Ok(mut sender) = open(stream).await else { return false };
-    get(&mut sender, url, "/version").await.is_ok()
+    let Ok(mut stream) = Dialer::default().dial(&[url.to_owned()]).await else { return false };
+    get(&mut stream, url, "/version").await.is_ok()
 }
 
 async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> {
     let is_tls = url.starts_with("https:");
-    let stream =
+    let mut stream =
         dialer.dial(&[url.to_owned()]).await.map_err(|error| dial_error(&error, is_tls))?;
     let certificate_expiry =
         stream.remote().certificate.as_ref().map(|certificate| certificate.valid_secs.1);
     // In TLS 1.3 the server rejects a client only after the client has completed its handshake.
-    let failed = |error: Box<dyn Error + Send + Sync>| match is_tls {
-        true => ProbeError::Tls(format!(
-            "connection closed after the TLS handshake: {}",
-            root_cause(&*error)
-        )),
-        false => ProbeError::NotAMember(root_cause(&*error)),
+    let failed = |error: HttpError| {
+        if is_tls {
+            ProbeError::Tls(format!("connection closed after the TLS handshake: {error}"))
+        } else {
+            ProbeError::NotAMember(error.to_string())
+        }
     };
-    let mut sender = open(stream).await.map_err(|error| failed(error.into()))?;
     let started = Instant::now();
-    let response = get(&mut sender, url, "/members").await.map_err(&failed)?;
+    let response = get(&mut stream, url, "/members").await.map_err(failed)?;
     let (first, clock_ahead_secs) = (started.elapsed(), clock_ahead(&response));
     if response.status() != http::StatusCode::OK {
         return Err(ProbeError::NotAMember(format!("/members returned {}", response.status())));
@@ -146,7 +139,7 @@ async fn query(dialer: &Dialer, url: &str) -> Result<ProbeResponse, ProbeError> 
     let members = serde_json::from_slice(response.body())
         .map_err(|_| ProbeError::NotAMember("invalid member list".into()))?;
     let started = Instant::now();
-    let second = get(&mut sender, url, "/version").await.map_or(first, |_| started.elapsed());
+    let second = get(&mut stream, url, "/version").await.map_or(first, |_| started.elapsed());
     Ok(ProbeResponse {
         cluster_id: cluster_id
             .ok_or_else(|| ProbeError::NotAMember("no cluster ID in the response".into()))?,
@@ -167,7 +160,7 @@ fn dial_error(error: &io::Error, is_tls: bool) -> ProbeError {
         | ErrorKind::NetworkUnreachable
         | ErrorKind::NetworkDown
         | ErrorKind::AddrNotAvailable => ProbeError::Unreachable(error.to_string()),
-        _ if error.to_string().contains("lookup") => {
+        _ if matches!(DialError::of(error), Some(DialError::Lookup { .. })) => {
             ProbeError::Unreachable("host name does not resolve".into())
         }
         _ if is_tls => ProbeError::Tls(error.to_string()),
@@ -175,27 +168,10 @@ fn dial_error(error: &io::Error, is_tls: bool) -> ProbeError {
     }
 }
 
-async fn open(stream: Stream) -> hyper::Result<SendRequest<Empty<Bytes>>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when the sender is dropped or the runtime shuts down.
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-async fn get(
-    sender: &mut SendRequest<Empty<Bytes>>,
-    url: &str,
-    path: &str,
-) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
+async fn get(stream: &mut Stream, url: &str, path: &str) -> Result<Response<Bytes>, HttpError> {
     let host = url.split_once("://").map_or("", |(_, host)| host);
     let host = if url.starts_with("unix") || host.is_empty() { "localhost" } else { host };
-    let request = http::Request::get(path).header(header::HOST, host).body(Empty::new())?;
-    sender.ready().await?;
-    let (parts, body) = sender.send_request(request).await?.into_parts();
-    Ok(Response::from_parts(
-        parts,
-        Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes(),
-    ))
+    http1::get(stream, host, path, MAX_PAGE_BYTES).await
 }
 
 /// Estimates clock skew from the `Date` header, which has whole seconds and is cached for up to
@@ -205,10 +181,6 @@ fn clock_ahead<T>(response: &Response<T>) -> Option<i64> {
     let theirs = chrono::DateTime::parse_from_rfc2822(date).ok()?.timestamp();
     let ours = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
     Some(theirs + 1 - i64::try_from((ours + Duration::from_millis(500)).as_secs()).ok()?)
-}
-
-fn root_cause(error: &(dyn Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 #[cfg(test)]

@@ -1,17 +1,14 @@
 //! HTTP client for the peer ports: fetches `GET /members` and `GET /version` from running members,
-//! before this one is a member itself. Client RPCs go through [`channel`].
+//! before this one is a member itself.
 
 use bytes::Bytes;
-use http::Uri;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use rusd_client::http1::{self, HttpError};
+pub use rusd_client::urls_of;
 use rusd_config::names::major_minor;
 use rusd_config::urls;
 use rusd_transport::Dialer;
 use serde::Deserialize;
 use std::time::Duration;
-use tonic::transport::{Channel, Endpoint};
 
 /// A larger response can't be a member list.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -132,50 +129,6 @@ pub async fn page(
     None
 }
 
-/// Returns a lazy gRPC channel to the first of these URLs that accepts a connection.
-/// `connect_timeout` applies to each URL.
-pub fn channel(
-    endpoint: &Endpoint,
-    dialer: Dialer,
-    urls: Vec<String>,
-    connect_timeout: Duration,
-) -> Channel {
-    let dialer = dialer.for_clients().with_connect_timeout(connect_timeout);
-    let total_timeout =
-        connect_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-        let (dialer, urls) = (dialer.clone(), urls.clone());
-        async move {
-            let connected = tokio::time::timeout(total_timeout, dialer.dial(&urls)).await;
-            connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())).map(TokioIo::new)
-        }
-    }))
-}
-
-/// Converts endpoints as users write them, such as `10.0.0.1:2379`, to URLs. The first one's scheme
-/// decides on TLS for all, as in etcd's client; without one, `has_tls` does.
-pub fn urls_of(endpoints: &[String], has_tls: bool) -> Vec<String> {
-    let has_tls = match endpoints.first().map_or("", |first| parts(first).0) {
-        "https" | "unixs" => true,
-        "http" => false,
-        _ => has_tls,
-    };
-    let url = |endpoint: &String| match (parts(endpoint), has_tls) {
-        (("unix" | "unixs", file), true) => format!("unixs://{file}"),
-        (("unix" | "unixs", file), false) => format!("unix://{file}"),
-        ((_, host), true) => format!("https://{host}"),
-        ((_, host), false) => format!("http://{host}"),
-    };
-    endpoints.iter().map(url).collect()
-}
-
-/// Returns the scheme of an endpoint, which may be empty, and the rest.
-fn parts(endpoint: &str) -> (&str, &str) {
-    let file =
-        || endpoint.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
-    endpoint.split_once("://").or_else(file).unwrap_or(("", endpoint))
-}
-
 async fn with_timeout<T>(
     url: &str,
     timeout: Duration,
@@ -195,12 +148,8 @@ async fn with_timeout<T>(
 pub enum PeerHttpError {
     #[error(transparent)]
     Url(#[from] urls::UrlError),
-    #[error("{}", innermost(.0))]
-    Http(#[from] hyper_util::client::legacy::Error),
     #[error(transparent)]
-    Uri(#[from] http::uri::InvalidUri),
-    #[error("{0}")]
-    Body(Box<dyn std::error::Error + Send + Sync>),
+    Http(#[from] HttpError),
     #[error("status {0}")]
     Status(http::StatusCode),
     #[error("no cluster id in the response")]
@@ -209,6 +158,16 @@ pub enum PeerHttpError {
     NotABoolean,
     #[error(transparent)]
     Json(#[from] serde_json::Error),
+}
+
+impl PeerHttpError {
+    /// The error of the dial, the socket or TLS, if it is one.
+    pub fn io(&self) -> Option<&std::io::Error> {
+        match self {
+            Self::Http(HttpError::Io(error)) => Some(error),
+            _ => None,
+        }
+    }
 }
 
 /// Fetches the member list from one URL, without a timeout.
@@ -241,11 +200,6 @@ async fn downgrade(dialer: &Dialer, url: &str) -> Result<bool, PeerHttpError> {
     }
 }
 
-/// Returns the root cause. hyper's own message is generic.
-fn innermost(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), innermost)
-}
-
 async fn get(
     dialer: &Dialer,
     url: &str,
@@ -253,27 +207,15 @@ async fn get(
 ) -> Result<http::Response<Bytes>, PeerHttpError> {
     let address = urls::parse(url)?;
     // A Unix socket has no host, but HTTP needs one.
-    let host = Some(address.url.authority())
-        .filter(|host| !host.is_empty())
-        .unwrap_or("localhost")
-        .to_owned();
-    let (dialer, urls) = (dialer.clone(), [address.text]);
-    let connector = tower::service_fn(move |_: Uri| {
-        let (dialer, urls) = (dialer.clone(), urls.clone());
-        Box::pin(async move { dialer.dial(&urls).await.map(TokioIo::new) })
-    });
-    let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
-    let response = client.get(format!("http://{host}{path}").parse()?).await?;
-    if response.status() != http::StatusCode::OK {
-        return Err(PeerHttpError::Status(response.status()));
+    let host = address.url.authority().rsplit('@').next().filter(|host| !host.is_empty());
+    let mut stream =
+        dialer.dial(std::slice::from_ref(&address.text)).await.map_err(HttpError::Io)?;
+    let response =
+        http1::get(&mut stream, host.unwrap_or("localhost"), path, MAX_RESPONSE_BYTES).await?;
+    match response.status() {
+        http::StatusCode::OK => Ok(response),
+        status => Err(PeerHttpError::Status(status)),
     }
-    let (parts, body) = response.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES)
-        .collect()
-        .await
-        .map_err(PeerHttpError::Body)?
-        .to_bytes();
-    Ok(http::Response::from_parts(parts, body))
 }
 
 #[cfg(test)]
@@ -292,24 +234,6 @@ mod tests {
             }
         });
         url
-    }
-
-    #[test]
-    fn endpoints_are_urls_that_agree_about_tls() {
-        let urls = |endpoints: &[&str], has_tls| {
-            urls_of(&endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(), has_tls)
-                .join(" ")
-        };
-        assert_eq!(
-            urls(&["a:1", "https://b:1", "unix:x"], false),
-            "http://a:1 http://b:1 unix://x"
-        );
-        assert_eq!(
-            urls(&["a:1", "http://b:1", "unix:///x"], true),
-            "https://a:1 https://b:1 unixs:///x"
-        );
-        assert_eq!(urls(&["http://a:1", "[::1]:1"], true), "http://a:1 http://[::1]:1");
-        assert_eq!(urls(&["unixs://x", "a:1"], false), "unixs://x https://a:1");
     }
 
     #[tokio::test]

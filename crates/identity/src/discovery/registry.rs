@@ -11,9 +11,9 @@
 //! decides who the members are.
 
 use super::service::{DiscoveryClient, ServiceError};
-use rusd_api::mvccpb::KeyValue;
+use rusd_client::pb::KeyValue;
+use rusd_client::{Code, RpcError};
 use rusd_config::{Registry, urls};
-use tonic::Status;
 
 const ROOT: &str = "/_etcd/registry";
 
@@ -157,7 +157,7 @@ impl Registration<'_> {
         size: usize,
         members: &mut Vec<RegisteredMember>,
         revision: i64,
-    ) -> Result<(), Status> {
+    ) -> Result<(), RpcError> {
         let (first, end) = self.range();
         let mut responses = self.service.watch(&first, &end, revision.saturating_add(1)).await?;
         tracing::info!(
@@ -169,9 +169,9 @@ impl Registration<'_> {
             let response = responses
                 .message()
                 .await?
-                .ok_or_else(|| Status::unavailable("the watch stream was closed"))?;
+                .ok_or_else(|| RpcError::new(Code::Unavailable, "the watch stream was closed"))?;
             if response.canceled {
-                return Err(Status::unavailable(response.cancel_reason));
+                return Err(RpcError::new(Code::Unavailable, response.cancel_reason));
             }
             response
                 .events

@@ -1,31 +1,25 @@
 //! gRPC client of the discovery service. It fails over between endpoints and retries indefinitely
 //! with etcd's backoff, since the service may start later than the members that need it.
 
-use crate::remote;
-use pb::auth_client::AuthClient;
-use pb::kv_client::KvClient;
-use pb::watch_client::WatchClient;
-use pb::watch_request::RequestUnion;
-use rusd_api::etcdserverpb as pb;
+use futures::stream::{self, StreamExt};
+use rusd_client::pb::{self, watch_request::RequestUnion};
+use rusd_client::{
+    Client, ClientInner, Deadline, EndpointConnector, KeepAlive, NoEndpoints, Options, Responses,
+    RpcError, User, method, urls_of,
+};
 use rusd_config::{self as config, ConfigError, Registry};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings, TlsError};
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tokio::time::Instant;
 
-/// Delay before the next endpoint is tried, as in etcd's client.
-const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(25);
 /// The maximum backoff in seconds is 2 to the power of this.
 const MAX_BACKOFF_EXPONENT: u32 = 8;
-/// grpc-go's minimum. etcd closes connections that ping too often.
-const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The timeout message of etcd's client.
-const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
-/// The error for a login to a cluster without authentication, where no token is needed.
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+/// What a keepalive timeout of zero means in gRPC.
+const DEFAULT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// gRPC's default. An entry of the registry is a few URLs.
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
 /// Permanent errors, which a retry can't fix.
 #[derive(Debug, thiserror::Error)]
@@ -37,36 +31,20 @@ pub enum ServiceError {
     Tls(#[from] TlsError),
     #[error("Username/Password and Token configurations are mutually exclusive")]
     ConflictingCredentials,
-    #[error("{0}")]
-    Login(String),
+    #[error("the auth token is not ASCII")]
+    InvalidToken,
+    #[error(transparent)]
+    NoEndpoints(#[from] NoEndpoints),
+    #[error(transparent)]
+    Login(RpcError),
 }
 
 /// A client of the discovery service.
 pub struct DiscoveryClient<'a> {
     settings: &'a Registry,
-    dialer: Dialer,
-    /// The endpoint that is tried next comes first.
-    urls: Vec<String>,
     client: Client,
     /// Number of consecutive failed requests.
     failures: u32,
-}
-
-/// One connection, and the auth token.
-#[derive(Clone)]
-struct Client {
-    channel: Channel,
-    token: Option<MetadataValue<Ascii>>,
-}
-
-impl Client {
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
 }
 
 impl<'a> DiscoveryClient<'a> {
@@ -78,121 +56,70 @@ impl<'a> DiscoveryClient<'a> {
                 .into_iter()
                 .any(Option::is_some)
             || settings.server_name.is_some();
-        let urls = remote::urls_of(&settings.endpoints, has_tls);
-        let dialer = dialer(settings, has_tls)?;
-        let token = settings.user_token.as_deref().map(token_header).transpose()?;
-        if token.is_some() && settings.login.is_some() {
-            return Err(ServiceError::ConflictingCredentials);
-        }
-        let client = Client { channel: channel(settings, &dialer, &urls), token };
-        let mut service = Self { settings, dialer, urls, client, failures: 0 };
-        service.log_in().await?;
-        Ok(service)
-    }
-
-    /// Gets an auth token, if a user is configured.
-    async fn log_in(&mut self) -> Result<(), ServiceError> {
-        let Some(login) = &self.settings.login else { return Ok(()) };
-        let request =
-            pb::AuthenticateRequest { name: login.name.clone(), password: login.password.clone() };
-        let pending = self.call_with_failover(limit(self.settings.dial_timeout), async |client| {
-            AuthClient::new(client.channel.clone()).authenticate(request.clone()).await
-        });
-        self.client.token = match pending.await {
-            Ok(response) => Some(token_header(&response.token)?),
-            Err(status) if status.message() == AUTH_NOT_ENABLED => None,
-            Err(status) => return Err(ServiceError::Login(status.message().into())),
+        let timeout = settings.keepalive_timeout;
+        let connector = EndpointConnector {
+            keep_alive: KeepAlive {
+                interval: settings.keepalive_time,
+                timeout: if timeout.is_zero() { DEFAULT_KEEPALIVE_TIMEOUT } else { timeout },
+                when_idle: false,
+            },
+            ..EndpointConnector::new(dialer(settings, has_tls)?)
         };
-        Ok(())
+        let client = ClientInner::new(Options {
+            user: user(settings)?,
+            dial_timeout: settings.dial_timeout,
+            max_message_bytes: (MAX_MESSAGE_BYTES, MAX_MESSAGE_BYTES),
+            ..Options::new(urls_of(&settings.endpoints, has_tls), connector)
+        })?;
+        client.log_in().await.map_err(ServiceError::Login)?;
+        Ok(Self { settings, client, failures: 0 })
     }
 
-    /// Sends a request, failing over to the next endpoint when one is unavailable.
-    async fn call_with_failover<T>(
-        &mut self,
-        limit: Duration,
-        call: impl AsyncFn(&Client) -> Result<Response<T>, Status>,
-    ) -> Result<T, Status> {
-        let attempts = async {
-            loop {
-                match call(&self.client).await {
-                    Err(status) if status.code() == Code::Unavailable => {
-                        tracing::debug!(endpoint = self.urls[0], %status, "discovery service endpoint unavailable");
-                        tokio::time::sleep(NEXT_ENDPOINT_DELAY).await;
-                        self.next_endpoint();
-                    }
-                    response => return response.map(Response::into_inner),
-                }
-            }
-        };
-        tokio::time::timeout(limit, attempts)
-            .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)))
+    fn deadline(&self) -> Deadline {
+        Instant::now().checked_add(self.settings.request_timeout)
     }
 
-    /// Switches to the next endpoint.
-    fn next_endpoint(&mut self) {
-        self.urls.rotate_left(1);
-        self.client.channel = channel(self.settings, &self.dialer, &self.urls);
-    }
-
-    /// Retries until the request succeeds. `what` names it in the log.
-    async fn retry<T>(
-        &mut self,
-        what: &str,
-        call: impl AsyncFn(&Client) -> Result<Response<T>, Status>,
-    ) -> T {
-        loop {
-            match self.call_with_failover(self.settings.request_timeout, &call).await {
-                Ok(response) => {
-                    self.failures = 0;
-                    return response;
-                }
-                Err(status) => self.back_off(what, &status).await,
-            }
-        }
-    }
-
-    /// Waits with exponential backoff, and logs in again, since tokens expire.
-    pub async fn back_off(&mut self, what: &str, status: &Status) {
+    /// Waits with exponential backoff, and logs in again: authentication may be enabled by now.
+    pub async fn back_off(&mut self, what: &str, failure: &RpcError) {
         self.failures = (self.failures + 1).min(MAX_BACKOFF_EXPONENT);
         let backoff = Duration::from_secs(1 << self.failures);
         tracing::warn!(
-            error = status.message(),
+            error = %failure,
             ?backoff,
             reason = what,
             "retry connecting to discovery service"
         );
         tokio::time::sleep(backoff).await;
-        self.next_endpoint();
-        if let Err(error) = self.log_in().await {
+        if let Err(error) = self.client.log_in().await {
             tracing::warn!(%error, "can't log in to the discovery service");
         }
     }
 
     /// Reads the keys from `key` up to `end`; with an empty `end` only that key.
     pub async fn read(&mut self, key: &str, end: &str) -> pb::RangeResponse {
-        let request = pb::RangeRequest {
-            key: key.to_owned().into(),
-            range_end: end.to_owned().into(),
-            ..Default::default()
-        };
-        self.retry("cluster status check", async |client| {
-            KvClient::new(client.channel.clone()).range(client.request(request.clone())).await
-        })
-        .await
+        let request =
+            pb::RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() };
+        loop {
+            match self.client.range(request.clone(), self.deadline()).await {
+                Ok(response) => {
+                    self.failures = 0;
+                    return response;
+                }
+                Err(failure) => self.back_off("cluster status check", &failure).await,
+            }
+        }
     }
 
-    /// Writes a key. A duplicate write is harmless here.
+    /// Writes a key. A second write changes neither its value nor its place in the registry.
     pub async fn write(&mut self, key: &str, value: &str) {
-        let request = pb::PutRequest {
-            key: key.to_owned().into(),
-            value: value.to_owned().into(),
-            ..Default::default()
-        };
-        self.retry("register member itself", async |client| {
-            KvClient::new(client.channel.clone()).put(client.request(request.clone())).await
-        })
-        .await;
+        let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        let put = method::PUT.idempotent();
+        while let Err(failure) =
+            self.client.call::<_, pb::PutResponse>(put, request.clone(), self.deadline()).await
+        {
+            self.back_off("register member itself", &failure).await;
+        }
+        self.failures = 0;
     }
 
     /// Watches the keys from `key` up to `end`.
@@ -201,30 +128,30 @@ impl<'a> DiscoveryClient<'a> {
         key: &str,
         end: &str,
         start_revision: i64,
-    ) -> Result<Streaming<pb::WatchResponse>, Status> {
+    ) -> Result<Responses<pb::WatchResponse>, RpcError> {
         let create = pb::WatchCreateRequest {
-            key: key.to_owned().into(),
-            range_end: end.to_owned().into(),
+            key: key.into(),
+            range_end: end.into(),
             start_revision,
             ..Default::default()
         };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The watch closes with the request stream, so that stays open.
-        let requests =
-            futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
-        let request = self.client.request(requests);
-        WatchClient::new(self.client.channel.clone()).watch(request).await.map(Response::into_inner)
+        let requests = stream::iter([create]).chain(stream::pending());
+        self.client.stream(method::WATCH, requests, false, self.deadline()).await
     }
 }
 
-/// Zero means no timeout.
-fn limit(timeout: Duration) -> Duration {
-    if timeout.is_zero() { Duration::MAX } else { timeout }
-}
-
-fn token_header(token: &str) -> Result<MetadataValue<Ascii>, ServiceError> {
-    MetadataValue::try_from(token)
-        .map_err(|_| ServiceError::Login("the auth token is not ASCII".into()))
+fn user(settings: &Registry) -> Result<User, ServiceError> {
+    match (&settings.user_token, &settings.login) {
+        (Some(token), _) if http::HeaderValue::from_str(token).is_err() => {
+            Err(ServiceError::InvalidToken)
+        }
+        (Some(_), Some(_)) => Err(ServiceError::ConflictingCredentials),
+        (Some(token), None) => Ok(User::Token(token.clone())),
+        (None, Some(login)) => Ok(User::Password(login.name.clone(), login.password.clone())),
+        (None, None) => Ok(User::Anonymous),
+    }
 }
 
 fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
@@ -239,16 +166,4 @@ fn dialer(settings: &Registry, has_tls: bool) -> Result<Dialer, ServiceError> {
         false => Dialer::default(),
     };
     Ok(dialer.with_server_name(settings.server_name.as_deref()))
-}
-
-fn channel(settings: &Registry, dialer: &Dialer, urls: &[String]) -> Channel {
-    let mut endpoint = Endpoint::from_static("http://localhost");
-    if !settings.keepalive_time.is_zero() {
-        endpoint =
-            endpoint.http2_keep_alive_interval(settings.keepalive_time.max(MIN_KEEPALIVE_INTERVAL));
-    }
-    if !settings.keepalive_timeout.is_zero() {
-        endpoint = endpoint.keep_alive_timeout(settings.keepalive_timeout);
-    }
-    remote::channel(&endpoint, dialer.clone(), vec![urls[0].clone()], limit(settings.dial_timeout))
 }
