@@ -17,18 +17,19 @@
 //! A mistyped `--data-dir` also looks like lost data, so a member is replaced only if nothing
 //! listens at its URLs and the chart allows it.
 //!
-//! Requests go through the built-in `etcdctl`, so `ETCDCTL_*` variables locate the cluster.
+//! The `ETCDCTL_*` variables locate the cluster, as they do for the built-in `etcdctl`.
 //! `RUSD_JOIN_ENDPOINTS` overrides the endpoints, since a pod's `etcdctl` uses only its own member.
 
-use super::{EXIT_FAILURE, member, pod_snapshots, print, subprocess};
+use super::{EXIT_FAILURE, member, pod_snapshots, print};
 use crate::config::{Config, Flags};
 use crate::identity;
 use crate::identity::bootstrap::member_dir;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use rusd_client::pb::Member;
+use rusd_ctl::admin::{Admin, AdminError};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
 use rusd_storage::{engine, raft};
-use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -157,9 +158,10 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_with_retry()?;
     for member in leaving(&members, names)? {
-        retry_until(&["member", "remove", &format!("{:x}", member.id)], |members| {
-            members.iter().all(|other| other.id != member.id)
-        })
+        retry_until(
+            || cluster().member_remove(member.id),
+            |members| members.iter().all(|other| other.id != member.id),
+        )
         .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
@@ -172,26 +174,13 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     }
 }
 
-/// One entry of `member list`.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct ListedMember {
-    #[serde(rename = "ID")]
-    pub id: u64,
-    #[serde(default)]
-    pub name: String,
-    #[serde(rename = "peerURLs", default)]
-    pub peer_urls: BTreeSet<String>,
-    #[serde(rename = "clientURLs", default)]
-    client_urls: Vec<String>,
-}
-
 /// Returns the name of a member's pod. An unstarted member has no name yet, but still counts as a
 /// voter.
-fn pod(member: &ListedMember) -> &str {
+fn pod(member: &Member) -> &str {
     if !member.name.is_empty() {
         return &member.name;
     }
-    let host = member.peer_urls.first().map_or("", |url| host_and_port(url));
+    let host = member.peer_ur_ls.iter().min().map_or("", |url| host_and_port(url));
     host.split(['.', ':']).next().unwrap_or_default()
 }
 
@@ -200,11 +189,8 @@ fn pod(member: &ListedMember) -> &str {
 ///
 /// # Errors
 /// No member would remain, so the names belong to another cluster.
-fn leaving<'m>(
-    members: &'m [ListedMember],
-    names: &BTreeSet<String>,
-) -> Result<Vec<&'m ListedMember>, String> {
-    let (staying, mut leaving): (Vec<&ListedMember>, Vec<&ListedMember>) =
+fn leaving<'m>(members: &'m [Member], names: &BTreeSet<String>) -> Result<Vec<&'m Member>, String> {
+    let (staying, mut leaving): (Vec<&Member>, Vec<&Member>) =
         members.iter().partition(|member| names.contains(pod(member)));
     if staying.is_empty() {
         return Err(
@@ -337,10 +323,11 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
     let Some(members) = find_cluster(config) else {
         return bootstrap(config, flags);
     };
-    let urls: BTreeSet<String> = config.advertise_peer_urls.iter().cloned().collect();
-    let former = members.iter().find(|member| member.peer_urls == urls);
+    let urls = BTreeSet::from_iter(&config.advertise_peer_urls);
+    let is_own = |member: &Member| BTreeSet::from_iter(&member.peer_ur_ls) == urls;
+    let former = members.iter().find(|member| is_own(member));
     // Already added, but never started.
-    if former.is_some_and(|former| former.client_urls.is_empty()) {
+    if former.is_some_and(|former| former.client_ur_ls.is_empty()) {
         return Ok(());
     }
     // It would fail to start, yet count as a member.
@@ -373,10 +360,7 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
                 config.data_dir.display()
             ));
         }
-        let is_healthy = |url: &String| {
-            etcdctl(&["endpoint", "health"], &[("ETCDCTL_ENDPOINTS", url.as_str())]).is_ok()
-        };
-        if let Some(url) = former.client_urls.iter().find(|url| is_healthy(url)) {
+        if let Some(url) = former.client_ur_ls.iter().find(|url| cluster().is_healthy(url)) {
             return Err(format!(
                 "member {id} is healthy at {url}, so it was not replaced. Check --data-dir"
             ));
@@ -384,14 +368,13 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
         super::print_stderr(&format!(
             "rusd join: {name} has lost its data; replacing member {id}\n"
         ));
-        retry_until(&["member", "remove", &id], |members| {
-            members.iter().all(|member| member.id != former.id)
-        })?;
+        let is_removed = |members: &[Member]| members.iter().all(|member| member.id != former.id);
+        retry_until(|| cluster().member_remove(former.id), is_removed)
+            .map_err(|error| format!("failed to remove member {id}: {error}"))?;
     }
-    let urls_flag = format!("--peer-urls={}", config.advertise_peer_urls.join(","));
-    retry_until(&["member", "add", name, &urls_flag], |members| {
-        members.iter().any(|member| member.peer_urls == urls)
-    })
+    let add = || cluster().member_add(&config.advertise_peer_urls);
+    retry_until(add, |members| members.iter().any(is_own))
+        .map_err(|error| format!("failed to add {name}: {error}"))
 }
 
 /// Prepares an initial member: empty, or with a point of a continuous backup. If that can't be
@@ -421,7 +404,7 @@ fn mark_bootstrapping(data_dir: &Path) {
 /// Returns the members of the running cluster, or `None` if there appears to be none and this
 /// member may bootstrap it. A pod may start before its network and DNS are ready, which makes peers
 /// only seem absent.
-fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
+fn find_cluster(config: &Config) -> Option<Vec<Member>> {
     let own: Vec<&str> =
         config.advertise_client_urls.iter().map(|url| host_and_port(url)).collect();
     let endpoints = endpoints().unwrap_or_else(|| "127.0.0.1:2379".into());
@@ -440,7 +423,7 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
             "a restore: it is the only member, and this cluster has run before. Use `rusd \
              stage-restore`, or install the chart again"
         } else if reached.contains(&Reachability::Listening) {
-            if let Ok(members) = members() {
+            if let Ok(members) = cluster().members() {
                 return Some(members);
             }
             if !has_run && busy_since.get_or_insert_with(Instant::now).elapsed() > BUSY_TIMEOUT {
@@ -469,17 +452,17 @@ fn find_cluster(config: &Config) -> Option<Vec<ListedMember>> {
 /// Retries a membership change until the member list shows it. A failed request may still have
 /// taken effect.
 fn retry_until(
-    arguments: &[&str],
-    is_done: impl Fn(&[ListedMember]) -> bool,
-) -> Result<(), String> {
+    change: impl Fn() -> Result<(), AdminError>,
+    is_done: impl Fn(&[Member]) -> bool,
+) -> Result<(), AdminError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let result = etcdctl(arguments, &[]);
-        if result.is_ok() || members().is_ok_and(|members| is_done(&members)) {
+        let result = change();
+        if result.is_ok() || cluster().members().is_ok_and(|members| is_done(&members)) {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return result.map(drop);
+            return result;
         }
         std::thread::sleep(RETRY_DELAY);
     }
@@ -507,45 +490,28 @@ fn host_and_port(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/')
 }
 
-/// Returns the member list, which requires a quorum.
-fn members() -> Result<Vec<ListedMember>, String> {
-    list_members(&[])
-}
-
-/// Returns the member list of the cluster that these extra environment variables name.
-pub(super) fn list_members(variables: &[(&str, &str)]) -> Result<Vec<ListedMember>, String> {
-    #[derive(Deserialize)]
-    struct MemberListResponse {
-        members: Vec<ListedMember>,
-    }
-    let response = etcdctl(&["member", "list", "--write-out=json"], variables)?;
-    serde_json::from_str::<MemberListResponse>(&response)
-        .map(|response| response.members)
-        .map_err(|error| error.to_string())
-}
-
 /// Requests the member list until the cluster responds or the timeout expires.
-fn members_with_retry() -> Result<Vec<ListedMember>, String> {
+fn members_with_retry() -> Result<Vec<Member>, String> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match members() {
+        match cluster().members() {
             Err(message) if Instant::now() > deadline => {
                 return Err(format!(
                     "failed to list the members, so none can be removed safely: {message}"
                 ));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),
-            members => return members,
+            Ok(members) => return Ok(members),
         }
     }
 }
 
-/// Runs `etcdctl` on the whole cluster, unless `variables` name other endpoints.
-fn etcdctl(arguments: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
-    let urls = endpoints();
-    let all = urls.as_deref().map(|urls| ("ETCDCTL_ENDPOINTS", urls));
-    let variables = [&[subprocess::NO_PROXY], all.as_slice(), variables].concat();
-    subprocess::rusd(&[&["ctl"], arguments].concat(), &variables)
+/// The whole cluster, not only this pod's member.
+fn cluster() -> Admin {
+    match endpoints() {
+        Some(urls) => Admin::in_pod().with("ETCDCTL_ENDPOINTS", &urls),
+        None => Admin::in_pod(),
+    }
 }
 
 #[cfg(test)]
@@ -554,14 +520,14 @@ mod tests {
 
     #[test]
     fn the_last_pods_leave_first_and_other_clusters_are_left_alone() {
-        let member = |id: u64, name: &str| ListedMember {
+        let member = |id: u64, name: &str| Member {
             id,
             name: name.into(),
-            peer_urls: [format!("https://etcd-{id}.peers:2380")].into(),
-            client_urls: Vec::new(),
+            peer_ur_ls: [format!("https://etcd-{id}.peers:2380")].into(),
+            ..Member::default()
         };
         // The last member was added but never started. It still counts as a voter.
-        let members: Vec<ListedMember> =
+        let members: Vec<Member> =
             (0..12).map(|id| member(id, &format!("etcd-{id}"))).chain([member(12, "")]).collect();
         let leaving = |kept: &[String]| {
             let kept: BTreeSet<String> = kept.iter().cloned().collect();

@@ -4,13 +4,15 @@
 //! restores the point of a continuous backup from which the chart starts a new cluster.
 
 use super::restore::bump_arg;
-use super::subprocess::{NO_PROXY, rusd};
+use super::utl::LocalFiles;
 use super::{EXIT_FAILURE, print, print_stderr};
 use crate::backup::continuous::Archive;
 use crate::backup::continuous::catalog::Catalog;
 use crate::backup::continuous::target::RestorePoint;
 use crate::config::Config;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rusd_ctl::admin::Admin;
+use rusd_ctl::utl::DataFiles;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -68,7 +70,8 @@ fn failure(error: &io::Error) -> ExitCode {
 pub fn send(matches: &ArgMatches) -> ExitCode {
     // The volume is the only writable place in a pod.
     let path = data_dir(matches).join(format!("snapshot.{}", std::process::id()));
-    let opened = rusd(&["ctl", "snapshot", "save", &path.to_string_lossy()], &[NO_PROXY])
+    let opened = Admin::in_pod()
+        .save_snapshot(&path)
         .map_err(io::Error::other)
         .and_then(|_| File::open(&path));
     // Unlinked before the transfer, so that an interrupted one leaves nothing behind.
@@ -110,7 +113,7 @@ fn receive(staged: &Path, bump: i64) -> io::Result<()> {
         return Err(io::Error::other("no snapshot on stdin; kubectl exec needs -i"));
     }
     file.sync_all()?;
-    rusd(&["snapshot", "check", &path.to_string_lossy()], &[]).map_err(io::Error::other)?;
+    rusd(&["snapshot", "check", &path.to_string_lossy()])?;
     check_bump(&path, bump)?;
     fs::write(staged.join(BUMP_FILE), bump.to_string())
 }
@@ -118,14 +121,9 @@ fn receive(staged: &Path, bump: i64) -> io::Result<()> {
 /// Refuses a restore that would reuse revisions. At the next start only the pods with data would
 /// refuse it, and the others would restore. A pod whose member doesn't respond can't tell.
 fn check_bump(snapshot: &Path, bump: i64) -> io::Result<()> {
-    let number = |arguments: &[&str], pointer: &str| {
-        let output = rusd(&[arguments, &["--write-out=json"]].concat(), &[NO_PROXY]).ok()?;
-        serde_json::from_str::<serde_json::Value>(&output).ok()?.pointer(pointer)?.as_i64()
-    };
-    let start = number(&["utl", "snapshot", "status", &snapshot.to_string_lossy()], "/revision")
-        .map(|revision| revision.saturating_add(bump));
-    match (start, number(&["ctl", "endpoint", "status"], "/0/Status/header/revision")) {
-        (Some(start), Some(seen)) if bump > 0 && start <= seen => Err(io::Error::other(format!(
+    let start = LocalFiles::status(snapshot).map(|status| status.revision.saturating_add(bump));
+    match (start, Admin::in_pod().revision()) {
+        (Ok(start), Ok(seen)) if bump > 0 && start <= seen => Err(io::Error::other(format!(
             "the restored cluster would start at revision {start}, but this member has already \
              reached revision {seen}. Stage it in every pod with a larger --bump-revision"
         ))),
@@ -154,9 +152,9 @@ pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
     let mut arguments = vec!["restore", "--other-members", "--bump-revision", &bump, &file];
     arguments.extend(flags.iter().map(String::as_str));
     let result = if age > STAGED_TTL {
-        Err("it was staged more than an hour ago".into())
+        Err(io::Error::other("it was staged more than an hour ago"))
     } else {
-        rusd(&arguments, &[])
+        rusd(&arguments)
     };
     print_stderr(&match result {
         Ok(output) => format!("rusd join: {output}\n"),
@@ -202,6 +200,22 @@ pub fn restore_point(
     print_stderr(&format!("rusd join: restoring {point} from {url}\n"));
     let mut arguments = vec!["restore", "--other-members", "--to-point", point, url];
     arguments.extend(flags.iter().map(String::as_str));
-    print_stderr(&format!("rusd join: {}\n", rusd(&arguments, &[])?));
+    let output = rusd(&arguments).map_err(|error| error.to_string())?;
+    print_stderr(&format!("rusd join: {output}\n"));
     Ok(())
+}
+
+/// Runs an offline command, and returns its output for the log. It gets its own process, so that
+/// the member that starts afterwards inherits neither its logger nor its memory.
+fn rusd(arguments: &[&str]) -> io::Result<String> {
+    let output = std::env::current_exe()
+        .and_then(|binary| std::process::Command::new(binary).args(arguments).output())
+        .map_err(|error| io::Error::other(format!("failed to run rusd: {error}")))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        return Ok(text(&output.stdout));
+    }
+    // `snapshot check` reports damage on stdout.
+    let report = if output.stderr.is_empty() { &output.stdout } else { &output.stderr };
+    Err(io::Error::other(text(report)))
 }

@@ -271,9 +271,7 @@ impl BundleDirectory {
         mut settings: EnvFile,
         replaced: Option<&EnvFile>,
     ) -> Result<EnvFile, BundleError> {
-        let variables = self.client_variables();
-        let variables = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
-        let cluster = RunningCluster(&variables);
+        let cluster = RunningCluster::new(&self.client_variables());
         let failed = |error| BundleError::Add { name: name.into(), error };
         if let Some(old) = replaced {
             cluster.retire(name, old, &settings).map_err(failed)?;
