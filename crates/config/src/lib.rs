@@ -132,6 +132,8 @@ pub struct Config {
     /// Whether `rusd join` started this member, which means that an orchestrator starts all initial
     /// members.
     pub is_orchestrated: bool,
+    /// Whether the process belongs to another program.
+    pub is_embedded: bool,
     /// `--corrupt-check-time`; zero lets the member choose the pace.
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`; never zero.
@@ -210,6 +212,8 @@ pub struct Config {
     pub take_over: bool,
     /// `--rusd-take-over-user`: name and password.
     pub take_over_user: Option<Login>,
+    /// The memory for which queues and caches are sized; by default the limit of the process.
+    pub memory_limit_bytes: u64,
     /// `--rusd-memory-budget`: how many bytes of values may stay in memory.
     pub memory_budget_bytes: u64,
     /// `--rusd-compression`, if it was given.
@@ -241,6 +245,11 @@ impl std::fmt::Debug for Login {
 impl Config {
     /// Validates the flags in combination. Error messages match etcd's where it has one.
     pub fn new(flags: &Flags) -> Result<Self, ConfigError> {
+        Self::with_memory_limit(flags, memory_limit::memory_bytes())
+    }
+
+    /// Like [`Config::new`], for a member that may use only a part of the process's memory.
+    pub fn with_memory_limit(flags: &Flags, memory_limit_bytes: u64) -> Result<Self, ConfigError> {
         let addresses = Addresses::new(flags)?;
         let discovery = Discovery::new(flags)?;
         check_raft_timing(flags)?;
@@ -291,6 +300,7 @@ impl Config {
             discovery,
             join_existing: flags.text("initial-cluster-state") == "existing",
             is_orchestrated: false,
+            is_embedded: false,
             force_new_cluster: flags.boolean("force-new-cluster"),
             corrupt_check_time: flags.duration("corrupt-check-time"),
             compact_hash_check_time: flags.duration("compact-hash-check-time"),
@@ -358,8 +368,9 @@ impl Config {
                 .text("rusd-take-over-user")
                 .split_once(':')
                 .map(|(name, password)| Login { name: name.into(), password: password.into() }),
+            memory_limit_bytes,
             memory_budget_bytes: match flags.uint("rusd-memory-budget") {
-                0 => crate::memory_limit::memory_bytes() / 4,
+                0 => memory_limit_bytes / 4,
                 bytes => bytes,
             },
             compression: storage::compression(flags),

@@ -5,7 +5,7 @@ use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};
 use rusd_watch::client_stats::LimitExceeded;
 
-/// Why a request failed. `grpc::status` maps each variant to etcd's code and message.
+/// Why a request failed. `status.rs` maps each variant to etcd's code and message.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The state machine rejects the request, deterministically on every member.

@@ -17,6 +17,7 @@ pub mod overview;
 pub mod peers;
 pub mod prefix_stats;
 pub mod requests;
+pub mod status;
 
 pub use error::Error;
 

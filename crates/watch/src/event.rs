@@ -10,12 +10,21 @@ use tracing::error;
 /// Events of one delivery, in revision order; shared by all watchers of a group.
 pub type Events = Arc<[Arc<Event>]>;
 
-/// Total size of all live events. An event in a thousand queues counts once.
-static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// The memory budget for the events of one hub. An event in a thousand queues counts once.
+#[derive(Debug)]
+pub(crate) struct EventBudget {
+    live_bytes: AtomicUsize,
+    bytes_max: usize,
+}
 
-/// Returns the total size of all live events.
-pub fn live_bytes() -> usize {
-    LIVE_BYTES.load(Relaxed)
+impl EventBudget {
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { live_bytes: AtomicUsize::new(0), bytes_max })
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        self.live_bytes.load(Relaxed) < self.bytes_max
+    }
 }
 
 /// One change of one key. Its previous value is looked up once for all watchers.
@@ -24,13 +33,14 @@ pub struct Event {
     /// The change.
     pub record: Record,
     previous: OnceLock<Option<KeyValue>>,
+    budget: Arc<EventBudget>,
 }
 
 impl Event {
-    /// Wraps an MVCC record.
-    pub fn new(record: Record) -> Self {
-        let event = Self { record, previous: OnceLock::new() };
-        LIVE_BYTES.fetch_add(event.weight(), Relaxed);
+    /// Wraps an MVCC record, which counts against `budget` until it is dropped.
+    pub(crate) fn new(record: Record, budget: &Arc<EventBudget>) -> Self {
+        let event = Self { record, previous: OnceLock::new(), budget: budget.clone() };
+        budget.live_bytes.fetch_add(event.weight(), Relaxed);
         event
     }
 
@@ -55,7 +65,7 @@ impl Event {
     fn set_previous(&self, previous: Option<KeyValue>) {
         let bytes = weight(previous.as_ref());
         if self.previous.set(previous).is_ok() {
-            LIVE_BYTES.fetch_add(bytes, Relaxed);
+            self.budget.live_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
@@ -72,7 +82,7 @@ fn weight(previous: Option<&KeyValue>) -> usize {
 impl Drop for Event {
     fn drop(&mut self) {
         let previous = self.previous.get().and_then(Option::as_ref);
-        LIVE_BYTES.fetch_sub(self.weight() + weight(previous), Relaxed);
+        self.budget.live_bytes.fetch_sub(self.weight() + weight(previous), Relaxed);
     }
 }
 

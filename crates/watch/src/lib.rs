@@ -21,7 +21,7 @@
 //! |---|---|
 //! | an idle watcher | about 300 bytes and its key range, here and in the index |
 //! | a stream's queue | [`watcher::QUEUE_ITEMS`] batches; [`watcher::QUEUE_BYTES`] plus one batch |
-//! | all events together | 1/16 of the process's memory limit |
+//! | all events together | 1/16 of the member's memory limit |
 //! | a stream's outbox | 256 KiB of the queue plus one batch; all of it when a watch is created |
 //! | the dispatcher | [`recent::RECENT_BYTES`] of recent events, one batch, one catch-up chunk |
 //!

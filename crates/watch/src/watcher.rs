@@ -1,7 +1,7 @@
 //! A watcher, and the bounded queue between the dispatcher and a stream.
 
 use super::delay::PendingSince;
-use super::event::{self, Event, Events};
+use super::event::{Event, EventBudget, Events};
 use super::range::KeyRange;
 use crate::client_stats::ClientConn;
 use parking_lot::Mutex;
@@ -193,14 +193,14 @@ pub struct StreamQueue {
     /// Whether a watcher is blocked on this queue.
     pub(super) blocked: AtomicBool,
     /// Memory budget for the events of all streams. Above it, only an empty queue accepts an item.
-    events_bytes_max: usize,
+    budget: Arc<EventBudget>,
 }
 
 impl StreamQueue {
     pub(super) fn new(
         slot: usize,
         caller: Option<Arc<ClientConn>>,
-        events_bytes_max: usize,
+        budget: Arc<EventBudget>,
     ) -> (Arc<Self>, mpsc::Receiver<QueueItem>) {
         let (sender, receiver) = mpsc::channel(QUEUE_ITEMS);
         let stream_queue = Self {
@@ -211,7 +211,7 @@ impl StreamQueue {
             bytes: AtomicUsize::new(0),
             events: AtomicUsize::new(0),
             blocked: AtomicBool::new(false),
-            events_bytes_max,
+            budget,
         };
         (Arc::new(stream_queue), receiver)
     }
@@ -225,10 +225,7 @@ impl StreamQueue {
     pub fn has_capacity(&self) -> bool {
         let (items, bytes) = (self.items.load(Ordering::SeqCst), self.bytes.load(Ordering::SeqCst));
         // An empty queue always accepts an item, so slow streams cannot starve others.
-        items == 0
-            || (items < QUEUE_ITEMS
-                && bytes < QUEUE_BYTES
-                && event::live_bytes() < self.events_bytes_max)
+        items == 0 || (items < QUEUE_ITEMS && bytes < QUEUE_BYTES && self.budget.has_capacity())
     }
 
     /// Whether enough is free to unblock watchers.

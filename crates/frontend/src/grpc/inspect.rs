@@ -33,7 +33,8 @@ impl Inspect for Api {
             self.access.read(&credentials, |permissions| permissions.may_read(&key, &end)).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
         let stats =
-            blocking_read(move || Ok(prefix_stats::collect(&server, &hub, &prefix))).await?;
+            blocking_read(&self.budgets, move || Ok(prefix_stats::collect(&server, &hub, &prefix)))
+                .await?;
         self.access.confirm(permit)?;
         Ok(Response::new(pb::PrefixesResponse {
             revision: stats.revision,

@@ -33,7 +33,7 @@ pub async fn keep_alive(
     let mut session = KeepAliveSession {
         api: api.clone(),
         credentials,
-        requests: RequestReader::new(requests),
+        requests: RequestReader::new(requests, api.budgets.clone()),
         pending,
         failed: None,
         responses,

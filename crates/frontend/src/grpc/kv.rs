@@ -11,7 +11,6 @@ use super::{
 };
 use pb::kv_server::Kv;
 use rusd_api::etcdserverpb as pb;
-use rusd_config::memory_limit;
 use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::continuous::is_hold_ending;
@@ -21,7 +20,7 @@ use rusd_storage::Rejection;
 use rusd_storage::apply::{AuthPrecheck, ranges};
 use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
 use rusd_storage::raft::run_blocking;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
@@ -37,11 +36,6 @@ const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long it waits for continuous backup to upload them; `etcdctl` gives up after 5 s.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Maximum bytes of existing values that a txn may rewrite (`ignore_value`). It is checked before
-/// proposing, because applying an entry must not depend on a member's memory.
-static REWRITTEN_MAX: LazyLock<usize> =
-    LazyLock::new(|| (memory_limit::memory_bytes() / 16).clamp(16 << 20, 256 << 20) as usize);
 
 #[tonic::async_trait]
 impl Kv for Api {
@@ -191,15 +185,16 @@ impl Api {
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
         let store = self.server.state.store();
+        let rewritten_max = self.budgets.rewritten_bytes_max;
         if let Command::Txn(txn) = &command
-            && response_size::rewritten(&store, txn, *REWRITTEN_MAX) >= *REWRITTEN_MAX
+            && response_size::rewritten(&store, txn, rewritten_max) >= rewritten_max
         {
             return Err(Error::RequestTooLarge.into());
         }
         let mut bytes = response_size::of_command(&store, &command, LARGE_BYTES);
         let mut command = command;
         if bytes >= LARGE_BYTES {
-            (command, bytes) = blocking_read(move || {
+            (command, bytes) = blocking_read(&self.budgets, move || {
                 let bytes = response_size::of_command(&store, &command, usize::MAX);
                 Ok((command, bytes))
             })

@@ -10,7 +10,7 @@
 //! also sent in chunks, so that it is never held twice.
 
 use super::response_budget::{Buffering, LARGE_BYTES, Reservation};
-use super::{Api, blocking_read, response_size, with_reservation};
+use super::{Api, Budgets, blocking_read, response_size, with_reservation};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{encoded_len_varint, key_len};
@@ -133,7 +133,7 @@ struct RangeMetadata {
 pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeOutput, Status> {
     let store = api.server.state.store();
     if range.count_only {
-        let result = blocking_read(move || Ok(store.range(&range)?)).await?;
+        let result = blocking_read(&api.budgets, move || Ok(store.range(&range)?)).await?;
         return Ok(RangeOutput::Whole(Response::new(pb::RangeResponse {
             header: api.header(result.revision),
             ..result.into()
@@ -173,7 +173,7 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
         range.range_end.is_empty().then(|| store.estimate_bytes(&range, usize::MAX));
     let (listing, size) = match single_key_bytes {
         Some(bytes) => (None, ResponseSize { keys: 1, bytes, longest: bytes }),
-        None => blocking_read(measure).await?,
+        None => blocking_read(&api.budgets, measure).await?,
     };
     if let Some(listing) = listing {
         if allow_chunked && size.is_large() {
@@ -212,7 +212,7 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
             (allow_chunked && size.is_large()).then(|| (std::mem::take(&mut result.kvs), size));
         Ok((result.revision, pb::RangeResponse::from(result), large))
     };
-    let (revision, rest, large) = blocking_read(read).await?;
+    let (revision, rest, large) = blocking_read(&api.budgets, read).await?;
     Ok(match large {
         Some((kvs, size)) => {
             let metadata = RangeMetadata { revision, count: rest.count, more: rest.more };
@@ -251,9 +251,10 @@ fn send_chunked(
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     let time_left = SEND_TIMEOUT * (1 + length / BYTES_PER_SEND_TIMEOUT);
+    let budgets = api.budgets.clone();
     tokio::spawn(async move {
         tokio::select! {
-            () = send(source, (first, last), time_left, &reserved, sender) => {}
+            () = send(&budgets, source, (first, last), time_left, &reserved, sender) => {}
             () = reserved.evicted() => tracing::warn!("large range evicted to free memory: its client was too slow"),
         }
     });
@@ -263,6 +264,7 @@ fn send_chunked(
 /// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
 /// the client detects from the message length.
 async fn send(
+    budgets: &Budgets,
     mut source: KeySource,
     (first, last): (Bytes, Bytes),
     mut time_left: Duration,
@@ -281,8 +283,11 @@ async fn send(
             };
             Ok((source, chunk.encode_to_vec()))
         };
-        let read =
-            if is_in_memory { read().map_err(Status::from) } else { blocking_read(read).await };
+        let read = if is_in_memory {
+            read().map_err(Status::from)
+        } else {
+            blocking_read(budgets, read).await
+        };
         chunk = match read {
             Ok((_, chunk)) if chunk.is_empty() => {
                 send_chunk(last, &mut time_left, reserved, &chunks).await;

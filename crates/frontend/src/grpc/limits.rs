@@ -44,7 +44,7 @@ impl Limits for Api {
     ) -> Result<Response<pb::ListResponse>, Status> {
         self.access.require_root(&unpack(request).0).await?;
         let server = self.server.clone();
-        let used = blocking_read(move || Ok(server.limits.used())).await?;
+        let used = blocking_read(&self.budgets, move || Ok(server.limits.used())).await?;
         let refusals = &self.metrics.callers.refusals;
         let limits = used.into_iter().map(|used| pb::Use {
             refused: refusals.of(&used.limit),

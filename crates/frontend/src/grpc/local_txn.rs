@@ -35,7 +35,7 @@ impl Api {
                 let bytes = response_size::of_txn(&store, &txn, usize::MAX);
                 Ok((txn, bytes))
             };
-            blocking_read(measure).await?
+            blocking_read(&self.budgets, measure).await?
         };
         let reserved = self.reserve(bytes).await?;
         let measures = self.server.measures.clone();
@@ -45,7 +45,8 @@ impl Api {
             measures.keys.add(tally);
             Ok(response?)
         };
-        let response = if inline { response()? } else { blocking_read(response).await? };
+        let response =
+            if inline { response()? } else { blocking_read(&self.budgets, response).await? };
         self.access.confirm(permit)?;
         Ok((response, reserved))
     }

@@ -6,6 +6,7 @@
 //! ```
 
 mod auth;
+mod budgets;
 mod child_spans;
 mod cluster;
 pub mod deadline;
@@ -31,24 +32,24 @@ pub mod response_budget;
 mod response_size;
 mod search;
 mod snapshot;
-pub mod status;
 pub mod transport;
 mod watch;
 
 use crate::metrics::Metrics;
+pub use budgets::Budgets;
 pub use recipe::prefix_end;
 use rusd_logging::spans::Spans;
 use rusd_server::access::{Access, Credentials};
 use rusd_server::leases::{LeaderLeases, Leases};
 use rusd_server::requests::propose::PendingProposal;
+pub use rusd_server::status;
 use rusd_server::{Error, Server};
 use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::command::{Response, proposal};
 use rusd_watch::Hub;
 use std::borrow::BorrowMut;
-use std::sync::{Arc, LazyLock};
-use tokio::sync::Semaphore;
+use std::sync::Arc;
 
 /// State shared by all services. Each service's trait is implemented for it in its own file.
 #[derive(Clone)]
@@ -61,6 +62,8 @@ pub struct Api {
     pub metrics: Arc<Metrics>,
     /// The memory budget for responses.
     pub response_budget: Arc<response_budget::ResponseBudget>,
+    /// The budgets for expensive requests.
+    pub budgets: Arc<Budgets>,
     /// The watch dispatcher.
     pub hub: Arc<Hub>,
     /// This member's lease timers, which run only while it is the leader.
@@ -159,17 +162,12 @@ fn with_reservation<T>(
     response
 }
 
-/// Limits concurrent blocking reads. A hundred large ones would starve the async workers of CPU,
-/// and each holds its result in memory.
-static READ_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from))
-});
-
 /// Runs a large or disk-bound read on a blocking thread.
 async fn blocking_read<T: Send + 'static>(
+    budgets: &Budgets,
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, tonic::Status> {
-    let permit = READ_PERMITS.acquire().await.expect("never closed");
+    let permit = budgets.reads.clone().acquire_owned().await.expect("never closed");
     let read = move || {
         // Hold the permit until the read ends, even if the request is cancelled.
         let _turn = permit;

@@ -146,8 +146,10 @@ impl RangeStreamState {
             return Ok(read(&self.store, &self.rest, keys)?);
         }
         let (store, rest) = (self.store.clone(), self.rest.clone());
-        blocking_read(move || read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX)))
-            .await
+        blocking_read(&self.api.budgets, move || {
+            read(&store, &rest, store.keys_within(&rest, keys, CHUNK_BYTES_MAX))
+        })
+        .await
     }
 }
 

@@ -5,32 +5,22 @@
 //! its streams, if there are too many. So once more than one request is pending, a task buffers
 //! them, even while the responses wait for a quorum, a lease expiry or a slow client.
 
+use super::budgets::Budgets;
 use futures::FutureExt;
 use prost::Message;
-use rusd_config::memory_limit;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
 /// Read-ahead budget of each stream, so that a slow stream cannot starve the others.
 const PER_STREAM_BYTES: u32 = 64 << 10;
-/// The budget shared by all streams is the process's memory limit divided by this.
-const SHARED_MEMORY_DIVISOR: u64 = 64;
-/// Minimum size of the shared budget.
-const SHARED_BYTES_MIN: u64 = 16 << 20;
-
-static SHARED: LazyLock<(Arc<Semaphore>, u32)> = LazyLock::new(|| {
-    let bytes = (memory_limit::memory_bytes() / SHARED_MEMORY_DIVISOR).max(SHARED_BYTES_MIN);
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX >> 1);
-    (Arc::new(Semaphore::new(bytes as usize)), bytes)
-});
 
 /// Yields the requests of a stream in order.
 pub struct RequestReader<T>(Source<T>);
 
 enum Source<T> {
     /// Read on demand. This is enough for most streams, and needs no task or queue.
-    Stream(Streaming<T>),
+    Stream(Streaming<T>, Arc<Budgets>),
     /// Read ahead by a task.
     Ahead(mpsc::UnboundedReceiver<BufferedRequest<T>>),
 }
@@ -43,15 +33,15 @@ struct BufferedRequest<T> {
 
 impl<T: Message + Default + 'static> RequestReader<T> {
     /// Wraps a new stream.
-    pub fn new(stream: Streaming<T>) -> Self {
-        Self(Source::Stream(stream))
+    pub fn new(stream: Streaming<T>, budgets: Arc<Budgets>) -> Self {
+        Self(Source::Stream(stream, budgets))
     }
 
     /// Returns the next request, or `None` once the client has closed its half. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<T>, Status> {
         let stream = match &mut self.0 {
             Source::Ahead(queue) => return queue.recv().await.map(|read| read.request).transpose(),
-            Source::Stream(stream) => stream,
+            Source::Stream(stream, _) => stream,
         };
         let request = stream.message().await?;
         match stream.message().now_or_never() {
@@ -64,7 +54,7 @@ impl<T: Message + Default + 'static> RequestReader<T> {
     /// Returns the next request if one is already buffered.
     pub fn next_now(&mut self) -> Option<Result<T, Status>> {
         match &mut self.0 {
-            Source::Stream(_) => None,
+            Source::Stream(..) => None,
             Source::Ahead(queue) => queue.try_recv().ok().map(|read| read.request),
         }
     }
@@ -75,14 +65,15 @@ impl<T: Message + Default + 'static> RequestReader<T> {
     }
 
     fn read_ahead_from(&mut self, first: Option<Result<T, Status>>) {
-        if let Source::Stream(_) = self.0 {
+        if let Source::Stream(..) = self.0 {
             let (queue, receiver) = mpsc::unbounded_channel();
-            if let Source::Stream(stream) = std::mem::replace(&mut self.0, Source::Ahead(receiver))
+            if let Source::Stream(stream, budgets) =
+                std::mem::replace(&mut self.0, Source::Ahead(receiver))
             {
                 first.into_iter().for_each(|request| {
                     drop(queue.send(BufferedRequest { request, _reserved: None }))
                 });
-                tokio::spawn(read(stream, queue));
+                tokio::spawn(read(stream, queue, budgets));
             }
         }
     }
@@ -93,6 +84,7 @@ impl<T: Message + Default + 'static> RequestReader<T> {
 async fn read<T: Message + Default + 'static>(
     mut stream: Streaming<T>,
     queue: mpsc::UnboundedSender<BufferedRequest<T>>,
+    budgets: Arc<Budgets>,
 ) {
     let own = Arc::new(Semaphore::new(PER_STREAM_BYTES as usize));
     let all = async {
@@ -100,12 +92,12 @@ async fn read<T: Message + Default + 'static>(
             let failed = request.is_err();
             let bytes =
                 size_of::<BufferedRequest<T>>() + request.as_ref().map_or(0, Message::encoded_len);
-            let (shared, max_bytes) = &*SHARED;
-            let bytes = u32::try_from(bytes).unwrap_or(*max_bytes).min(*max_bytes);
+            let max_bytes = budgets.read_ahead_bytes_max;
+            let bytes = u32::try_from(bytes).unwrap_or(max_bytes).min(max_bytes);
             let reserved = tokio::select! {
                 biased;
                 reserved = own.clone().acquire_many_owned(bytes), if bytes <= PER_STREAM_BYTES => reserved,
-                reserved = shared.clone().acquire_many_owned(bytes) => reserved,
+                reserved = budgets.read_ahead.clone().acquire_many_owned(bytes) => reserved,
             };
             if queue.send(BufferedRequest { request, _reserved: reserved.ok() }).is_err() || failed
             {

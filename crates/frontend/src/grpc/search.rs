@@ -13,6 +13,7 @@
 mod matches;
 mod throttle;
 
+use super::budgets::{Budgets, CONCURRENT_SEARCHES_MAX};
 use super::range_stream::successor;
 use super::recipe::prefix_range;
 use super::{Api, blocking};
@@ -28,12 +29,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use throttle::SearchThrottle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// Maximum concurrent searches per member. They share one core, so more would only be slower.
-const CONCURRENT_SEARCHES_MAX: usize = 8;
 /// Default number of results: a few screens.
 const DEFAULT_LIMIT: i64 = 100;
 /// Maximum number of results. A script can paginate for more.
@@ -61,8 +60,6 @@ const DISK_TIME_MAX: Duration = Duration::from_secs(10);
 /// [`CONCURRENT_SEARCHES_MAX`] permits.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-static SEARCH_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_SEARCHES_MAX);
-
 /// The response stream of a search.
 pub type SearchResponses = Pin<Box<dyn Stream<Item = Result<SearchResponse, Status>> + Send>>;
 
@@ -86,11 +83,12 @@ pub async fn begin(
     let (key, range_end) = prefix_range(&request.prefix);
     let permit =
         api.access.read(credentials, |permissions| permissions.may_read(&key, &range_end)).await?;
-    let search_permit = SEARCH_PERMITS
-        .try_acquire()
+    let search_permit = Arc::clone(&api.budgets.searches)
+        .try_acquire_owned()
         .map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
     let key = if request.after.is_empty() { key } else { key.max(successor(&request.after)) };
     let scan = SearchScan {
+        budgets: api.budgets.clone(),
         store: api.server.state.store(),
         range: Range { key, range_end, ..Range::default() },
         prefix: request.prefix.len(),
@@ -162,6 +160,7 @@ struct ScanStats {
 
 /// The state of one search.
 struct SearchScan {
+    budgets: Arc<Budgets>,
     store: Arc<Store>,
     /// The remaining range. The first step fixes its revision.
     range: Range,
@@ -184,7 +183,9 @@ impl SearchScan {
     /// Scans for a few hundred milliseconds, or longer if much is read from disk, and returns the
     /// matches. Returns none once `cancelled`.
     fn advance(&mut self, cancelled: &CancellationToken) -> Result<SearchResponse, Error> {
-        let (began, mut throttle) = (Instant::now(), SearchThrottle::new(cancelled));
+        let began = Instant::now();
+        let budgets = self.budgets.clone();
+        let mut throttle = SearchThrottle::new(&budgets.search_slice, cancelled);
         let mut search = self.store.search(&self.range)?;
         let mut matches = Matches::new(self.left);
         let (prefix, key_part, value_part) =
@@ -229,7 +230,7 @@ impl SearchScan {
         }
         if is_portion && !self.is_slow {
             self.disk_keys = DISK_KEYS_MAX
-                / (CONCURRENT_SEARCHES_MAX - SEARCH_PERMITS.available_permits()).max(1);
+                / (CONCURRENT_SEARCHES_MAX - budgets.searches.available_permits()).max(1);
         }
         self.searched.keys += search.keys() as u64;
         let (found, is_cut) = matches.into_found();

@@ -19,7 +19,7 @@ use std::io::{self, Write};
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -31,13 +31,9 @@ const BLOBS_AHEAD: usize = 16;
 /// compaction.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Maximum concurrent snapshots. Each takes a thread and holds back compaction.
-const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is also aborted if its client averages less than this, after a grace period of
 /// [`STALL_TIMEOUT`].
 const MIN_BYTES_PER_SEC: u64 = 64 << 10;
-
-static SNAPSHOT_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_SNAPSHOTS_MAX);
 
 type BlobSender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 /// The response stream.
@@ -45,8 +41,8 @@ pub type SnapshotResponses = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, 
 
 /// Starts a snapshot of this member's applied state.
 pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
-    let permit =
-        tokio::time::timeout(api.server.config.request_timeout(), SNAPSHOT_PERMITS.acquire()).await;
+    let permit = api.budgets.snapshots.clone().acquire_owned();
+    let permit = tokio::time::timeout(api.server.config.request_timeout(), permit).await;
     let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("never closed");
     let pinned = api.server.consensus.pinned_state().await?;
     let header = api.header_since_v3_8(pinned.revision());

@@ -45,7 +45,7 @@ impl pb::watch_server::Watch for Api {
             fragment_bytes: config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
-        let requests = Some(RequestReader::new(requests));
+        let requests = Some(RequestReader::new(requests, self.budgets.clone()));
         let session = WatchSession {
             api: self.clone(),
             credentials,

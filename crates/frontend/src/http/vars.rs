@@ -21,8 +21,10 @@ pub fn router(server: Arc<Server>) -> Router {
 }
 
 async fn vars(State(server): State<Arc<Server>>) -> Response {
+    // Another program's arguments may hold secrets that rusd cannot recognize.
+    let arguments = (!server.config.is_embedded).then(std::env::args).into_iter().flatten();
     let vars = [
-        ("cmdline", without_secrets(std::env::args()).into()),
+        ("cmdline", without_secrets(arguments).into()),
         ("file_descriptor_limit", conn_limit::open_files_max().into()),
         ("memstats", AllocatorStats::now().map_or_else(|| json!({}), memory)),
         ("raft.status", raft(&server)),

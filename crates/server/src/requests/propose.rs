@@ -138,7 +138,7 @@ impl Proposer {
             requests,
             engine,
             version_gate,
-            budget: ProposalBudget::new(rusd_config::memory_limit::memory_bytes()),
+            budget: ProposalBudget::new(config.memory_limit_bytes),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
             election_timeout: config.election_timeout,

@@ -1,6 +1,6 @@
 //! Catch-up task: syncs unsynced watchers from history, which is read and matched outside the lock.
 
-use super::super::event::{Event, Events};
+use super::super::event::{Event, EventBudget, Events};
 use super::super::watcher::{QueueItem, SyncState, Watcher};
 use super::super::watcher_index::{GroupId, WatcherIndex};
 use super::{BATCH_BYTES, CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY};
@@ -74,7 +74,7 @@ impl Hub {
         match self.history.read(from, to, BATCH_BYTES) {
             Ok((records, next)) => {
                 let next = next.max(from + 1);
-                let deliveries = match_chunk(&watchers, records);
+                let deliveries = match_chunk(&watchers, records, &self.budget);
                 self.end_chunk(next, watchers, deliveries);
                 Some(next)
             }
@@ -157,7 +157,11 @@ enum Chunk {
 
 /// Returns the events for each watcher of a chunk, in the order of `watchers`. A temporary index
 /// matches a thousand watchers of one prefix only once.
-fn match_chunk(watchers: &[(i64, Arc<Watcher>)], records: Vec<Record>) -> Vec<Option<Events>> {
+fn match_chunk(
+    watchers: &[(i64, Arc<Watcher>)],
+    records: Vec<Record>,
+    budget: &Arc<EventBudget>,
+) -> Vec<Option<Events>> {
     let mut index: WatcherIndex<usize> = WatcherIndex::default();
     for (at, (_, watcher)) in watchers.iter().enumerate() {
         index.insert(&watcher.range, watcher.serial, at);
@@ -165,7 +169,7 @@ fn match_chunk(watchers: &[(i64, Arc<Watcher>)], records: Vec<Record>) -> Vec<Op
     let mut matched: Vec<Vec<Arc<Event>>> = Vec::new();
     matched.resize_with(index.group_bound(), Vec::new);
     for record in records {
-        let event = Arc::new(Event::new(record));
+        let event = Arc::new(Event::new(record, budget));
         index.matches(&event.record.kv.key, &mut |group| {
             matched[group as usize].push(event.clone())
         });

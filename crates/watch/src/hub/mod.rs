@@ -11,7 +11,7 @@ mod retention;
 mod state;
 
 use super::delay::{DelayMetrics, PublishTimes};
-use super::event::{self, Event};
+use super::event::{self, Event, EventBudget};
 use super::history::History;
 use super::range::KeyRange;
 use super::recent::RecentEvents;
@@ -69,7 +69,7 @@ pub struct Hub {
     pub send_times: SendTimes,
     /// How long events wait before streams dequeue them.
     pub delays: DelayMetrics,
-    events_bytes_max: usize,
+    budget: Arc<EventBudget>,
 }
 
 /// Current counts, for metrics.
@@ -138,6 +138,11 @@ impl Hub {
     /// Creates a dispatcher at the published revision. History is pinned for it until
     /// [`Hub::dispatch`] returns.
     pub fn new(history: Arc<dyn History>) -> Arc<Self> {
+        Self::with_memory_limit(history, memory_limit::memory_bytes())
+    }
+
+    /// Like [`Hub::new`], for a member with a memory limit of its own.
+    pub fn with_memory_limit(history: Arc<dyn History>, memory_bytes: u64) -> Arc<Self> {
         let next = history.revision() + 1;
         history.keep_from(next);
         let shared = HubState {
@@ -156,8 +161,8 @@ impl Hub {
             missed: None,
             matched: Vec::new(),
         };
-        let events_bytes_max = (memory_limit::memory_bytes() / EVENT_MEMORY_DIVISOR)
-            .max(MIN_EVENT_MEMORY_BYTES) as usize;
+        let events_bytes_max =
+            (memory_bytes / EVENT_MEMORY_DIVISOR).max(MIN_EVENT_MEMORY_BYTES) as usize;
         Arc::new(Self {
             history,
             shared: Mutex::new(shared),
@@ -167,7 +172,7 @@ impl Hub {
             sent: Counter::default(),
             send_times: SendTimes::default(),
             delays: DelayMetrics::default(),
-            events_bytes_max,
+            budget: EventBudget::new(events_bytes_max),
         })
     }
 
@@ -268,7 +273,7 @@ impl Hub {
     ) -> (Arc<StreamQueue>, mpsc::Receiver<QueueItem>) {
         let mut shared = self.shared.lock();
         let slot = shared.free_slots.pop().unwrap_or(shared.streams.len());
-        let (outlet, receiver) = StreamQueue::new(slot, caller, self.events_bytes_max);
+        let (outlet, receiver) = StreamQueue::new(slot, caller, self.budget.clone());
         let state = StreamState {
             outlet: outlet.clone(),
             watchers: 0,
@@ -448,7 +453,7 @@ impl Hub {
     /// Dispatches the records and returns the new position.
     fn dispatch_records(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
         let events: Vec<Arc<Event>> =
-            records.into_iter().map(|record| Arc::new(Event::new(record))).collect();
+            records.into_iter().map(|record| Arc::new(Event::new(record, &self.budget))).collect();
         let published = self.history.published_since(from).unwrap_or_else(Instant::now);
         let mut shared = self.shared.lock();
         shared.published.record(from, published);

@@ -11,19 +11,17 @@ const TIME_SLICE: Duration = Duration::from_millis(4);
 /// Sleep after each slice. It is long enough for a put, and costs searches only a fifth.
 const SLEEP_TIME: Duration = Duration::from_millis(1);
 
-static SEARCH_LOCK: Mutex<()> = Mutex::new(());
-
 /// Throttles one search, on a thread that may block.
 pub struct SearchThrottle<'a> {
     cancelled: &'a CancellationToken,
-    guard: MutexGuard<'static, ()>,
+    guard: MutexGuard<'a, ()>,
     since: Instant,
 }
 
 impl<'a> SearchThrottle<'a> {
     /// Waits for the first time slice. `cancelled` stops the search.
-    pub fn new(cancelled: &'a CancellationToken) -> Self {
-        Self { cancelled, guard: SEARCH_LOCK.lock(), since: Instant::now() }
+    pub fn new(slice: &'a Mutex<()>, cancelled: &'a CancellationToken) -> Self {
+        Self { cancelled, guard: slice.lock(), since: Instant::now() }
     }
 
     /// Must be called often, and with no lock held.

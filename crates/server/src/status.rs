@@ -3,9 +3,8 @@
 //! Some of etcd's errors have the code Unknown, because its own table lacks them. Clients rely on
 //! that.
 
-use rusd_api::ValidationError;
-use rusd_server::Error;
-use rusd_server::error::DowngradeError;
+use crate::Error;
+use crate::error::DowngradeError;
 use rusd_storage::command::limit::Kind;
 use rusd_storage::{AuthRejection, LimitRejection, Rejection, StorageError};
 use rusd_watch::client_stats::LimitExceeded;
@@ -201,20 +200,6 @@ impl From<Error> for Status {
                 Status::unknown(error.to_string())
             }
         }
-    }
-}
-
-impl From<ValidationError> for Status {
-    fn from(refusal: ValidationError) -> Self {
-        Status::invalid_argument(match refusal {
-            ValidationError::EmptyKey => "etcdserver: key is not provided",
-            ValidationError::EmptyOperation => "etcdserver: key not found",
-            ValidationError::ValueProvided => "etcdserver: value is provided",
-            ValidationError::LeaseProvided => "etcdserver: lease is provided",
-            ValidationError::TooManyOps => "etcdserver: too many operations in txn request",
-            ValidationError::DuplicateKey => "etcdserver: duplicate key given in txn request",
-            ValidationError::InvalidSortOption => "etcdserver: invalid sort option",
-        })
     }
 }
 
