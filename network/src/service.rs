@@ -354,7 +354,8 @@ impl Drop for AppendStreamGuard {
 /// Repeats peer admission for a long-lived stream whenever the membership or the peer table
 /// changes.
 struct StreamAdmission {
-    parts: Arc<ServiceState>,
+    /// Weak, because the service owns a tunnel's stream until that is taken.
+    parts: std::sync::Weak<ServiceState>,
     caller: Caller,
     seen: (u64, u64),
     table: tokio::sync::watch::Receiver<u64>,
@@ -364,21 +365,22 @@ impl StreamAdmission {
     fn new(parts: &Arc<ServiceState>, caller: Caller) -> Self {
         let table = parts.links.table.watch();
         let seen = (parts.links.roster.generation(), *table.borrow());
-        Self { parts: parts.clone(), caller, seen, table }
+        Self { parts: Arc::downgrade(parts), caller, seen, table }
     }
 
     fn is_admitted(&mut self) -> bool {
-        if self.parts.links.fenced.is_set() {
+        let Some(parts) = self.parts.upgrade() else { return false };
+        if parts.links.fenced.is_set() {
             return false;
         }
-        let now = (self.parts.links.roster.generation(), *self.table.borrow());
+        let now = (parts.links.roster.generation(), *self.table.borrow());
         if now == self.seen {
             return true;
         }
         self.seen = now;
         // The caller's membership position dates from when the stream was opened, and may be stale.
         // So it may wrongly be rejected as `Stranger`.
-        self.parts.check_admission(&self.caller).is_ok()
+        parts.check_admission(&self.caller).is_ok()
     }
 }
 

@@ -15,22 +15,21 @@
 //! 3. **Peers are served before anything waits for a quorum.** The others may wait for this member.
 //! 4. **The watch dispatcher runs on the client runtime.** The tasks that it wakes run there too,
 //!    and a thousand watchers must not delay a heartbeat.
-//! 5. **Peers are served until the process exits.** A leader transfer still needs them.
+//! 5. **Peers are served until the runtimes stop.** A leader transfer still needs them.
 
 use super::listeners::serve_peers;
 use super::results::ResultDispatcher;
 use super::startup_progress::StartupProgress;
 use super::tls_setup::TlsSetup;
-use super::{BootError, force_new_cluster, tasks};
+use super::{BootError, Owner, force_new_cluster, tasks};
 use crate::access::{Access, Tokens};
 use crate::backup::takeover::PreparedTakeover;
 use crate::config::Config;
-use crate::grpc::Api;
 use crate::grpc::response_budget::ResponseBudget;
+use crate::grpc::{Api, Budgets};
 use crate::identity::bootstrap::{self, BootstrapError};
 use crate::identity::{self, StoredIdentity};
 use crate::logging;
-use crate::memory_limit;
 use crate::metrics::Metrics;
 use crate::server::Server;
 use crate::server::background::backups::BackupMetrics;
@@ -175,9 +174,10 @@ pub async fn assemble(
     peer: Vec<Port>,
     secured: TlsSetup,
     client_runtime: &Handle,
-    (stop, end): (&CancellationToken, &CancellationToken),
+    (owner, end): (&Owner<'_>, &CancellationToken),
     progress: &Arc<StartupProgress>,
 ) -> Result<(Api, Option<LogPosition>), BootError> {
+    let stop = &owner.request.stop;
     // Use the names from the flags until the members have published theirs.
     let initial_members =
         initial_state.stored.founders.iter().map(|member| (member.id, member.name.clone()));
@@ -219,7 +219,7 @@ pub async fn assemble(
     let initial_members = if stored.joins { Vec::new() } else { stored.founders };
     tasks::for_background_work(server, initial_members.clone(), stop);
     if is_new {
-        tasks::for_bootstrap(server, initial_members, progress);
+        tasks::for_bootstrap(server, initial_members, owner.has_new_address, progress);
     }
     Ok((api, committed))
 }
@@ -404,6 +404,7 @@ fn api(
         server.config.request_timeout(),
     );
     let (waiters, tokens) = (results.waiters.clone(), results.tokens.clone());
+    let memory_bytes = server.config.memory_limit_bytes;
     Api {
         access: Access::new(
             &server.config,
@@ -416,8 +417,9 @@ fn api(
             server.config.extensive_metrics,
             vec![client_runtime.clone(), Handle::current()],
         )),
-        response_budget: ResponseBudget::new(memory_limit::memory_bytes()),
-        hub: Hub::new(Arc::new(StateHistory(server.state.clone()))),
+        response_budget: ResponseBudget::new(memory_bytes),
+        budgets: Budgets::new(memory_bytes),
+        hub: Hub::with_memory_limit(Arc::new(StateHistory(server.state.clone())), memory_bytes),
         leases,
         leader_leases: routing.leader_leases(),
         serving_state: Arc::default(),

@@ -2,7 +2,7 @@
 //!
 //! | port | runtime | served from | until |
 //! |---|---|---|---|
-//! | peers | consensus | before a quorum is awaited | process exit: a leader transfer needs them |
+//! | peers | consensus | before a quorum is awaited | the very end: a leader transfer needs them |
 //! | metrics | front | when the member is assembled | the last request has finished |
 //! | clients | front | when it has caught up | the first signal; then requests are drained |
 

@@ -1,10 +1,11 @@
-//! Member lifecycle: startup from the flags to serving clients, and shutdown from a signal to exit.
+//! Member lifecycle: startup from the flags to serving clients, and shutdown. The binary
+//! (`process.rs`) and [`crate::Member`] share it.
 //!
 //! ```text
 //! bind all ports -> take over etcd's data, if any -> determine the identity (bootstrap)
 //!   -> open the store, start Raft, serve peers, start all tasks (assemble) -> serve metrics
 //!   -> apply the known commits, wait for a leader -> publish -> serve clients
-//! SIGTERM -> stop accepting, transfer leadership, drain requests -> close the store -> exit 0
+//! a request -> stop accepting, transfer leadership, drain requests -> close the store
 //! removed from the cluster -> log it, mark the data dir -> the same, without leader transfer
 //! ```
 //!
@@ -15,16 +16,15 @@
 //! There are two runtimes, so that a client's big LIST never delays a heartbeat. "consensus" runs
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
 
-mod arenas;
 mod assemble;
 mod force_new_cluster;
 mod listeners;
 mod live_takeover;
 mod lock_wait;
-mod memory;
 mod new_cluster;
 pub mod notify;
 mod ports;
+mod process;
 mod rejoin;
 mod results;
 mod shutdown;
@@ -52,13 +52,13 @@ pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::Listeners;
 pub use ports::{PortError, Ports};
+pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
 use rusd_network::membership::FencingReason;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
 use shutdown::shut_down;
-use signals::Signals;
 use startup_progress::{StartupPhase, StartupProgress};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,8 +74,6 @@ const CONSENSUS_THREADS: usize = 2;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long open requests may continue on a removed member.
 const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// etcd releases its database lock some time before it closes its last port.
-const TAKEOVER_BIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long startup waits for the cluster version.
 const CLUSTER_VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval for conditions that have no notification.
@@ -141,15 +139,36 @@ pub enum BootError {
     Diverged { member: u64, index: u64 },
 }
 
-/// Runs a member until a signal stops it (`Ok`) or it fails.
-pub fn run(config: Config) -> Result<(), BootError> {
-    let config = Arc::new(config);
-    if config.lock_memory
-        && let Err(error) = memory::lock()
-    {
-        tracing::warn!(%error, "--memory-mlock: failed to lock the memory; it may be swapped to disk");
-    }
-    let secured = TlsSetup::new(&config)?;
+/// Asks a member to shut down.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StopRequest {
+    /// Shut down gracefully.
+    pub stop: CancellationToken,
+    /// While shutting down, wait for neither clients nor peers.
+    pub force: CancellationToken,
+}
+
+/// Whoever runs a member: the binary (`process.rs`) or a [`crate::Member`].
+pub(crate) struct Owner<'a> {
+    pub request: StopRequest,
+    /// Whether the system has just chosen the peer port, so that no former peer can know it.
+    pub has_new_address: bool,
+    /// Called once clients are served.
+    pub on_ready: &'a dyn Fn(&Server),
+}
+
+/// Why a member that has not failed has stopped.
+pub(crate) enum Exit {
+    /// On request, with the result of closing the store.
+    Stopped(Result<(), StorageError>),
+    Removed,
+    /// It has adopted a new member id, and must be started again.
+    Rejoin,
+}
+
+/// Checks all that can be checked before a port is bound.
+pub(crate) fn prepare(config: &Config) -> Result<TlsSetup, BootError> {
+    let secured = TlsSetup::new(config)?;
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
         // On a later start, a missing directory may be a volume that is not mounted.
@@ -157,44 +176,50 @@ pub fn run(config: Config) -> Result<(), BootError> {
             Archive::create_directory(&backup.access);
         }
     }
-    let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
-    if config.socket_reuse_port {
-        lock_wait::wait(&config);
+    Ok(secured)
+}
+
+/// A member's runtimes. Dropping them drops every task and joins every thread.
+pub(crate) struct Runtimes {
+    front: Runtime,
+    consensus: Runtime,
+}
+
+impl Runtimes {
+    /// Thread names begin with `prefix`. By default, clients get one thread per core.
+    pub fn new(prefix: &str, front_threads: Option<usize>) -> Result<Self, BootError> {
+        let cores = std::thread::available_parallelism().map_or(MIN_FRONT_THREADS, usize::from);
+        let front_threads = front_threads.unwrap_or(cores).max(MIN_FRONT_THREADS);
+        Ok(Self {
+            front: runtime(format!("{prefix}front"), front_threads)?,
+            consensus: runtime(format!("{prefix}consensus"), CONSENSUS_THREADS)?,
+        })
     }
-    let bind_timeout = if ready.is_some() { TAKEOVER_BIND_TIMEOUT } else { Duration::ZERO };
-    let ports = bind(&config, &secured, bind_timeout)?;
-    let cores = std::thread::available_parallelism().map_or(MIN_FRONT_THREADS, usize::from);
-    let front = runtime("front", cores.max(MIN_FRONT_THREADS))?;
-    let consensus = runtime("consensus", CONSENSUS_THREADS)?;
-    let result = consensus.block_on(async {
-        let signals = Signals::listen()?;
-        tokio::select! {
-            result = run_member(config, ports, secured, ready, front.handle().clone(), &signals) => result,
-            () = shutdown_deadline(&signals) => {
-                tracing::warn!("shutdown timed out, exiting; acknowledged writes are safe in the log");
-                Ok(())
+
+    /// Runs the member, and blocks until it has stopped.
+    pub fn run(
+        &self,
+        config: Config,
+        ports: Ports,
+        secured: TlsSetup,
+        ready: Option<PreparedTakeover>,
+        owner: &Owner<'_>,
+    ) -> Result<Exit, BootError> {
+        let front = self.front.handle().clone();
+        self.consensus.block_on(async {
+            tokio::select! {
+                exit = run_member(Arc::new(config), ports, secured, ready, front, owner) => exit,
+                () = shutdown_deadline(&owner.request) => {
+                    tracing::warn!("shutdown timed out, exiting; acknowledged writes are safe in the log");
+                    Ok(Exit::Stopped(Ok(())))
+                }
             }
-        }
-    });
-    // Blocking reads that still run belong to disconnected clients, so don't wait for them.
-    front.shutdown_background();
-    consensus.shutdown_background();
-    if matches!(result, Err(BootError::Rejoin(_))) { Err(rejoin::reexec()) } else { result }
-}
-
-/// Binds all ports, retrying for `timeout`.
-fn bind(config: &Config, secured: &TlsSetup, timeout: Duration) -> Result<Ports, PortError> {
-    let started = std::time::Instant::now();
-    loop {
-        match Ports::bind(config, secured) {
-            Err(_) if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
-            bound => return bound,
-        }
+        })
     }
 }
 
-fn runtime(name: &'static str, threads: usize) -> Result<Runtime, BootError> {
-    let arenas = arenas::Arenas::for_threads(threads);
+fn runtime(name: String, threads: usize) -> Result<Runtime, BootError> {
+    let arenas = rusd_sys::heap::Arenas::for_threads(threads);
     let mut builder = Builder::new_multi_thread();
     builder
         .worker_threads(threads)
@@ -205,29 +230,15 @@ fn runtime(name: &'static str, threads: usize) -> Result<Runtime, BootError> {
         .map_err(BootError::Threads)
 }
 
-/// Returns a token that SIGTERM and SIGINT cancel. It is for proxies, which are stateless: a second
-/// signal exits at once.
-///
-/// # Errors
-/// The signal handlers can't be installed.
-pub fn stop_signal() -> Result<CancellationToken, BootError> {
-    let Signals { stop, force: hurry, .. } = Signals::listen()?;
-    tokio::spawn(async move {
-        hurry.cancelled().await;
-        std::process::exit(0)
-    });
-    Ok(stop)
-}
-
-/// Resolves when the process must exit unconditionally. A hanging disk, or a startup that waits for
+/// Resolves when the member must stop unconditionally. A hanging disk, or a startup that waits for
 /// peers, must not block the exit.
-async fn shutdown_deadline(signals: &Signals) {
-    signals.stop.cancelled().await;
-    let hurried = async {
-        signals.force.cancelled().await;
+async fn shutdown_deadline(request: &StopRequest) {
+    request.stop.cancelled().await;
+    let forced = async {
+        request.force.cancelled().await;
         tokio::time::sleep(shutdown::FORCED_CLOSE_TIMEOUT).await;
     };
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT * 3, hurried).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT * 3, forced).await;
 }
 
 async fn run_member(
@@ -236,9 +247,10 @@ async fn run_member(
     secured: TlsSetup,
     ready: Option<PreparedTakeover>,
     front: tokio::runtime::Handle,
-    signals: &Signals,
-) -> Result<(), BootError> {
-    let stop = &signals.stop;
+    owner: &Owner<'_>,
+) -> Result<Exit, BootError> {
+    let request = &owner.request;
+    let stop = &request.stop;
     let Ports { peer, client, client_http, metrics } = ports;
     config.log_effective(ETCD_VERSION);
     let spans = init_tracing(&config, &front)?;
@@ -259,24 +271,24 @@ async fn run_member(
         Ok::<_, BootError>(InitialState { stored, store })
     };
     let Some(initial_state) = stop.run_until_cancelled(begin).await.transpose()? else {
-        return Ok(());
+        return Ok(Exit::Stopped(Ok(())));
     };
     let end = CancellationToken::new();
     let (api, committed) = match progress
         .during(
             StartupPhase::Opening,
-            assemble(config, initial_state, peer, secured, &front, (stop, &end), &progress),
+            assemble(config, initial_state, peer, secured, &front, (owner, &end), &progress),
         )
         .await
     {
-        Err(BootError::Stopped) => return Ok(()),
+        Err(BootError::Stopped) => return Ok(Exit::Stopped(Ok(()))),
         assembled => assembled?,
     };
     let server = api.server.clone();
     let listeners = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
     listeners.serve_metrics(metrics)?;
     let ended = tokio::select! {
-        result = serve_clients(&listeners, committed, (client, client_http), stop, &progress) => result,
+        result = serve_clients(&listeners, committed, (client, client_http), owner, &progress) => result,
         error = failure(&server) => Err(error),
     };
     let result = match ended {
@@ -284,7 +296,7 @@ async fn run_member(
             let is_untouched = rejoin::is_untouched(&server).await;
             let rejoins = is_untouched && rejoin::adopt_replacement_id(&server).await;
             if !rejoins {
-                // The messages are etcd's. Removal is not a failure, so the exit code is 0.
+                // The messages are etcd's.
                 tracing::warn!(error = %BootError::Removed, "server error");
                 tracing::warn!(
                     advice = bootstrap::REJOIN_ADVICE,
@@ -294,8 +306,8 @@ async fn run_member(
             if !is_untouched {
                 bootstrap::mark_removed(&server.engine.directory());
             }
-            shut_down(&listeners, false, REMOVED_DRAIN_TIMEOUT, signals).await;
-            if rejoins { Err(BootError::Rejoin(String::new())) } else { Ok(()) }
+            shut_down(&listeners, false, REMOVED_DRAIN_TIMEOUT, request).await?;
+            Ok(if rejoins { Exit::Rejoin } else { Exit::Removed })
         }
         Err(error) => {
             tracing::error!(%error, "this member leaves service");
@@ -309,13 +321,10 @@ async fn run_member(
             if matches!(error, BootError::SplitBrain { .. }) {
                 fenced::mark(&server.engine.directory(), &error.to_string());
             }
-            shut_down(&listeners, false, DRAIN_TIMEOUT, signals).await;
+            shut_down(&listeners, false, DRAIN_TIMEOUT, request).await?;
             Err(error)
         }
-        Ok(()) => {
-            shut_down(&listeners, true, DRAIN_TIMEOUT * 2, signals).await;
-            Ok(())
-        }
+        Ok(()) => Ok(Exit::Stopped(shut_down(&listeners, true, DRAIN_TIMEOUT * 2, request).await)),
     };
     if let Some(spans) = spans {
         let _ = tokio::task::spawn_blocking(move || spans.close()).await;
@@ -365,10 +374,11 @@ async fn serve_clients(
     listeners: &Listeners,
     committed: Option<LogPosition>,
     (client, client_http): (Vec<Port>, Vec<Port>),
-    stop: &CancellationToken,
+    owner: &Owner<'_>,
     progress: &StartupProgress,
 ) -> Result<(), BootError> {
     let server = &listeners.api.server;
+    let stop = &owner.request.stop;
     let mut ports = Some((client, client_http));
     let mut open_ports = || {
         ports
@@ -400,7 +410,7 @@ async fn serve_clients(
         open_ports()?;
         tracing::info!("ready to serve client requests");
         log_summary(&server.config);
-        notify::ready();
+        (owner.on_ready)(server);
         stop.cancelled().await;
     }
     Ok(())
@@ -463,9 +473,11 @@ async fn failure(server: &Server) -> BootError {
         server.consensus.links().fenced.watch(),
     );
     tokio::select! {
+        // A failed store also stops Raft, and is the cause to report.
+        biased;
         Ok(error) = store.wait_for(Option::is_some) => error.clone().map_or(BootError::ConsensusStopped(String::new()), BootError::Storage),
-        Ok(error) = raft.wait_for(Option::is_some) => BootError::ConsensusStopped(error.clone().unwrap_or_default()),
         Ok(reason) = fencing.wait_for(Option::is_some) => fencing_error(server, reason.as_ref()),
+        Ok(error) = raft.wait_for(Option::is_some) => BootError::ConsensusStopped(error.clone().unwrap_or_default()),
         else => BootError::ConsensusStopped("its tasks are gone".into()),
     }
 }

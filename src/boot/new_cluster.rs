@@ -27,13 +27,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn bootstrap_cluster(
     server: Arc<Server>,
     initial_members: Vec<identity::InitialMember>,
+    has_new_address: bool,
     progress: Arc<StartupProgress>,
 ) {
     let initial_members: BTreeMap<u64, Vec<String>> =
         initial_members.into_iter().map(|peer| (peer.id, peer.peer_urls)).collect();
     let others: Vec<u64> =
         initial_members.keys().copied().filter(|id| *id != server.identity.member_id).collect();
-    if others.is_empty() {
+    if others.is_empty() && !has_new_address {
         tokio::time::sleep(SINGLE_MEMBER_DELAY).await;
     }
     let first = decide(&server, &others, &progress).await;

@@ -8,6 +8,7 @@ use rusd_transport::Port;
 use rusd_transport::tls::Acceptor;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use url::Url;
 
 /// All bound ports, by flag.
@@ -90,6 +91,37 @@ impl Ports {
             )?,
         })
     }
+
+    /// Like [`Self::bind`], retrying for `timeout`.
+    pub(crate) fn bind_within(
+        config: &Config,
+        secured: &TlsSetup,
+        timeout: Duration,
+    ) -> Result<Self, PortError> {
+        let started = Instant::now();
+        loop {
+            match Self::bind(config, secured) {
+                Err(_) if started.elapsed() < timeout => std::thread::sleep(super::POLL_INTERVAL),
+                bound => return bound,
+            }
+        }
+    }
+
+    /// Replaces port 0 with the chosen port, in the listen URLs that these ports were bound from.
+    pub(crate) fn resolve(&self, config: &mut Config) {
+        for (ports, urls) in [
+            (&self.peer, &mut config.listen_peer_urls),
+            (&self.client, &mut config.listen_client_urls),
+            (&self.client_http, &mut config.listen_client_http_urls),
+            (&self.metrics, &mut config.listen_metrics_urls),
+        ] {
+            for (port, index) in ports.iter().zip(bind_order(urls)) {
+                if let Some(number) = port.tcp_port() {
+                    urls[index].set_port(Some(number)).expect("a TCP URL has a host");
+                }
+            }
+        }
+    }
 }
 
 /// Binds the ports of one flag. URLs with and without TLS may share a port. `tls` has the schemes
@@ -100,16 +132,9 @@ fn bind(
     tls: Option<(&[&str], &Arc<Acceptor>)>,
     reuse_port: bool,
 ) -> Result<Vec<Port>, PortError> {
-    let mut addresses: Vec<(String, &Url)> = Vec::new();
-    for url in urls {
+    let port = |index: usize| {
+        let url = &urls[index];
         let address = target(url);
-        if !addresses.iter().any(|(known, _)| *known == address) || address.ends_with(":0") {
-            addresses.push((address, url));
-        }
-    }
-    // `0.0.0.0` comes last, so that it leaves IPv6 to a URL that names such an address.
-    addresses.sort_by_key(|(_, url)| url.host_str() == Some("0.0.0.0"));
-    let port = |(address, url): (String, &Url)| {
         let port = Port::bind(url, reuse_port).map_err(|error| PortError {
             flag,
             url: url.clone(),
@@ -126,7 +151,20 @@ fn bind(
             port.with_tls(acceptor.clone(), !plain.is_empty())
         })
     };
-    addresses.into_iter().map(port).collect()
+    bind_order(urls).into_iter().map(port).collect()
+}
+
+/// Returns the index of one URL for each port.
+fn bind_order(urls: &[Url]) -> Vec<usize> {
+    let addresses: Vec<String> = urls.iter().map(target).collect();
+    let needs_port = |index: &usize| {
+        let address = &addresses[*index];
+        address.ends_with(":0") || !addresses[..*index].contains(address)
+    };
+    let mut order: Vec<usize> = (0..urls.len()).filter(needs_port).collect();
+    // `0.0.0.0` comes last, so that it leaves IPv6 to a URL that names such an address.
+    order.sort_by_key(|index| urls[*index].host_str() == Some("0.0.0.0"));
+    order
 }
 
 #[cfg(test)]

@@ -2,14 +2,11 @@
 //!
 //! At startup no peer responded to its check for an existing cluster, so it followed its flags. If
 //! the cluster has an unstarted member with its peer URLs, it was replaced: it adopts that member's
-//! id, as it would have at startup, and re-executes itself. Otherwise an operator may still be
+//! id, as it would have at startup, and is started again. Otherwise an operator may still be
 //! about to add it, and the next start finds that member.
 
-use super::BootError;
 use crate::identity::{self, bootstrap};
 use crate::server::Server;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The rejecting peer may have just started, and have applied the removal but not yet the addition.
@@ -50,15 +47,4 @@ pub async fn adopt_replacement_id(server: &Server) -> bool {
         tracing::warn!(%error, "failed to adopt the member id that the cluster reserves for this member");
     }
     replaced.is_ok()
-}
-
-/// Replaces this process with a new one, with the same arguments. Returns only on failure.
-pub fn reexec() -> BootError {
-    crate::logging::flush();
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new("/proc/self/exe");
-    if let Some(name) = arguments.next() {
-        command.arg0(name);
-    }
-    BootError::Rejoin(command.args(arguments).exec().to_string())
 }

@@ -15,11 +15,11 @@
 //! as it may be killed at any time.
 
 use super::listeners::Listeners;
-use super::notify;
-use super::signals::Signals;
+use super::{StopRequest, notify};
 use crate::http::serve;
 use crate::server::{Server, continuous};
 use parking_lot::Mutex;
+use rusd_storage::StorageError;
 use rusd_storage::progress::{LogBackoff, format_duration};
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl ShutdownStep {
         *self.0.lock() = what;
     }
 
-    async fn report(&self) {
+    async fn report(&self, is_embedded: bool) {
         let mut reminder = LogBackoff::after(LOG_AFTER_SECS);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -50,10 +50,14 @@ impl ShutdownStep {
                 continue;
             }
             let mut what = (*self.0.lock()).to_owned();
+            let so_far = format_duration(reminder.elapsed());
+            if is_embedded {
+                tracing::info!(so_far, "still shutting down: waiting for {what}");
+                continue;
+            }
             if what == CLIENTS {
                 what = format!("{what} (connections: {})", serve::clients());
             }
-            let so_far = format_duration(reminder.elapsed());
             tracing::info!(
                 so_far,
                 "still shutting down: waiting for {what}; send a second signal to stop waiting"
@@ -66,17 +70,17 @@ impl ShutdownStep {
 const CLIENTS: &str = "client requests to finish";
 
 /// Shuts the member down. A `healthy` one transfers leadership first. Requests may continue for
-/// `drain_timeout`.
+/// `drain_timeout`. It fails only if the store of a healthy member does not close cleanly.
 pub async fn shut_down(
     listeners: &Listeners,
     healthy: bool,
     drain_timeout: Duration,
-    signals: &Signals,
-) {
+    request: &StopRequest,
+) -> Result<(), StorageError> {
     let step = ShutdownStep::default();
     tokio::select! {
-        () = steps(listeners, healthy, drain_timeout, signals, &step) => {}
-        () = step.report() => unreachable!("it never returns"),
+        closed = steps(listeners, healthy, drain_timeout, request, &step) => closed,
+        () = step.report(listeners.api.server.config.is_embedded) => unreachable!("it never returns"),
     }
 }
 
@@ -84,28 +88,30 @@ async fn steps(
     listeners: &Listeners,
     healthy: bool,
     drain_timeout: Duration,
-    signals: &Signals,
+    request: &StopRequest,
     step: &ShutdownStep,
-) {
+) -> Result<(), StorageError> {
     let server = &listeners.api.server;
-    notify::stopping("shutting down");
+    if !server.config.is_embedded {
+        notify::stopping("shutting down");
+    }
     listeners.shutdown.cancel();
     listeners.tasks.close();
     if healthy {
         step.set("another member to take over leadership");
-        signals.force.run_until_cancelled(transfer_leadership(server)).await;
+        request.force.run_until_cancelled(transfer_leadership(server)).await;
     }
     step.set(CLIENTS);
-    let _ = signals
+    let _ = request
         .force
         .run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait()))
         .await;
     step.set("the disk");
     if healthy {
         // A single member is still the leader here, and no client can renew a lease any more.
-        signals.force.run_until_cancelled(listeners.api.leases.checkpoint_all()).await;
+        request.force.run_until_cancelled(listeners.api.leases.checkpoint_all()).await;
         step.set("the last upload of the continuous backup");
-        signals.force.run_until_cancelled(continuous::flush(server)).await;
+        request.force.run_until_cancelled(continuous::flush(server)).await;
         step.set("the disk");
     }
     listeners.end.cancel();
@@ -118,10 +124,12 @@ async fn steps(
     match tokio::task::spawn_blocking(close).await {
         Ok(Ok(())) => tracing::info!("closed the member"),
         Ok(Err(error)) if healthy => {
-            tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log")
+            tracing::error!(%error, "failed to close the store cleanly; acknowledged writes are safe in the log");
+            return Err(error);
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// Transfers leadership, so that the other members don't have to wait for an election.

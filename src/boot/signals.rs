@@ -1,12 +1,11 @@
 //! Signal handling: the first SIGTERM or SIGINT starts a graceful shutdown, the second stops
 //! waiting for clients and peers.
 
-use super::BootError;
+use super::{BootError, StopRequest};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
 
 /// Ctrl-C reaches all processes of a terminal, and a supervisor among them may forward it. Both
 /// signals arrive together, and count as one.
@@ -15,10 +14,7 @@ const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 /// The shutdown that signals have requested.
 #[derive(Clone, Debug, Default)]
 pub struct Signals {
-    /// Cancelled by the first signal: shut down gracefully.
-    pub stop: CancellationToken,
-    /// Cancelled by the second signal: shut down without waiting.
-    pub force: CancellationToken,
+    pub request: StopRequest,
     first: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -43,16 +39,16 @@ impl Signals {
 
     fn handle(&self, signal: i32) {
         let first = *self.first.lock().get_or_insert_with(Instant::now);
-        if !self.stop.is_cancelled() {
+        if !self.request.stop.is_cancelled() {
             tracing::info!(signal, "received signal; shutting down");
-            self.stop.cancel();
-        } else if first.elapsed() >= DEBOUNCE_INTERVAL && !self.force.is_cancelled() {
+            self.request.stop.cancel();
+        } else if first.elapsed() >= DEBOUNCE_INTERVAL && !self.request.force.is_cancelled() {
             tracing::warn!(
                 signal,
                 "received another signal; shutting down without waiting for clients or other \
                  members"
             );
-            self.force.cancel();
+            self.request.force.cancel();
         }
     }
 }
@@ -66,9 +62,9 @@ mod tests {
         let signals = Signals::default();
         signals.handle(2);
         signals.handle(15);
-        assert!(signals.stop.is_cancelled() && !signals.force.is_cancelled());
+        assert!(signals.request.stop.is_cancelled() && !signals.request.force.is_cancelled());
         *signals.first.lock() = Instant::now().checked_sub(DEBOUNCE_INTERVAL);
         signals.handle(2);
-        assert!(signals.force.is_cancelled());
+        assert!(signals.request.force.is_cancelled());
     }
 }

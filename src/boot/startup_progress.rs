@@ -23,9 +23,9 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often systemd is notified.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(3);
-/// The least activity per interval that counts as progress: CPU time in hundredths of a second, or
-/// bytes of disk I/O. A deadlocked member still runs timers and heartbeats.
-const MIN_CPU_TICKS: u64 = 30;
+/// The least activity per interval that counts as progress: CPU time or disk I/O.
+/// A deadlocked member still runs timers and heartbeats.
+const MIN_CPU_TIME: Duration = Duration::from_millis(300);
 const MIN_DISK_BYTES: u64 = 256 << 10;
 
 /// Why a member doesn't serve yet.
@@ -108,7 +108,9 @@ impl StartupProgress {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let is_due = self.reminder.lock().is_due();
-            let must_notify = notify::is_enabled() && notified.elapsed() >= NOTIFY_INTERVAL;
+            let must_notify = !self.config.is_embedded
+                && notify::is_enabled()
+                && notified.elapsed() >= NOTIFY_INTERVAL;
             if !is_due && !must_notify {
                 continue;
             }
@@ -253,40 +255,28 @@ async fn leader_wait_reason(server: &Server) -> WaitReason {
 /// Cumulative CPU time and disk I/O of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ResourceUsage {
-    ticks: u64,
+    cpu_time: Duration,
     disk_bytes: u64,
 }
 
 impl ResourceUsage {
     fn so_far() -> Self {
-        let read =
-            |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-        Self::read(&read("stat"), &read("io"))
-    }
-
-    /// Parses `/proc/PID/stat` and `/proc/PID/io`.
-    fn read(stat: &str, io: &str) -> Self {
-        // The process name is in parentheses and may contain spaces. User and system time are
-        // fields 14 and 15.
-        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-        let bytes = io.lines().filter_map(|line| {
-            line.strip_prefix("read_bytes: ").or_else(|| line.strip_prefix("write_bytes: "))
-        });
-        let sum = |numbers: &mut dyn Iterator<Item = &str>| {
-            numbers.filter_map(|number| number.parse::<u64>().ok()).sum()
-        };
-        Self { ticks: sum(&mut times.into_iter()), disk_bytes: sum(&mut bytes.into_iter()) }
+        let system = rusd_sys::system();
+        Self {
+            cpu_time: system.cpu_time().unwrap_or_default(),
+            disk_bytes: system.disk_io_bytes().unwrap_or_default(),
+        }
     }
 
     fn since(&self, before: &Self) -> Self {
         Self {
-            ticks: self.ticks.saturating_sub(before.ticks),
+            cpu_time: self.cpu_time.saturating_sub(before.cpu_time),
             disk_bytes: self.disk_bytes.saturating_sub(before.disk_bytes),
         }
     }
 
     fn shows_progress(&self) -> bool {
-        self.ticks >= MIN_CPU_TICKS || self.disk_bytes >= MIN_DISK_BYTES
+        self.cpu_time >= MIN_CPU_TIME || self.disk_bytes >= MIN_DISK_BYTES
     }
 }
 
@@ -296,31 +286,17 @@ mod tests {
 
     #[test]
     fn cpu_or_disk_use_counts_as_progress() {
-        let stat = |user: u64, system: u64| {
-            format!(
-                "7 (a (b) c) S 1 7 7 0 -1 4194304 100 0 0 0 {user} {system} 0 0 20 0 9 0 100 5 6\n"
-            )
+        let usage = |millis, disk_bytes| ResourceUsage {
+            cpu_time: Duration::from_millis(millis),
+            disk_bytes,
         };
-        let io = |read: u64, written: u64| {
-            format!(
-                "rchar: 9\nwchar: 9\nsyscr: 1\nsyscw: 1\nread_bytes: {read}\nwrite_bytes: \
-                 {written}\ncancelled_write_bytes: 4096\n"
-            )
-        };
-        let before = ResourceUsage::read(&stat(100, 10), &io(5, 6));
-        assert_eq!(before, ResourceUsage { ticks: 110, disk_bytes: 11 });
-        for (stat, io, is_progressing) in [
-            (stat(101, 11), io(5, 4096), false),
-            (stat(120, 30), io(5, 6), true),
-            (stat(100, 10), io(5, 1 << 20), true),
-            (stat(100, 10), io(1 << 20, 6), true),
-            (String::new(), String::new(), false),
+        for (now, is_progressing) in [
+            (usage(1120, 4101), false),
+            (usage(1500, 11), true),
+            (usage(1100, 1 << 20), true),
+            (usage(0, 0), false),
         ] {
-            assert_eq!(
-                ResourceUsage::read(&stat, &io).since(&before).shows_progress(),
-                is_progressing,
-                "{stat}{io}"
-            );
+            assert_eq!(now.since(&usage(1100, 11)).shows_progress(), is_progressing, "{now:?}");
         }
     }
 }

@@ -11,8 +11,8 @@
 //! | [`for_bootstrap`] | consensus | once peers are served | when done, or with openraft |
 //!
 //! Some long-lived tasks are spawned elsewhere: one per port (`listeners.rs`), one that closes
-//! streams without a leader (`crates/frontend/src/grpc/middleware/prechecks.rs`), and the signal handlers
-//! (`signals.rs`). Short-lived tasks are spawned where their work is.
+//! streams without a leader (the gRPC middleware), and the signal handlers (`signals.rs`).
+//! Short-lived tasks are spawned where their work is.
 
 use super::new_cluster;
 use super::startup_progress::StartupProgress;
@@ -212,11 +212,17 @@ pub fn for_background_work(
 pub fn for_bootstrap(
     server: &Arc<Server>,
     initial_members: Vec<InitialMember>,
+    has_new_address: bool,
     progress: &Arc<StartupProgress>,
 ) {
     let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
     group.start_cancellable(
         "bootstrap",
-        new_cluster::bootstrap_cluster(server.clone(), initial_members, progress.clone()),
+        new_cluster::bootstrap_cluster(
+            server.clone(),
+            initial_members,
+            has_new_address,
+            progress.clone(),
+        ),
     );
 }

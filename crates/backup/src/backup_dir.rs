@@ -284,13 +284,17 @@ impl Write for BlockSender<'_> {
             return Ok(());
         }
         let block = std::mem::replace(&mut self.block, Vec::with_capacity(BLOCK_BYTES));
-        match self
-            .runtime
-            .block_on(tokio::time::timeout(WRITE_STALL_TIMEOUT, self.sender.send(block)))
-        {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "disk write stalled for 60 s")),
+        let sender = self.sender.clone();
+        // In a task, because a runtime that shuts down cancels tasks, but makes other timers panic.
+        let send =
+            async move { tokio::time::timeout(WRITE_STALL_TIMEOUT, sender.send(block)).await };
+        match self.runtime.block_on(self.runtime.spawn(send)) {
+            Ok(Ok(Ok(()))) => Ok(()),
+            Ok(Ok(Err(_))) => Err(io::ErrorKind::BrokenPipe.into()),
+            Ok(Err(_)) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "disk write stalled for 60 s"))
+            }
+            Err(_) => Err(io::Error::other("the member is stopping")),
         }
     }
 }
