@@ -1,4 +1,22 @@
 //! rusd, a distributed key-value store compatible with etcd v3.
+//!
+//! A [`Member`] is a complete server inside your program, and any etcd client can connect to it.
+//! A [`Cluster`] runs several on free ports, for tests.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), rusd::Error> {
+//! let member = rusd::Member::builder("data").start().await?;
+//! println!("serving at {}", member.client_url());
+//! member.shutdown().await?; // Its threads, ports and locks are free.
+//! # Ok(()) }
+//! ```
+//!
+//! The process stays yours: a member never exits it, handles no signals, reads no `ETCD_*`
+//! variables, and installs no allocator, panic hook or logger. It logs through [`tracing`], and
+//! reports a fatal fault as an [`Error`].
+//!
+//! The default feature `cli` is the `rusd` binary. A library user turns it off with
+//! `default-features = false`.
 
 // An RPC's future nests those of all layers below it, down to the ReadIndex quorum check. The
 // compiler counts each layer against this limit.
@@ -13,6 +31,9 @@ pub mod cli;
 #[doc(hidden)]
 pub mod proxy;
 
+mod member;
+
+pub use member::{Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
 #[doc(inline)]
 pub use rusd_api as pb;
 

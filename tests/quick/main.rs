@@ -4,6 +4,9 @@
 //! no root, and nothing that only Linux has.
 
 mod cluster;
+mod portable;
 mod services;
 
 mod first_steps;
+
+mod embedded;
