@@ -143,12 +143,28 @@ impl Metrics {
             client_stats::read(page, &sources, &self.callers);
             prefixes::read(page, sources.server);
             limits::read(page, sources.server, &self.callers);
+            Self::coalescing(page, 0, 0);
         })
     }
 
     /// Returns the text of a scrape for a proxy, which is not a member.
     pub fn render_proxy(&self) -> Vec<u8> {
-        self.write(process::read)
+        self.render_coalescing_proxy(0, 0)
+    }
+
+    /// Like [`Self::render_proxy`], with the watches and events that coalescing saves the members.
+    pub fn render_coalescing_proxy(&self, watchers: usize, events: u64) -> Vec<u8> {
+        self.write(|page| {
+            process::read(page);
+            Self::coalescing(page, watchers, events);
+        })
+    }
+
+    fn coalescing(page: &mut Page, watchers: usize, events: u64) {
+        let help = "Total number of current watchers coalescing";
+        page.gauge("etcd_grpc_proxy_watchers_coalescing_total", help, watchers as f64);
+        let help = "Total number of events coalescing";
+        page.count("etcd_grpc_proxy_events_coalescing_total", help, events);
     }
 
     fn write(&self, rest: impl FnOnce(&mut Page)) -> Vec<u8> {

@@ -1,5 +1,5 @@
 //! Stub metrics for etcd components that rusd lacks: the v2 store, in which etcd still keeps its
-//! members, and the gRPC proxy in the same binary. They are always zero, and exist so that queries
+//! members, and the cache of the gRPC proxy. They are always zero, and exist so that queries
 //! for them succeed.
 
 use super::page::Page;
@@ -11,7 +11,6 @@ pub(super) fn read(page: &mut Page) {
             "etcd_debugging_store_watch_requests_total",
             "Total number of incoming watch requests (new or reestablished).",
         ),
-        ("etcd_grpc_proxy_events_coalescing_total", "Total number of events coalescing"),
     ] {
         page.count(name, help, 0);
     }
@@ -20,10 +19,6 @@ pub(super) fn read(page: &mut Page) {
         ("etcd_grpc_proxy_cache_hits_total", "Total number of cache hits"),
         ("etcd_grpc_proxy_cache_keys_total", "Total number of keys/ranges cached"),
         ("etcd_grpc_proxy_cache_misses_total", "Total number of cache misses"),
-        (
-            "etcd_grpc_proxy_watchers_coalescing_total",
-            "Total number of current watchers coalescing",
-        ),
     ] {
         page.gauge(name, help, 0.0);
     }
