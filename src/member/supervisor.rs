@@ -68,7 +68,8 @@ impl Supervisor {
     }
 
     pub async fn failed(&self) -> Error {
-        self.outcome().await.expect_err("only `stop` and `drop` end a member without an error")
+        // Startup also ends without an error if consensus stops while the member is published.
+        self.outcome().await.err().unwrap_or_else(|| Error::from_boot(BootError::Stopped))
     }
 
     /// Makes a later [`Self::stop`] wait for neither clients nor peers.
