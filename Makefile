@@ -31,7 +31,7 @@ build-quick: ## the same, slightly slower at run time, but much faster to rebuil
 	$(CARGO) build --release --bin rusd --config .cargo/quick.toml
 
 test: ## tier 1: every service, failover and the store; needs only Rust and a C compiler
-	$(cargo_test) $(quick_tests:%=--test %)
+	$(cargo_test) $(quick_tests:%=--test %) -- --skip ::slow_
 
 .PHONY: test-all test-rest unit
 test-all: test ## tier 2: also the tests that need etcd, root or time; lists those that it skips
@@ -41,6 +41,7 @@ test-rest: tools ## only what test-all adds to test
 	@mkdir -p target && rm -f $(skipped)
 	export RUSD_SKIPPED=$(skipped); code=0; \
 		$(cargo_test) --lib --bins $(other_tests:%=--test %) || code=$$?; \
+		$(cargo_test) $(quick_tests:%=--test %) ::slow_ || code=$$?; \
 		$(cargo_test) --doc || code=$$?; \
 		scripts/skipped.sh $(skipped) && exit $$code
 
