@@ -1,6 +1,8 @@
 //! The TCP gateway's endpoint pool: load balancing and failover. An endpoint that fails to connect
-//! is deactivated, and retried after a delay.
+//! is deactivated, and retried after a delay, or as soon as no other is left.
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use rand::RngExt;
 use rusd_transport::dns::{self, Server};
 use socket2::{SockRef, TcpKeepalive};
@@ -33,6 +35,16 @@ struct Target {
     is_active: AtomicBool,
 }
 
+impl Target {
+    async fn reactivate(&self) -> io::Result<TcpStream> {
+        let stream = connect(&self.server).await?;
+        if !self.is_active.swap(true, Ordering::Relaxed) {
+            tracing::info!(address = %self, "activated");
+        }
+        Ok(stream)
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", address(&self.server))
@@ -55,6 +67,12 @@ impl EndpointPool {
 
     /// Connects to an endpoint; `None` if none is reachable.
     pub async fn connect(&self) -> Option<TcpStream> {
+        let mut inactive: FuturesUnordered<_> = self
+            .members
+            .iter()
+            .filter(|member| !member.is_active.load(Ordering::Relaxed))
+            .map(Target::reactivate)
+            .collect();
         while let Some(member) = self.choose() {
             match connect(&member.server).await {
                 Ok(stream) => return Some(stream),
@@ -62,6 +80,11 @@ impl EndpointPool {
                     member.is_active.store(false, Ordering::Relaxed);
                     tracing::warn!(address = %member, interval = ?self.interval, %error, "deactivated endpoint");
                 }
+            }
+        }
+        while let Some(outcome) = inactive.next().await {
+            if let Ok(stream) = outcome {
+                return Some(stream);
             }
         }
         None
@@ -109,15 +132,9 @@ impl EndpointPool {
     }
 
     async fn try_reactivate(&self, member: &Target) {
-        match connect(&member.server).await {
-            Ok(_) => {
-                member.is_active.store(true, Ordering::Relaxed);
-                tracing::info!(address = %member, "activated");
-            }
-            Err(error) => {
-                let interval = self.interval;
-                tracing::warn!(address = %member, ?interval, %error, "failed to activate endpoint (stay inactive for another interval)");
-            }
+        if let Err(error) = member.reactivate().await {
+            let interval = self.interval;
+            tracing::warn!(address = %member, ?interval, %error, "failed to activate endpoint (stay inactive for another interval)");
         }
     }
 }
