@@ -1,18 +1,18 @@
 //! `rusd gateway start`: the command line of the TCP proxy. Flags, messages and exit codes match
 //! `etcd gateway`.
 
-use super::proxy::{endpoint_source, members, start};
+use super::proxy::{endpoint_source, file, members, start};
 use super::{log_at, print};
 use crate::boot::notify;
 use crate::config::value;
 use crate::proxy::gateway::{GatewayError, TcpGateway};
-use clap::{Arg, ArgMatches, Command, value_parser};
-use std::path::PathBuf;
+use clap::{Arg, ArgMatches, Command};
 use std::process::ExitCode;
 use std::time::Duration;
 
 pub fn command() -> Command {
     let start = Command::new("start")
+        .args_override_self(true)
         .about("Forward TCP connections to any available member")
         .after_help(
             "TLS is end to end between client and member, so member certificates must also be \
@@ -27,23 +27,19 @@ pub fn command() -> Command {
                 .help("Address on which to accept client connections."),
         )
         .args(members())
-        .arg(
-            Arg::new("trusted-ca-file")
-                .long("trusted-ca-file")
-                .value_name("FILE")
-                .value_parser(value_parser!(PathBuf))
-                .help(
-                    "CA file, which must exist with --discovery-srv. As in etcd, it is not used \
-                     otherwise.",
-                ),
-        )
+        .arg(file(
+            "trusted-ca-file",
+            "CA file, which must exist with --discovery-srv. As in etcd, it is not used otherwise.",
+        ))
         .arg(
             Arg::new("retry-delay")
                 .long("retry-delay")
                 .value_name("DURATION")
                 .default_value("1m0s")
                 .value_parser(value::duration)
-                .help("Delay before retrying a member that did not accept a connection."),
+                .help(
+                    "Delay before retrying a member that refused a connection, while others work.",
+                ),
         );
     Command::new("gateway")
         .about("Run a TCP proxy that gives clients one address for all members")

@@ -6,10 +6,14 @@ use crate::boot;
 use crate::config::{self, Config, Flags, arguments, flags, value};
 use crate::proxy::balancer::KeepaliveConfig;
 use crate::proxy::endpoints::EndpointSource;
+use crate::proxy::forwarder::MessageLimits;
 use crate::proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
 use crate::proxy::namespace::Namespace;
+use crate::proxy::resolver::ResolverConfig;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_transport::tls::{Certificate, Settings};
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -58,18 +62,12 @@ const MEMBER_FLAGS: &[(&str, &str, &str)] = &[
     ("grpc-keepalive-timeout", "grpc-keepalive-timeout", ""),
 ];
 
+/// What a size limit of 0 stands for: the defaults of etcd's client.
+const CLIENT_SEND_BYTES: usize = 2 << 20;
+const CLIENT_RECEIVE_BYTES: usize = i32::MAX as usize;
+
 /// Flags for unsupported features, each with an alternative.
 const UNSUPPORTED_FLAGS: &[(&str, &str)] = &[
-    (
-        "resolver-prefix",
-        "proxies don't register themselves in the cluster, so give clients the addresses of all \
-         of them",
-    ),
-    (
-        "resolver-ttl",
-        "proxies don't register themselves in the cluster, so give clients the addresses of all \
-         of them",
-    ),
     ("experimental-leasing-prefix", "the proxy doesn't cache keys, so remove this flag"),
     (
         "experimental-serializable-ordering",
@@ -85,8 +83,13 @@ fn text(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
 }
 
-fn file(name: &'static str, help: &'static str) -> Arg {
-    text(name, "FILE", help).value_parser(value_parser!(PathBuf))
+/// A path, which may be empty for none.
+pub fn file(name: &'static str, help: &'static str) -> Arg {
+    text(name, "FILE", help).value_parser(value_parser!(OsString))
+}
+
+fn path(matches: &ArgMatches, name: &str) -> Option<PathBuf> {
+    matches.get_one::<OsString>(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 fn duration(name: &'static str, default: &'static str, help: &'static str) -> Arg {
@@ -140,7 +143,7 @@ pub fn endpoint_source(matches: &ArgMatches, trusted_ca: &str) -> EndpointSource
         domain: text("discovery-srv"),
         cluster: text("discovery-srv-name"),
         allows_insecure: is_on(matches, "insecure-discovery"),
-        trusted_ca: matches.get_one::<PathBuf>(trusted_ca).cloned(),
+        trusted_ca: path(matches, trusted_ca),
     }
 }
 
@@ -185,10 +188,11 @@ pub fn visible_command() -> Command {
         if help.is_empty() { argument } else { argument.help(*help) }
     };
     let start = Command::new("start")
-        .about("Forward client requests to live members")
+        .args_override_self(true)
+        .about("Forward client requests to healthy members")
         .after_help(
-            "Responses are not cached and watches are not coalesced. To forward TCP connections \
-             unchanged, use `rusd gateway start`.",
+            "Streams continue when a member fails, and equal watches are coalesced. To forward TCP \
+             connections unchanged, use `rusd gateway start`.",
         )
         .arg(
             text("listen-addr", "HOST:PORT", "Address on which to accept client connections.")
@@ -205,6 +209,20 @@ pub fn visible_command() -> Command {
             .default_value("127.0.0.1:23790"),
         )
         .arg(text(
+            "resolver-prefix",
+            "PREFIX",
+            "Register --advertise-client-url under this key prefix, and return all proxies that \
+             are registered there as the member list.",
+        ))
+        .arg(
+            text(
+                "resolver-ttl",
+                "SECONDS",
+                "Time after which a dead proxy's registration expires.",
+            )
+            .value_parser(ttl_secs),
+        )
+        .arg(text(
             "namespace",
             "PREFIX",
             "Confine clients to the keys under this prefix, which is stripped from the keys \
@@ -214,21 +232,16 @@ pub fn visible_command() -> Command {
             text(
                 "max-send-bytes",
                 "BYTES",
-                "Maximum size of a request with --namespace. Without it, only the members' \
-                 --max-request-bytes applies.",
+                "Maximum size of a request; 0 means 2 MiB. The default applies only with \
+                 --namespace.",
             )
             .default_value("1572864")
             .value_parser(value_parser!(u32)),
         )
         .arg(
-            text(
-                "max-recv-bytes",
-                "BYTES",
-                "Maximum size of a response with --namespace, which buffers each response in \
-                 memory.",
-            )
-            .default_value("2147483647")
-            .value_parser(value_parser!(u32)),
+            text("max-recv-bytes", "BYTES", "Maximum size of a response; 0 means the default.")
+                .default_value("2147483647")
+                .value_parser(value_parser!(u32)),
         )
         .arg(file(
             "cert",
@@ -276,7 +289,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     log_at(if is_on(matches, "debug") { "debug" } else { "info" });
     start(async |stop| {
         let listen = matches.get_one::<String>("listen-addr").map_or("", String::as_str);
-        let bound = proxy(matches, listen_address(listen).await?)?.bind().await?;
+        let proxy = proxy(matches, listen_address(listen).await?)?;
+        let bound = proxy.bind_with(limits(matches), resolver(matches)?).await?;
         bound.serve(stop).await.map_err(ProxyError::from)
     })
 }
@@ -293,8 +307,7 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<GrpcProxy, ProxyErr
     }
     let text = |name: &str| matches.get_one::<String>(name).cloned().unwrap_or_default();
     let time = |name: &str| matches.get_one::<Duration>(name).copied().unwrap_or_default();
-    let bytes =
-        |name: &str| matches.get_one::<u32>(name).map_or(usize::MAX, |bytes| *bytes as usize);
+    let limits = limits(matches);
     Ok(GrpcProxy {
         clients: Config::new(&member_flags(matches, listen)?)?,
         members: endpoint_source(matches, "cacert"),
@@ -306,10 +319,43 @@ fn proxy(matches: &ArgMatches, listen: SocketAddr) -> Result<GrpcProxy, ProxyErr
         },
         sync_interval: time("endpoints-auto-sync-interval"),
         advertised: text("advertise-client-url"),
-        namespace: Some(text("namespace")).filter(|prefix| !prefix.is_empty()).map(|prefix| {
-            Namespace::new(&prefix, bytes("max-send-bytes"), bytes("max-recv-bytes"))
-        }),
+        namespace: Some(text("namespace"))
+            .filter(|prefix| !prefix.is_empty())
+            .map(|prefix| Namespace::new(&prefix, limits.request_bytes, limits.response_bytes)),
     })
+}
+
+fn limits(matches: &ArgMatches) -> MessageLimits {
+    // Only a namespace needs whole messages in memory.
+    let decodes = matches.get_one::<String>("namespace").is_some_and(|prefix| !prefix.is_empty());
+    let is_given = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
+    let bytes = |name: &str, for_zero: usize| match matches.get_one::<u32>(name) {
+        Some(0) => for_zero,
+        Some(bytes) if decodes || is_given(name) => *bytes as usize,
+        _ => usize::MAX,
+    };
+    MessageLimits {
+        request_bytes: bytes("max-send-bytes", CLIENT_SEND_BYTES),
+        response_bytes: bytes("max-recv-bytes", CLIENT_RECEIVE_BYTES),
+    }
+}
+
+/// Parses `--resolver-ttl`, which a template may leave empty.
+fn ttl_secs(text: &str) -> Result<i64, std::num::ParseIntError> {
+    if matches!(text, "" | "0s") { Ok(0) } else { text.parse() }
+}
+
+fn resolver(matches: &ArgMatches) -> Result<Option<ResolverConfig>, ProxyError> {
+    let text = |name: &str| matches.get_one::<String>(name).map_or("", String::as_str);
+    let ttl_secs = matches.get_one::<i64>("resolver-ttl").copied().unwrap_or_default();
+    match (text("resolver-prefix"), ttl_secs) {
+        ("", ..=0) => Ok(None),
+        ("", _) => Err(ProxyError::NoResolverPrefix),
+        (_, ..=0) => Err(ProxyError::ResolverTtl(ttl_secs)),
+        (prefix, _) => {
+            Ok(Some(ResolverConfig { prefix: [text("namespace"), prefix].concat(), ttl_secs }))
+        }
+    }
 }
 
 /// Translates the proxy's client-facing flags into the equivalent member flags.
@@ -335,9 +381,7 @@ fn member_flags(matches: &ArgMatches, listen: SocketAddr) -> Result<Flags, Proxy
 
 /// Returns the TLS settings for connections to members; `None` if no such flag is set.
 fn to_members(matches: &ArgMatches) -> Result<Option<Settings>, ProxyError> {
-    let path = |name: &str| {
-        matches.get_one::<PathBuf>(name).filter(|path| !path.as_os_str().is_empty()).cloned()
-    };
+    let path = |name: &str| path(matches, name);
     let pair = config::pair(path("cert"), path("key"))?;
     if let Some(files) = &pair {
         let name = Certificate::of_file(&files.certificate)?.common_name;

@@ -1,107 +1,299 @@
-//! Round-robin load balancer with one connection per member. While a member is down, its connection
-//! fails over to another. The endpoints can be synced periodically from the member list.
+//! Round-robin load balancer with health checks and one connection per member.
+//!
+//! The check is a linearizable read, so it finds members that hang, lag, have no quorum or are
+//! learners. It needs no credentials: a member reaches the quorum before it refuses the caller.
 
-use crate::identity::remote;
-use crate::pb::etcdserverpb::cluster_client::ClusterClient;
-use crate::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::pb::etcdserverpb::{MemberListRequest, StatusRequest};
-use hyper_util::rt::TokioIo;
-use parking_lot::{Mutex, RwLock};
-use rusd_transport::limits::{
-    MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES, PROXY_CONNECTION_WINDOW_BYTES,
-    PROXY_STREAM_WINDOW_BYTES,
+use crate::pb::etcdserverpb::kv_client::KvClient;
+use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
+use rusd_client::{
+    DEADLINE_EXCEEDED, EndpointConnector, KeepAlive, NO_LEADER, NO_RESPONSE, NOT_FOR_LEARNERS,
+    method, urls_of,
 };
-use rusd_transport::{Dialer, Stream};
-use std::io;
-use std::slice;
+use rusd_transport::Dialer;
+use rusd_transport::limits::{PROXY_CONNECTION_WINDOW_BYTES, PROXY_STREAM_WINDOW_BYTES};
+use std::collections::HashMap;
+use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Status, TimeoutExpired};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
 
 /// Connect timeout, as in etcd's proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often unreachable members are probed for failback.
-const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between the checks of a healthy member.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between the checks of any other member.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Outlasts an election with the default timeouts.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stream that requires a leader goes without one: a member's three election timeouts.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// grpc-go's minimum keepalive interval. Members close connections that ping too often.
-const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// HTTP/2 keepalive settings for connections to members.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeepaliveConfig {
-    /// Idle time before a ping; at least 10 s.
-    pub interval: Duration,
-    /// Timeout for the ping's acknowledgement.
-    pub timeout: Duration,
-    /// Whether to ping while no RPC is open.
-    pub when_idle: bool,
-}
+const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Balances RPCs across the members.
+/// HTTP/2 keepalive settings for connections to members.
+pub type KeepaliveConfig = KeepAlive;
+
+/// Balances RPCs across the healthiest members.
 pub struct Balancer {
-    backends: RwLock<Arc<Vec<Backend>>>,
+    backends: watch::Sender<Vec<Backend>>,
     next_index: AtomicUsize,
-    endpoint: Endpoint,
-    dialer: Dialer,
+    disconnects: AtomicU64,
+    connector: EndpointConnector,
 }
 
 struct Backend {
-    route: Arc<Route>,
-    channel: Mutex<Channel>,
+    url: String,
+    health: Health,
+    /// Why it is not healthy.
+    error: String,
+    /// `None` while it is down.
+    connection: Option<Connection>,
 }
 
-/// How to connect to a member.
-struct Route {
-    dialer: Dialer,
-    /// The member's own URL, then the fallbacks.
-    urls: Vec<String>,
-    /// Whether the connection goes to another member.
-    is_failed_over: AtomicBool,
+/// The result of the last check, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Healthy,
+    /// It still serves serializable reads.
+    Leaderless,
+    /// The check has timed out, or it or an RPC has failed.
+    Suspect,
+    Learner,
+    Down,
+}
+
+/// The connection to one member. It does not reconnect.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub url: Arc<str>,
+    pub channel: Channel,
+    check_now: Arc<Notify>,
 }
 
 impl Balancer {
-    /// Creates a balancer for these URLs. It connects lazily.
+    /// Creates a balancer for these URLs. It connects once [`Self::check_health`] runs.
     pub fn new(dialer: &Dialer, urls: &[String], keepalive: KeepaliveConfig) -> Self {
-        let endpoint = Endpoint::from_static("http://localhost")
-            .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(PROXY_CONNECTION_WINDOW_BYTES)
-            .http2_max_header_list_size(MAX_RESPONSE_HEADER_BYTES)
-            .http2_max_local_error_reset_streams(MAX_ERROR_RESETS)
-            .http2_keep_alive_interval(keepalive.interval.max(KEEPALIVE_INTERVAL_MIN))
-            .keep_alive_timeout(keepalive.timeout)
-            .keep_alive_while_idle(keepalive.when_idle);
+        let interval = keepalive.interval.max(MIN_KEEPALIVE_INTERVAL);
         let balancer = Self {
-            backends: RwLock::default(),
+            backends: watch::Sender::default(),
             next_index: AtomicUsize::new(0),
-            endpoint,
-            dialer: dialer.clone().for_clients(),
+            disconnects: AtomicU64::new(0),
+            connector: EndpointConnector {
+                keep_alive: KeepAlive { interval, ..keepalive },
+                stream_window_bytes: PROXY_STREAM_WINDOW_BYTES,
+                connection_window_bytes: PROXY_CONNECTION_WINDOW_BYTES,
+                ..EndpointConnector::new(dialer.clone())
+            },
         };
         balancer.set_endpoints(urls);
         balancer
     }
 
-    /// Sends new RPCs to these URLs. Open RPCs are unaffected.
-    fn set_endpoints(&self, urls: &[String]) {
-        let backend = |first| {
-            let mut urls = urls.to_vec();
-            urls.rotate_left(first);
-            let route =
-                Arc::new(Route { dialer: self.dialer.clone(), urls, is_failed_over: false.into() });
-            Backend { channel: Mutex::new(route.channel(&self.endpoint)), route }
-        };
-        *self.backends.write() = Arc::new((0..urls.len()).map(backend).collect());
+    /// Endpoints that stay keep their connections. Returns whether anything changed.
+    fn set_endpoints(&self, urls: &[String]) -> bool {
+        self.backends.send_if_modified(|backends| {
+            let before = backends.len();
+            backends.retain(|backend| urls.contains(&backend.url));
+            let kept = backends.len();
+            for url in urls {
+                if backends.iter().all(|backend| backend.url != *url) {
+                    backends.push(Backend {
+                        url: url.clone(),
+                        health: Health::Down,
+                        error: String::new(),
+                        connection: None,
+                    });
+                }
+            }
+            kept != before || kept != backends.len()
+        })
     }
 
-    /// Returns the current endpoints.
+    /// Returns the current endpoints, the healthiest first.
     pub fn urls(&self) -> Vec<String> {
-        self.backends.read().first().map(|backend| backend.route.urls.clone()).unwrap_or_default()
+        let backends = self.backends.borrow();
+        let mut sorted: Vec<_> = backends.iter().collect();
+        sorted.sort_by_key(|backend| backend.health);
+        sorted.into_iter().map(|backend| backend.url.clone()).collect()
     }
 
-    /// Returns the next channel, round-robin.
-    pub fn next(&self) -> Channel {
-        let (next_index, backends) =
-            (self.next_index.fetch_add(1, Ordering::Relaxed), self.backends.read().clone());
-        backends[next_index % backends.len()].channel.lock().clone()
+    /// Waits for a connection to a voter, or to a learner if all endpoints are learners.
+    pub(super) async fn pick(&self) -> Connection {
+        let is_usable = |backends: &[Backend]| {
+            backends.iter().any(|backend| backend.health < Health::Learner)
+                || backends.iter().all(|backend| backend.health == Health::Learner)
+        };
+        let mut changes = self.backends.subscribe();
+        loop {
+            let is_ready = is_usable(&changes.borrow_and_update());
+            if is_ready && let Ok(connection) = self.pick_now() {
+                return connection;
+            }
+            changes.changed().await.expect("the balancer holds the sender");
+        }
+    }
+
+    /// Like [`Self::pick`], but returns one of `tried` only if no other member is healthy.
+    pub(super) async fn pick_avoiding(&self, tried: &[Arc<str>]) -> Connection {
+        let next = self.pick().await;
+        if tried.contains(&next.url) { self.pick_other(tried).unwrap_or(next) } else { next }
+    }
+
+    /// Returns the next of the healthiest connections, even if that is a learner's.
+    pub(super) fn pick_now(&self) -> Result<Connection, Status> {
+        let backends = self.backends.borrow();
+        let best = backends.iter().map(|backend| backend.health).min();
+        let mut equals = backends.iter().filter(|backend| Some(backend.health) == best);
+        let turn = self.next_index.fetch_add(1, Ordering::Relaxed) % equals.clone().count().max(1);
+        let connection = equals.nth(turn).and_then(|backend| backend.connection.clone());
+        connection.ok_or_else(|| unreachable(&backends))
+    }
+
+    /// Returns a healthy member that is not among `tried`.
+    pub(super) fn pick_other(&self, tried: &[Arc<str>]) -> Option<Connection> {
+        let backends = self.backends.borrow();
+        let healthy = backends.iter().filter(|backend| backend.health == Health::Healthy);
+        let mut connections = healthy.filter_map(|backend| backend.connection.as_ref());
+        connections.find(|connection| !tried.contains(&connection.url)).cloned()
+    }
+
+    /// Avoids a member until its next check, because an RPC has found its connection closed.
+    pub(super) fn suspect(&self, failed: &Connection) {
+        let is_failed = |own: &Connection| Arc::ptr_eq(&own.check_now, &failed.check_now);
+        self.backends.send_if_modified(|backends| {
+            let backend = backends.iter_mut().find(|backend| {
+                backend.health < Health::Suspect
+                    && backend.connection.as_ref().is_some_and(is_failed)
+            });
+            let Some(backend) = backend else { return false };
+            backend.health = Health::Suspect;
+            true
+        });
+        failed.check_now.notify_one();
+    }
+
+    /// How many connections to members have been lost.
+    pub(super) fn disconnects(&self) -> u64 {
+        self.disconnects.load(Ordering::Relaxed)
+    }
+
+    /// Returns once another member has been healthy for `grace`, and this one has not.
+    pub(super) async fn superseded(&self, url: &str, grace: Duration) -> Status {
+        self.persists(grace, |backends| {
+            let mut healthy = backends.iter().filter(|backend| backend.health == Health::Healthy);
+            let is_superseded =
+                healthy.clone().count() > 0 && healthy.all(|backend| backend.url != url);
+            is_superseded.then(|| Status::unavailable("the member has failed its health check"))
+        })
+        .await
+    }
+
+    /// Whether a member says that there is no leader, and none proves it wrong.
+    pub(super) fn is_leaderless(&self) -> bool {
+        let best = self.backends.borrow().iter().map(|backend| backend.health).min();
+        best == Some(Health::Leaderless)
+    }
+
+    /// Waits for the error that ends the streams which require a leader.
+    pub(super) async fn leader_lost(&self) -> Status {
+        self.persists(LEADER_TIMEOUT, |backends| {
+            match backends.iter().map(|backend| backend.health).min()? {
+                Health::Healthy | Health::Suspect => None,
+                Health::Leaderless => Some(Status::unavailable(NO_LEADER)),
+                Health::Learner | Health::Down => Some(unreachable(backends)),
+            }
+        })
+        .await
+    }
+
+    /// Waits until there has been a `fault` for `duration` without a break.
+    async fn persists(
+        &self,
+        duration: Duration,
+        fault: impl Fn(&[Backend]) -> Option<Status>,
+    ) -> Status {
+        let mut changes = self.backends.subscribe();
+        loop {
+            drop(changes.wait_for(|backends| fault(backends).is_some()).await);
+            let recovery = changes.wait_for(|backends| fault(backends).is_none());
+            let has_lasted = timeout(duration, recovery).await.is_err();
+            if has_lasted && let Some(status) = fault(&changes.borrow()) {
+                return status;
+            }
+        }
+    }
+
+    /// Keeps a connection to each endpoint, and checks it. Never returns.
+    pub async fn check_health(self: &Arc<Self>) {
+        let mut changes = self.backends.subscribe();
+        let mut monitors = HashMap::new();
+        loop {
+            let urls = self.urls();
+            monitors.retain(|url, _| urls.contains(url));
+            for url in urls {
+                monitors.entry(url.clone()).or_insert_with(|| {
+                    AbortOnDropHandle::new(tokio::spawn(self.clone().monitor(url)))
+                });
+            }
+            changes.changed().await.expect("the balancer holds the sender");
+        }
+    }
+
+    async fn monitor(self: Arc<Self>, url: String) {
+        loop {
+            let error = match timeout(CONNECT_TIMEOUT, self.connector.connect(&url)).await {
+                Ok(Ok(channel)) => {
+                    let url = url.as_str().into();
+                    self.check_until_closed(Connection { url, channel, check_now: Arc::default() })
+                        .await;
+                    self.disconnects.fetch_add(1, Ordering::Relaxed);
+                    "connection closed".into()
+                }
+                Ok(Err(error)) => error.reason(),
+                Err(_) => NO_RESPONSE.into(),
+            };
+            self.record(&url, Health::Down, error, None);
+            sleep(RECHECK_INTERVAL).await;
+        }
+    }
+
+    async fn check_until_closed(&self, connection: Connection) {
+        loop {
+            let (health, error) = check(connection.channel.clone()).await;
+            let interval = match health {
+                Health::Down => return,
+                Health::Healthy | Health::Learner => CHECK_INTERVAL,
+                Health::Leaderless | Health::Suspect => RECHECK_INTERVAL,
+            };
+            self.record(&connection.url, health, error, Some(connection.clone()));
+            tokio::select! {
+                () = sleep(interval) => {}
+                () = connection.check_now.notified() => {}
+            }
+        }
+    }
+
+    fn record(&self, url: &str, health: Health, error: String, connection: Option<Connection>) {
+        let mut was_failing = false;
+        self.backends.send_if_modified(|backends| {
+            let Some(backend) = backends.iter_mut().find(|backend| backend.url == url) else {
+                return false;
+            };
+            was_failing = !std::mem::replace(&mut backend.error, error.clone()).is_empty();
+            backend.connection = connection;
+            std::mem::replace(&mut backend.health, health) != health
+        });
+        match (was_failing, error.is_empty()) {
+            (true, true) => tracing::info!(url, "member reachable again"),
+            (false, false) => tracing::warn!(url, error, "member failed its health check"),
+            _ => {}
+        }
     }
 
     /// Periodically sets the endpoints to those of all started voters. An interval of 0 disables
@@ -111,15 +303,13 @@ impl Balancer {
             return std::future::pending().await;
         }
         loop {
-            tokio::time::sleep(interval).await;
-            let result = tokio::time::timeout(CONNECT_TIMEOUT, self.members()).await;
-            match result
-                .unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
-            {
-                Ok(urls) if urls.is_empty() || same(&urls, &self.urls()) => {}
+            sleep(interval).await;
+            let result = timeout(CONNECT_TIMEOUT, self.members()).await;
+            match result.unwrap_or_else(|_| Err(Status::deadline_exceeded(DEADLINE_EXCEEDED))) {
                 Ok(urls) => {
-                    tracing::info!(endpoints = urls.join(","), "endpoints changed");
-                    self.set_endpoints(&urls);
+                    if !urls.is_empty() && self.set_endpoints(&urls) {
+                        tracing::info!(endpoints = urls.join(","), "endpoints changed");
+                    }
                 }
                 Err(status) => tracing::warn!(
                     error = status.message(),
@@ -131,106 +321,46 @@ impl Balancer {
 
     /// Returns the voters' advertised client URLs.
     async fn members(&self) -> Result<Vec<String>, Status> {
-        let response = ClusterClient::new(self.next())
-            .member_list(MemberListRequest { linearizable: true })
-            .await?;
-        let members = response
-            .into_inner()
+        let request = MemberListRequest { linearizable: true };
+        let response: MemberListResponse =
+            rusd_client::unary(self.pick().await.channel, method::MEMBER_LIST, &request).await?;
+        let voters = response
             .members
             .into_iter()
             .filter(|member| !member.name.is_empty() && !member.is_learner);
-        Ok(remote::urls_of(
-            &members.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(),
-            false,
-        ))
-    }
-
-    /// Moves connections back to their own members once those recover. Open RPCs are unaffected.
-    /// Never returns.
-    pub async fn fail_back(&self) {
-        loop {
-            tokio::time::sleep(FAILBACK_INTERVAL).await;
-            let backends = self.backends.read().clone();
-            for backend in backends
-                .iter()
-                .filter(|backend| backend.route.is_failed_over.load(Ordering::Relaxed))
-            {
-                if backend.route.connect(&backend.route.urls[0]).await.is_ok() {
-                    backend.route.is_failed_over.store(false, Ordering::Relaxed);
-                    *backend.channel.lock() = backend.route.channel(&self.endpoint);
-                    tracing::info!(url = backend.route.urls[0], "member reachable again");
-                }
-            }
-        }
+        Ok(urls_of(&voters.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false))
     }
 }
 
-/// Maps a transport failure to the status of an unavailable server, so that clients know that they
-/// may retry.
-pub(super) fn upstream_error(status: Status) -> Status {
-    // Only local errors have a source. Any other status came from a member.
-    match std::error::Error::source(&status) {
-        None => status,
-        Some(_) if status.message() == TimeoutExpired(()).to_string() => {
-            Status::deadline_exceeded("context deadline exceeded")
-        }
-        Some(_) => Status::unavailable(status.message()),
-    }
+/// Returns a member's health, and the reason unless it is healthy.
+async fn check(channel: Channel) -> (Health, String) {
+    let range = RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
+    let mut request = Request::new(range);
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    let status = match timeout(CHECK_TIMEOUT, KvClient::new(channel).range(request)).await {
+        Ok(Ok(_)) => return (Health::Healthy, String::new()),
+        Ok(Err(status)) => status,
+        Err(_) => return (Health::Suspect, NO_RESPONSE.into()),
+    };
+    let health = match (status.code(), status.message()) {
+        _ if status.source().is_some() => Health::Down,
+        (_, NOT_FOR_LEARNERS) => Health::Learner,
+        (_, NO_LEADER) => Health::Leaderless,
+        // Authentication, or a rate limit.
+        (
+            Code::InvalidArgument
+            | Code::Unauthenticated
+            | Code::PermissionDenied
+            | Code::ResourceExhausted,
+            _,
+        ) => return (Health::Healthy, String::new()),
+        _ => Health::Suspect,
+    };
+    (health, status.message().into())
 }
 
-/// Whether both have the same URLs in any order.
-fn same(one: &[String], other: &[String]) -> bool {
-    one.len() == other.len() && one.iter().all(|url| other.contains(url))
-}
-
-impl Route {
-    fn channel(self: &Arc<Self>, endpoint: &Endpoint) -> Channel {
-        let route = self.clone();
-        endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-            let route = route.clone();
-            async move { route.dial().await.map(TokioIo::new) }
-        }))
-    }
-
-    async fn dial(&self) -> io::Result<Stream> {
-        let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no endpoint");
-        for (at, url) in self.urls.iter().enumerate() {
-            match self.connect(url).await {
-                Ok(stream) => {
-                    let was_failed_over = self.is_failed_over.swap(at > 0, Ordering::Relaxed);
-                    if at > 0 && !was_failed_over {
-                        tracing::warn!(url = self.urls[0], error = %last, instead = url, "member unreachable; failing over to another member");
-                    }
-                    return Ok(stream);
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
-    async fn connect(&self, url: &String) -> io::Result<Stream> {
-        let reached = async {
-            let stream = self.dialer.dial(slice::from_ref(url)).await?;
-            self.probe(url).await.map(|()| stream)
-        };
-        tokio::time::timeout(CONNECT_TIMEOUT, reached)
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-    }
-
-    /// Checks that the member serves RPCs. A starting member accepts connections long before it
-    /// does.
-    async fn probe(&self, url: &str) -> io::Result<()> {
-        let endpoint = Endpoint::from_static("http://localhost");
-        let channel =
-            remote::channel(&endpoint, self.dialer.clone(), vec![url.to_owned()], CONNECT_TIMEOUT);
-        match MaintenanceClient::new(channel).status(StatusRequest {}).await {
-            // An error response also shows that it is serving.
-            Err(status) if std::error::Error::source(&status).is_some() => {
-                Err(io::Error::other(status))
-            }
-            _ => Ok(()),
-        }
-    }
+fn unreachable(backends: &[Backend]) -> Status {
+    let mut errors = backends.iter().map(|backend| backend.error.as_str());
+    let error = errors.find(|error| !error.is_empty()).unwrap_or(NO_RESPONSE);
+    Status::unavailable(format!("no member is reachable: {error}"))
 }

@@ -1,22 +1,25 @@
-//! `rusd grpc-proxy start`: a stateless proxy that forwards RPCs to live members.
+//! `rusd grpc-proxy start`: forwards RPCs to healthy members, keeps streams open while members
+//! fail, and coalesces watches.
 //!
-//! etcd's proxy also caches responses and coalesces watches. That only helps where the cluster is
-//! the bottleneck, and a cache may return stale values, so this one does neither.
+//! etcd's proxy also caches serializable reads. That cache misses the writes of other clients, so
+//! this one has none.
 
 use super::balancer::{Balancer, KeepaliveConfig};
 use super::endpoints::{EndpointSource, SrvLookupError, host_and_port};
+use super::forwarder::{Forwarder, MessageLimits};
 use super::http_routes;
 use super::namespace::Namespace;
+use super::resolver::{Resolver, ResolverConfig};
 use super::upstream::{Upstream, forward};
+use super::watch::Watches;
 use crate::boot::{PortError, Ports, TlsSetup, TlsSetupError};
 use crate::config::{Config, ConfigError, ParseError};
 use crate::http::profiles;
 use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
-use crate::identity::remote;
 use crate::metrics::Metrics;
 use crate::pb::etcdserverpb::Member;
 use axum::Router;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use rusd_transport::Dialer;
 use rusd_transport::dns::{self, LookupError};
 use rusd_transport::tls::{Connector, Settings, TlsError};
@@ -59,6 +62,12 @@ pub enum ProxyError {
     Config(#[from] ConfigError),
     #[error("only etcd's proxy has --{flag}: {instead}")]
     NotBuilt { flag: &'static str, instead: &'static str },
+    #[error("invalid resolver-ttl {0}: --resolver-prefix needs at least 1 second")]
+    ResolverTtl(i64),
+    #[error("invalid resolver-prefix \"\": --resolver-ttl needs a prefix")]
+    NoResolverPrefix,
+    #[error("invalid advertise-client-url \"\": --resolver-prefix needs an address to register")]
+    NothingToRegister,
     #[error("listen tcp: address {0}: {1}")]
     Address(String, &'static str),
     #[error("listen tcp: {0}")]
@@ -114,6 +123,21 @@ impl GrpcProxy {
     /// # Errors
     /// The flags are invalid, or a port cannot be bound.
     pub async fn bind(self) -> Result<BoundProxy, ProxyError> {
+        self.bind_with(MessageLimits::default(), None).await
+    }
+
+    /// Like [`Self::bind`], for a proxy that limits messages or registers itself.
+    ///
+    /// # Errors
+    /// The flags are invalid, or a port cannot be bound.
+    pub async fn bind_with(
+        self,
+        limits: MessageLimits,
+        resolver: Option<ResolverConfig>,
+    ) -> Result<BoundProxy, ProxyError> {
+        if resolver.is_some() && self.advertised.is_empty() {
+            return Err(ProxyError::NothingToRegister);
+        }
         let clients = Config { listen_peer_urls: Vec::new(), ..self.clients };
         let ports = Ports::bind(&clients, &TlsSetup::new(&clients)?)?;
         let found = self.members.servers().await?;
@@ -125,18 +149,24 @@ impl GrpcProxy {
         if endpoints.is_empty() {
             return Err(ProxyError::NoEndpoints);
         }
-        let urls = remote::urls_of(&endpoints, self.upstream_tls.is_some());
+        let urls = rusd_client::urls_of(&endpoints, self.upstream_tls.is_some());
         let dialer = match &self.upstream_tls {
             Some(settings) => Dialer::new(Arc::new(Connector::new(settings)?)),
             None => Dialer::default(),
         };
-        let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
-            .unwrap_or_default()
-            .trim()
-            .to_owned();
+        let name = rusd_sys::system().host_name().unwrap_or_default();
+        let balancer = Arc::new(Balancer::new(&dialer, &urls, self.keepalive));
+        let resolver = resolver.map(|config| {
+            let cluster =
+                Forwarder { balancer: balancer.clone(), limits: MessageLimits::default() };
+            Resolver::new(cluster, config, name.clone(), self.advertised.clone())
+        });
+        let cluster = Forwarder { balancer, limits };
         let advertised = Some(self.advertised).filter(|url| !url.is_empty());
         let members = Upstream {
-            balancer: Balancer::new(&dialer, &urls, self.keepalive),
+            watches: Arc::new(Watches::new(cluster.clone())),
+            cluster,
+            resolver,
             advertised: advertised.map(|url| Member {
                 name,
                 client_ur_ls: vec![url],
@@ -197,12 +227,18 @@ impl BoundProxy {
             ));
             tracing::info!(address, "listening for gRPC proxy client requests");
         }
-        tracing::info!(endpoints = members.balancer.urls().join(","), "started gRPC proxy");
+        let balancer = &members.cluster.balancer;
+        tracing::info!(endpoints = balancer.urls().join(","), "started gRPC proxy");
         crate::boot::notify::ready();
+        let registration = async {
+            if let Some(resolver) = &members.resolver {
+                resolver.register(&stop).await;
+            }
+        };
         tokio::select! {
-            _ = join_all(served) => {}
-            () = members.balancer.fail_back() => {}
-            () = members.balancer.sync_endpoints(sync_interval) => {}
+            _ = join(join_all(served), registration) => {}
+            () = balancer.check_health() => {}
+            () = balancer.sync_endpoints(sync_interval) => {}
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The gRPC proxy's HTTP endpoints. As in etcd's proxy, `/health` and `/metrics` describe the
 //! cluster, and those under `/proxy` the proxy itself.
 
+use super::status::UNAUTHENTICATED;
 use super::upstream::Upstream;
 use crate::http::{gzip, health};
 use crate::identity::remote;
@@ -20,9 +21,6 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for fetching a member's metrics.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4";
-/// A member's error for an anonymous request when authentication is enabled. It implies nothing
-/// about the cluster's health.
-const UNAUTHENTICATED: &str = "etcdserver: user name is empty";
 
 /// Serves all endpoints.
 pub fn router(members: Arc<Upstream>) -> Router {
@@ -37,7 +35,7 @@ pub fn router(members: Arc<Upstream>) -> Router {
 /// Reads a key, as etcd's proxy does. This checks the whole path: proxy, member and quorum.
 async fn is_healthy(State(members): State<Arc<Upstream>>) -> Response {
     let request = RangeRequest { key: "a".into(), keys_only: true, ..Default::default() };
-    let mut member = KvClient::new(members.balancer.next());
+    let mut member = KvClient::new(members.cluster.clone());
     let result = tokio::time::timeout(HEALTH_TIMEOUT, member.range(request)).await;
     health::page(
         match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
@@ -65,9 +63,11 @@ async fn member_metrics(State(members): State<Arc<Upstream>>, headers: HeaderMap
 
 /// Returns this process's metrics, including client RPCs.
 async fn proxy_metrics(State(members): State<Arc<Upstream>>, headers: HeaderMap) -> Response {
-    gzip::response(&headers, METRICS_CONTENT_TYPE, members.metrics.render_proxy())
+    let (watchers, events) = members.watches.coalesced();
+    let text = members.metrics.render_coalescing_proxy(watchers, events);
+    gzip::response(&headers, METRICS_CONTENT_TYPE, text)
 }
 
 async fn fetch(members: &Upstream, path: &str, timeout: Duration) -> Option<bytes::Bytes> {
-    remote::page(&members.dialer, &members.balancer.urls(), path, timeout).await
+    remote::page(&members.dialer, &members.cluster.balancer.urls(), path, timeout).await
 }

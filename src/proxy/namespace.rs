@@ -4,9 +4,10 @@
 //!
 //! As in etcd's proxy, locks, elections and role permissions use full keys.
 
-use super::balancer::upstream_error;
+use super::Messages;
+use super::forwarder::Forwarder;
+use super::status::for_client;
 use crate::grpc::prefix_end;
-use crate::grpc::transport::{self, MessageKind};
 use crate::pb;
 use crate::pb::etcdserverpb::request_op::Request as Op;
 use crate::pb::etcdserverpb::response_op::Response as OpResponse;
@@ -24,7 +25,6 @@ use std::sync::Arc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::server::StreamingService;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The prefix, and size limits for messages, which are fully buffered for rewriting.
@@ -44,13 +44,13 @@ impl Namespace {
         Self { prefix: prefix.as_bytes().into(), request_bytes_max, response_bytes_max }
     }
 
-    /// Forwards an RPC whose messages have keys. Returns the request if it is for any other method.
-    pub async fn call(
+    /// Forwards any RPC but a watch.
+    pub(super) async fn call(
         &self,
-        channel: Channel,
+        channel: Forwarder,
         request: http::Request<Body>,
-    ) -> Result<http::Response<Body>, http::Request<Body>> {
-        Ok(match request.uri().path() {
+    ) -> http::Response<Body> {
+        match request.uri().path() {
             "/etcdserverpb.KV/Range" => {
                 self.forward(channel, request, Self::range, Self::strip_range).await
             }
@@ -65,9 +65,6 @@ impl Namespace {
             }
             "/etcdserverpb.KV/Txn" => {
                 self.forward(channel, request, Self::txn, Self::strip_txn).await
-            }
-            "/etcdserverpb.Watch/Watch" => {
-                self.forward(channel, request, Self::watch, Self::strip_watch).await
             }
             "/etcdserverpb.Lease/LeaseTimeToLive" => {
                 self.forward(
@@ -91,15 +88,32 @@ impl Namespace {
             path if path.starts_with("/rusd.limits.") => {
                 Status::permission_denied("not within a namespace").into_http()
             }
-            _ => return Err(request),
-        })
+            _ => channel.forward(request).await,
+        }
+    }
+
+    /// Confines a watch stream. `serve` sees full keys.
+    pub(super) fn watch_stream(
+        &self,
+        requests: Messages<WatchRequest>,
+        serve: impl FnOnce(Messages<WatchRequest>) -> Messages<WatchResponse>,
+    ) -> Messages<WatchResponse> {
+        self.rewritten(serve(self.rewritten(requests, Self::watch)), Self::strip_watch)
+    }
+
+    fn rewritten<T: 'static>(&self, messages: Messages<T>, rewrite: Rewrite<T>) -> Messages<T> {
+        let namespace = self.clone();
+        Box::pin(messages.map_ok(move |mut message| {
+            rewrite(&namespace, &mut message);
+            message
+        }))
     }
 
     /// Forwards an RPC. On the wire a unary message is a stream of one, so every method is served
     /// as a bidirectional stream.
     async fn forward<Q, A>(
         &self,
-        channel: Channel,
+        channel: Forwarder,
         request: http::Request<Body>,
         rewrite_request: Rewrite<Q>,
         rewrite_response: Rewrite<A>,
@@ -267,7 +281,7 @@ fn unchanged<T>(_: &Namespace, _: &mut T) {}
 /// A method whose messages are rewritten.
 struct RewritingMethod<Q, A> {
     namespace: Namespace,
-    channel: Channel,
+    channel: Forwarder,
     path: PathAndQuery,
     rewrite_request: Rewrite<Q>,
     rewrite_response: Rewrite<A>,
@@ -306,10 +320,7 @@ where
                 rewrite_request(&request_namespace, &mut message);
                 message
             });
-            member
-                .ready()
-                .await
-                .map_err(|error| upstream_error(Status::from_error(error.into())))?;
+            let Ok(()) = member.ready().await;
             let responses = member
                 .streaming(
                     Request::from_parts(metadata, extensions, messages),
@@ -318,19 +329,10 @@ where
                 )
                 .await;
             Ok(responses.map_err(for_client)?.map(|responses| {
-                let changed = responses.map_err(for_client).map_ok(move |mut message| {
-                    rewrite_response(&namespace, &mut message);
-                    message
-                });
-                changed.boxed()
+                namespace.rewritten(responses.map_err(for_client).boxed(), rewrite_response)
             }))
         })
     }
-}
-
-/// Converts an error for the client, with grpc-go's message for decode errors.
-fn for_client(status: Status) -> Status {
-    transport::decode_error(&status, MessageKind::Request).unwrap_or_else(|| upstream_error(status))
 }
 
 #[cfg(test)]

@@ -1,35 +1,47 @@
-//! The gRPC proxy's upstream: forwards each RPC to a member and streams the response back.
+//! Routes each RPC of the gRPC proxy: to a member, or to the code that keeps its stream open.
 
-use super::balancer::{Balancer, upstream_error};
+use super::forwarder::Forwarder;
 use super::namespace::Namespace;
-use crate::grpc::middleware;
+use super::resolver::Resolver;
+use super::status::for_client;
+use super::watch::{self, Watches};
+use super::{Messages, keep_alive, observe, paths};
 use crate::grpc::transport::{self, ContentType};
+use crate::grpc::{deadline, middleware};
 use crate::metrics::Metrics;
 use crate::pb;
-use crate::pb::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
+use crate::pb::etcdserverpb::{
+    Member, MemberListRequest, MemberListResponse, WatchRequest, WatchResponse,
+};
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Version};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use rusd_client::{DEADLINE_EXCEEDED, NO_LEADER, with_deadline};
 use rusd_transport::Dialer;
-use std::convert::Infallible;
-use std::pin::Pin;
+use std::future::{Ready, pending, ready};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tonic::Status;
+use std::task::Poll;
 use tonic::body::Body;
-use tower::ServiceExt;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::metadata::MetadataMap;
+use tonic::server::StreamingService;
+use tonic::{Status, Streaming};
 
-const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+/// The requests of watches, keep-alives and observers hold at most a key range.
+const MAX_STREAM_REQUEST_BYTES: usize = 4 << 20;
 
 /// State shared by all RPCs.
 pub struct Upstream {
-    pub(super) balancer: Balancer,
+    pub(super) cluster: Forwarder,
+    pub(super) watches: Arc<Watches>,
     pub(super) dialer: Dialer,
     pub(super) metrics: Arc<Metrics>,
     /// The MemberList entry, if the proxy advertises itself.
     pub(super) advertised: Option<Member>,
+    pub(super) resolver: Option<Resolver>,
     pub(super) namespace: Option<Namespace>,
 }
 
@@ -64,77 +76,116 @@ pub(super) async fn forward(State(members): State<Arc<Upstream>>, request: Reque
 }
 
 impl Upstream {
-    /// Forwards one RPC, unchanged where possible, and then without buffering.
-    async fn call(&self, mut request: http::Request<Body>) -> http::Response<Body> {
-        if let Some(proxy) =
-            self.advertised.as_ref().filter(|_| request.uri().path() == MEMBER_LIST)
-        {
-            return list(proxy.clone(), request).await;
-        }
-        let channel = self.balancer.next();
-        if let Some(namespace) = &self.namespace {
-            request = match namespace.call(channel.clone(), request).await {
-                Ok(response) => return response,
-                Err(request) => request,
-            };
-        }
-        match channel.oneshot(request).await {
-            Ok(mut response) => {
-                // A trailers-only response has its status in the headers. Expose it for the
-                // metrics.
-                let error_status = Status::from_header_map(response.headers());
-                error_status.map(|status| response.extensions_mut().insert(status));
-                response.map(|body| Body::new(ForwardedBody(Some(body))))
+    async fn call(self: Arc<Self>, request: http::Request<Body>) -> http::Response<Body> {
+        match request.uri().path() {
+            paths::WATCH => self.stream(request, Self::watch).await,
+            paths::KEEP_ALIVE => {
+                self.stream(request, |proxy, metadata, requests| {
+                    keep_alive::serve(proxy.cluster.clone(), metadata, requests)
+                })
+                .await
             }
-            Err(error) => upstream_error(Status::from_error(error.into())).into_http(),
+            paths::OBSERVE => {
+                self.stream(request, |proxy, metadata, requests| {
+                    observe::serve(proxy.watches.clone(), metadata, requests)
+                })
+                .await
+            }
+            paths::MEMBER_LIST if self.advertised.is_some() => self.list(request).await,
+            _ => match &self.namespace {
+                Some(namespace) => namespace.call(self.cluster.clone(), request).await,
+                None => self.cluster.forward(request).await,
+            },
         }
+    }
+
+    fn watch(
+        &self,
+        metadata: Arc<MetadataMap>,
+        requests: Messages<WatchRequest>,
+    ) -> Messages<WatchResponse> {
+        let serve = |requests| watch::serve(self.watches.clone(), metadata, requests);
+        match &self.namespace {
+            Some(namespace) => namespace.watch_stream(requests, serve),
+            None => serve(requests),
+        }
+    }
+
+    fn stream<Q: Message + Default + 'static, A: Message + 'static>(
+        self: Arc<Self>,
+        request: http::Request<Body>,
+        serve: Serve<Q, A>,
+    ) -> BoxFuture<'static, http::Response<Body>> {
+        let limit = self.cluster.limits.request_bytes.min(MAX_STREAM_REQUEST_BYTES);
+        let mut grpc = tonic::server::Grpc::new(pb::Codec::<A, Q>::default())
+            .accept_compressed(Gzip)
+            .max_decoding_message_size(limit);
+        Box::pin(async move { grpc.streaming(StreamMethod { proxy: self, serve }, request).await })
+    }
+
+    /// Lists the proxies as the members, as etcd's proxy does, so that clients that sync their
+    /// endpoints keep using them.
+    async fn list(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let mut members = match &self.resolver {
+            Some(resolver) => resolver.members().await,
+            None => Vec::new(),
+        };
+        if members.is_empty() {
+            members.extend(self.advertised.clone());
+        }
+        let list = MemberListResponse { members, ..Default::default() };
+        let method = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
+            ready(Ok::<_, Status>(tonic::Response::new(list.clone())))
+        });
+        let mut grpc = tonic::server::Grpc::new(pb::Codec::default()).accept_compressed(Gzip);
+        grpc.unary(method, request).await
     }
 }
 
-/// Lists the proxy as the only member, as etcd's proxy does, so that clients that sync their
-/// endpoints keep using it.
-async fn list(proxy: Member, request: http::Request<Body>) -> http::Response<Body> {
-    let response = tower::service_fn(move |_: tonic::Request<MemberListRequest>| {
-        let members = vec![proxy.clone()];
-        std::future::ready(Ok::<_, Status>(tonic::Response::new(MemberListResponse {
-            members,
-            ..Default::default()
+/// Makes the responses of a stream from the metadata for the members, and the requests.
+type Serve<Q, A> = fn(&Upstream, Arc<MetadataMap>, Messages<Q>) -> Messages<A>;
+
+/// A stream that outlives any member, so the proxy enforces its deadline and its need for a leader.
+struct StreamMethod<Q, A> {
+    proxy: Arc<Upstream>,
+    serve: Serve<Q, A>,
+}
+
+impl<Q: 'static, A: Send + 'static> StreamingService<Q> for StreamMethod<Q, A> {
+    type Response = A;
+    type ResponseStream = Messages<A>;
+    type Future = Ready<Result<tonic::Response<Messages<A>>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
+        ready(self.open(request).map(tonic::Response::new))
+    }
+}
+
+impl<Q: 'static, A: Send + 'static> StreamMethod<Q, A> {
+    fn open(&self, request: tonic::Request<Streaming<Q>>) -> Result<Messages<A>, Status> {
+        let (metadata, _, requests) = request.into_parts();
+        let mut headers = metadata.into_headers();
+        let deadline = deadline::of(&headers)?;
+        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        let balancer = self.proxy.cluster.balancer.clone();
+        if needs_leader && balancer.is_leaderless() {
+            return Err(Status::unavailable(NO_LEADER));
+        }
+        // These apply only to the client's own stream.
+        for name in ["content-length", "grpc-timeout", "grpc-encoding", "grpc-accept-encoding"] {
+            headers.remove(name);
+        }
+        let metadata = Arc::new(MetadataMap::from_headers(headers));
+        let responses = (self.serve)(&self.proxy, metadata, requests.map_err(for_client).boxed());
+        let end = with_deadline(deadline, async move {
+            if needs_leader { balancer.leader_lost().await } else { pending().await }
+        });
+        let mut responses = responses.take_until(Box::pin(end));
+        Ok(Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
+            Poll::Ready(None) => Poll::Ready(responses.take_result().map(|end| {
+                Err(end.unwrap_or_else(|_| Status::deadline_exceeded(DEADLINE_EXCEEDED)))
+            })),
+            next => next,
         })))
-    });
-    tonic::server::Grpc::new(pb::Codec::default()).unary(response, request).await
-}
-
-/// A response body that ends with an error status if the member disconnects.
-struct ForwardedBody(Option<Body>);
-
-impl http_body::Body for ForwardedBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(body) = &mut self.0 else { return Poll::Ready(None) };
-        Poll::Ready(match ready!(Pin::new(body).poll_frame(context)) {
-            Some(Err(error)) => {
-                self.0 = None;
-                let mut trailers = http::HeaderMap::new();
-                // This cannot fail, because the message is percent-encoded.
-                upstream_error(error)
-                    .add_header(&mut trailers)
-                    .ok()
-                    .map(|()| Ok(Frame::trailers(trailers)))
-            }
-            frame => frame.and_then(Result::ok).map(Ok),
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(http_body::Body::is_end_stream)
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or_else(SizeHint::default, http_body::Body::size_hint)
     }
 }
