@@ -10,3 +10,4 @@ mod services;
 mod first_steps;
 
 mod embedded;
+mod proxy;

@@ -223,6 +223,26 @@ async fn a_proxy_shows_only_its_namespace() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxies_of_rusd_and_etcd_list_each_other() {
+    let cluster = Cluster::running(1, &[]).await;
+    let mut proxies = Vec::new();
+    for program in binaries() {
+        let advertised = format!("--advertise-client-url=127.0.0.1:{}", ports::free());
+        let flags = [advertised, "--resolver-prefix=p".into(), "--resolver-ttl=60".into()];
+        proxies.push(start(&program, "grpc-proxy", &cluster, &flags));
+    }
+    for (_, endpoint) in &proxies {
+        let members = eventually("all proxies in the list", || async {
+            let mut client = Client::new(&format!("http://{endpoint}"));
+            let list = client.cluster.member_list(MemberListRequest::default()).await.ok()?;
+            Some(list.into_inner().members).filter(|members| members.len() == proxies.len())
+        })
+        .await;
+        assert!(members.iter().all(|member| !member.name.is_empty()), "{members:?}");
+    }
+}
+
 /// Head-of-line blocking: all RPCs share one upstream connection, whose window 24 stalled clients
 /// could otherwise exhaust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
