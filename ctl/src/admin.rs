@@ -7,7 +7,7 @@ use crate::commands::{endpoint, snapshot};
 use crate::exit::Exit;
 use crate::pb::{Member, MemberAddRequest, MemberRemoveRequest};
 use crate::settings::variable;
-use crate::status::{Cluster, Inspector, PROBE_TIMEOUT};
+use crate::status::{Inspector, PROBE_TIMEOUT, inspect_cluster};
 use crate::{Invocation, log, members, native, tree};
 use rusd_gocompat::escape_unprintable;
 use std::collections::BTreeMap;
@@ -142,7 +142,7 @@ impl Admin {
     pub fn observe_settings(&self) -> Result<Vec<ObservedSettings>, AdminError> {
         let cluster = block_on(async {
             let settings = self.invocation().settings().await?;
-            Cluster::inspect(&Inspector::new(settings, PROBE_TIMEOUT)?).await
+            inspect_cluster(&Inspector::new(settings, PROBE_TIMEOUT)?).await
         })?;
         let each = cluster.members.iter().map(|member| ObservedSettings {
             has_continuous_backup: member.continuous_backup.is_some(),

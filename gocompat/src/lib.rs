@@ -5,12 +5,14 @@
 
 mod duration;
 mod escape;
+mod iec;
 mod numbers;
 mod quote;
 mod url;
 
 pub use duration::{DurationError, format_duration, format_nanos, parse_duration};
 pub use escape::{escape_json, escape_unprintable, shell_quote};
+pub use iec::iec_bytes;
 pub use numbers::{
     NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_size, parse_uint,
 };

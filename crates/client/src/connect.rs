@@ -133,6 +133,18 @@ impl EndpointConnector {
     }
 }
 
+/// A lazy channel to the first URL that connects, with `timeout` for each. It has no retries or
+/// readiness check, and is kept for users of `rusd::identity::remote`.
+#[inline]
+pub fn channel(to: &Endpoint, dialer: Dialer, urls: Vec<String>, timeout: Duration) -> Channel {
+    let total = timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+    to.connect_with_connector_lazy(service_fn(move |_: http::Uri| {
+        let dialer = dialer.clone().for_clients().with_connect_timeout(timeout);
+        let urls = urls.clone();
+        async move { tokio::time::timeout(total, dialer.dial(&urls)).await?.map(TokioIo::new) }
+    }))
+}
+
 /// Converts endpoints as users write them, such as `10.0.0.1:2379`, to URLs with a port. The first
 /// one's scheme decides on TLS for all, as in etcd's client; without one, `defaults_to_tls` does.
 pub fn urls_of(endpoints: &[String], defaults_to_tls: bool) -> Vec<String> {

@@ -33,7 +33,7 @@ mod watch;
 pub use balancer::{WhenDown, was_not_processed};
 pub use client::{Client, ClientInner, Deadline, FailureHook, Options, User, with_deadline};
 pub use codec::{RawCodec, unary};
-pub use connect::{EndpointConnector, KeepAlive, urls_of};
+pub use connect::{EndpointConnector, KeepAlive, channel, urls_of};
 pub use error::{
     COMPACTED, ConnectError, DEADLINE_EXCEEDED, LEASE_NOT_FOUND, NO_LEADER, NO_RESPONSE,
     NOT_FOR_LEARNERS, NoEndpoints, PERMISSION_DENIED, ROOT_ROLE_NOT_GRANTED, RpcError, TOO_LARGE,

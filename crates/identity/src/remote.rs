@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rusd_client::http1::{self, HttpError};
-pub use rusd_client::urls_of;
+pub use rusd_client::{channel, urls_of};
 use rusd_config::names::major_minor;
 use rusd_config::urls;
 use rusd_transport::Dialer;

@@ -21,7 +21,9 @@ use crate::commands::member::{peer_urls, settings};
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::print::{Format, OutputBuffer, stderr_escaped};
-use crate::status::{Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args};
+use crate::status::{
+    Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args, inspect_cluster,
+};
 use change::Added;
 use preflight::{MemberSpec, Preflight};
 use rusd_gocompat::{escape_unprintable, quote, shell_quote};
@@ -254,7 +256,7 @@ impl ClusterAdmin {
     async fn inspect(&self) -> Outcome<Cluster> {
         let began = Instant::now();
         loop {
-            let cluster = Cluster::inspect(&self.inspector).await?;
+            let cluster = inspect_cluster(&self.inspector).await?;
             let may_elect =
                 Preflight { cluster: &cluster, connection: &self.connection }.may_elect();
             if cluster.has_quorum || !may_elect || began.elapsed() > FAILURE_DETECTION_TIMEOUT {

@@ -11,12 +11,11 @@
 mod fields;
 pub mod json;
 mod keys;
-mod size;
 mod table;
 
 pub use fields::{Fields, lease};
 pub use keys::{PrintKv, event_type, print_update};
-pub use size::iec_bytes;
+pub use rusd_gocompat::iec_bytes;
 pub use table::table;
 
 use crate::exit::{BAD_VALUE, Outcome, fail};

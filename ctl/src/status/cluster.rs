@@ -1,20 +1,19 @@
 //! Collects cluster state: lists the members through the endpoints, probes all of them
 //! concurrently, and compares their progress and KV hashes.
 
-use super::foreign::{self, ForeignEndpoint};
+use super::foreign;
 use super::inspector::{Inspector, ProbeResult, Unreachable};
-use super::member::{CERTIFICATE_WARN_SECS, Member, Recheck};
+use super::member::{self, Recheck};
 use crate::client::{Client, NOT_FOR_LEARNERS, method};
 use crate::exit::{NO_CONNECTION, Outcome, fail};
 use crate::pb::inspect::{ClientsRequest, ClientsResponse};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, REQUEST_TIMEOUT};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Timeout for the member list and for hashes. Without quorum a linearizable list never returns.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A healthy member applies committed entries within this time, even under load.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,100 +27,82 @@ const AUTH_ERRORS: [&str; 4] = [
     "etcdserver: permission denied",
 ];
 
-/// The observed state of a cluster.
-#[derive(Debug, Default)]
-pub struct Cluster {
-    pub members: Vec<Member>,
-    /// Whether a linearizable member list request has just succeeded.
-    pub has_quorum: bool,
-    /// Whether the member list is known, rather than only the endpoints.
-    pub is_listed: bool,
-    /// Endpoints that lead to another cluster.
-    pub foreign: Vec<ForeignEndpoint>,
-    /// Checks that were skipped, and why. Informational only.
-    pub notes: Vec<String>,
+pub async fn inspect_cluster(inspector: &Inspector) -> Outcome<Cluster> {
+    let listed = list(inspector).await?;
+    let is_listed = listed.is_some();
+    let cluster_id = listed.as_ref().and_then(|list| Some(list.header?.cluster_id));
+    // Without a member list, treat each endpoint as an unnamed member.
+    let mut members = listed.map(|list| list.members).unwrap_or_else(|| {
+        let unnamed = |endpoint: &String| pb::Member {
+            client_ur_ls: vec![endpoint.clone()],
+            ..pb::Member::default()
+        };
+        inspector.endpoints().iter().map(unnamed).collect()
+    });
+    let (mut cluster, agreed) = probe(inspector, cluster_id, &members).await;
+    // The first endpoint to respond may have had a stale member list.
+    if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != members) {
+        members = agreed;
+        (cluster, _) = probe(inspector, cluster_id, &members).await;
+    }
+    cluster.is_listed = is_listed;
+    // Members that cannot serve the list, such as learners, may still know a leader.
+    cluster.has_quorum |= !is_listed && cluster.members.iter().any(|member| member.has_leader);
+    Ok(cluster)
 }
 
-impl Cluster {
-    pub async fn inspect(inspector: &Inspector) -> Outcome<Self> {
-        let listed = list(inspector).await?;
-        let is_listed = listed.is_some();
-        let cluster_id = listed.as_ref().and_then(|list| Some(list.header?.cluster_id));
-        // Without a member list, treat each endpoint as an unnamed member.
-        let mut members = listed.map(|list| list.members).unwrap_or_else(|| {
-            let unnamed = |endpoint: &String| pb::Member {
-                client_ur_ls: vec![endpoint.clone()],
-                ..pb::Member::default()
-            };
-            inspector.endpoints().iter().map(unnamed).collect()
-        });
-        let (mut cluster, agreed) = Self::of(inspector, cluster_id, &members).await;
-        // The first endpoint to respond may have had a stale member list.
-        if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != members) {
-            members = agreed;
-            (cluster, _) = Self::of(inspector, cluster_id, &members).await;
-        }
-        cluster.is_listed = is_listed;
-        // Members that cannot serve the list, such as learners, may still know a leader.
-        cluster.has_quorum |= !is_listed && cluster.members.iter().any(|member| member.has_leader);
-        Ok(cluster)
-    }
-
-    /// Probes `members`. Also returns the linearizable member list, if there is a quorum.
-    async fn of(
-        inspector: &Inspector,
-        cluster_id: Option<u64>,
-        members: &[pb::Member],
-    ) -> (Self, Option<Vec<pb::Member>>) {
-        let urls: Vec<String> =
-            members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-        let inspected =
-            join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
-        let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
-        let mut cluster = Self::default();
-        let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
-        for (member, result) in members.iter().zip(inspected) {
-            let is_it = |other: &ProbeResult| {
-                other.id() == Some(member.id)
-                    && other.cluster_id().is_none_or(|id| Some(id) == cluster_id)
-            };
-            let place = others.iter().position(|other| result.is_err() && is_it(other));
-            seen.push(match (place, result) {
-                (Some(place), Err(silent)) => {
-                    let other = others.swap_remove(place);
-                    cluster.notes.push(format!(
-                        "{} is reachable at {}, but not from here at its advertised client URLs \
+/// Probes `members`. Also returns the linearizable member list, if there is a quorum.
+async fn probe(
+    inspector: &Inspector,
+    cluster_id: Option<u64>,
+    members: &[pb::Member],
+) -> (Cluster, Option<Vec<pb::Member>>) {
+    let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
+    let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
+    let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
+    let mut cluster = Cluster::default();
+    let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
+    for (member, result) in members.iter().zip(inspected) {
+        let is_it = |other: &ProbeResult| {
+            other.id() == Some(member.id)
+                && other.cluster_id().is_none_or(|id| Some(id) == cluster_id)
+        };
+        let place = others.iter().position(|other| result.is_err() && is_it(other));
+        seen.push(match (place, result) {
+            (Some(place), Err(silent)) => {
+                let other = others.swap_remove(place);
+                cluster.notes.push(format!(
+                    "{} is reachable at {}, but not from here at its advertised client URLs \
                          ({}): {}.",
-                        member.name,
-                        other.endpoint,
-                        member.client_ur_ls.join(", "),
-                        silent.why
-                    ));
-                    Ok(other)
-                }
-                (_, result) => result,
-            });
-        }
-        let (rechecks, agreed, clients) = futures::join!(
-            compare(&seen, &mut cluster.notes),
-            linearizable_members(&seen, cluster_id),
-            join_all(seen.iter().map(|seen| expiring_clients(seen.as_ref().ok())))
-        );
-        cluster.has_quorum = agreed.is_some();
-        let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
-        cluster.foreign = foreign::find(&probes, cluster_id, agreed.as_deref());
-        cluster.members = members
-            .iter()
-            .zip(&seen)
-            .zip(rechecks)
-            .map(|((member, seen), rechecks)| Member::new(member, seen, rechecks))
-            .collect();
-        for (member, clients) in cluster.members.iter_mut().zip(clients) {
-            member.expiring_clients = clients.unwrap_or_default();
-        }
-        cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
-        (cluster, agreed)
+                    member.name,
+                    other.endpoint,
+                    member.client_ur_ls.join(", "),
+                    silent.why
+                ));
+                Ok(other)
+            }
+            (_, result) => result,
+        });
     }
+    let (rechecks, agreed, clients) = futures::join!(
+        compare(&seen, &mut cluster.notes),
+        linearizable_members(&seen, cluster_id),
+        join_all(seen.iter().map(|seen| expiring_clients(seen.as_ref().ok())))
+    );
+    cluster.has_quorum = agreed.is_some();
+    let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
+    cluster.foreign = foreign::find(&probes, cluster_id, agreed.as_deref());
+    cluster.members = members
+        .iter()
+        .zip(&seen)
+        .zip(rechecks)
+        .map(|((member, seen), rechecks)| member::observed(member, seen, rechecks))
+        .collect();
+    for (member, clients) in cluster.members.iter_mut().zip(clients) {
+        member.expiring_clients = clients.unwrap_or_default();
+    }
+    cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
+    (cluster, agreed)
 }
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.

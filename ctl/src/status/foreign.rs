@@ -5,14 +5,7 @@
 
 use super::inspector::ProbeResult;
 use crate::pb;
-
-/// An endpoint that is not part of the cluster under inspection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ForeignEndpoint {
-    pub endpoint: String,
-    /// The evidence, as the predicate of a sentence.
-    pub why: String,
-}
+use rusd_health::ForeignEndpoint;
 
 /// Finds the foreign endpoints among `probes`, which start with the cluster's members. `members` is
 /// the linearizable member list, if there is one.

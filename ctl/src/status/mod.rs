@@ -4,25 +4,18 @@
 //! ```text
 //! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
 //!   -> member.rs: per-member status; foreign.rs: endpoints of other clusters
-//!   -> findings.rs, member_checks.rs: health checks
+//!   -> rusd-health: health checks
 //!   -> show.rs: text, or JSON
 //! ```
 //!
 //! Accepts etcdctl's flags and environment variables. Exits with 0 if healthy, 1 if something needs
 //! attention, and another code on a usage or authentication error.
 
-mod certificate_checks;
 mod cluster;
-mod continuous;
-mod continuous_checks;
-mod findings;
 mod foreign;
 mod inspector;
 mod local;
 mod member;
-mod member_checks;
-mod report;
-mod reported;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -32,18 +25,13 @@ use crate::args::{Command, CommandPath, DEFAULT_COMMAND, text};
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use crate::native::{NativeCommand, PROGRAM, USAGE_ERROR};
 use crate::print::{Format, json, stdout};
-pub(crate) use cluster::Cluster;
-pub use cluster::REQUEST_TIMEOUT;
+pub(crate) use cluster::inspect_cluster;
 pub(crate) use inspector::Inspector;
 pub use local::LocalConnection;
-pub(crate) use member::{Member, Role};
-use report::CheckContext;
-pub(crate) use report::ConnectionArgs;
-pub use report::{Finding, Step};
-pub use reported::{
-    ClusterReport, MemberReport, ReportedState, check_metrics, describe_continuous_backup,
-};
 use rusd_gocompat::shell_quote;
+use rusd_health::CheckContext;
+pub(crate) use rusd_health::{Cluster, ConnectionArgs, Member, Role};
+pub use rusd_health::{Finding, Step, check_metrics, describe_continuous_backup};
 use serde::Serialize;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -113,7 +101,7 @@ pub async fn check(
     member.apply(&mut call);
     let connection = connection_args(&call);
     let inspect =
-        async { Cluster::inspect(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
+        async { inspect_cluster(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
     let cluster = inspect.await.map_err(|exit| CheckError(exit.to_string()))?;
     let now_secs = chrono::Utc::now().timestamp();
     Ok(CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings())
@@ -151,7 +139,7 @@ async fn status(mut call: Invocation) -> Outcome {
     }
     let probe_timeout =
         if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
-    let cluster = Cluster::inspect(&Inspector::new(settings, probe_timeout)?).await?;
+    let cluster = inspect_cluster(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
     let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
     if format == Format::Json {

@@ -1,12 +1,9 @@
 //! Text output: a table of members, then findings and suggested commands. Everything except
 //! commands fits in 80 columns.
 
-use super::cluster::Cluster;
-use super::member::{Member, Role};
-use super::member_checks::days;
-use super::report::Finding;
 use crate::print::{OutputBuffer, iec_bytes};
 use rusd_gocompat::escape_unprintable;
+use rusd_health::{Cluster, Finding, Member, Role, days};
 use rustix::termios::tcgetwinsize;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;

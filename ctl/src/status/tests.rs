@@ -1,10 +1,8 @@
 //! Unit tests of the health checks and the table, on fixtures. `ctl/tests/status` tests real
 //! clusters.
 
-use super::cluster::Cluster;
-use super::member::{Alarm, Hash, Member, Role};
-use super::report::{CheckContext, ConnectionArgs, Finding};
 use super::show;
+use rusd_health::{Alarm, CheckContext, Cluster, ConnectionArgs, Finding, Hash, Member, Role};
 
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 24 * 60 * 60;

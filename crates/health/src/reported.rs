@@ -4,8 +4,8 @@
 use super::cluster::Cluster;
 use super::continuous::ContinuousBackup;
 use super::member::{Alarm, Member, Role};
+use super::page::HttpResponse;
 use super::report::{CheckContext, ConnectionArgs, Finding};
-use crate::client::HttpResponse;
 
 /// A cluster as one of its members sees it.
 #[derive(Debug, Default)]

@@ -1,15 +1,15 @@
 //! Creates clients from etcdctl's flags, and maps their errors to its log lines and exit codes.
 
-mod page;
-
-pub use page::{HttpResponse, http_get};
 pub use rusd_client::*;
+pub use rusd_health::HttpResponse;
 
 use crate::exit::{BAD_ARGS, Exit, FAILED, NO_CONNECTION, Outcome, fail};
 use crate::log::{self, Logger};
 use crate::settings::Settings;
-use rusd_transport::Dialer;
+use rusd_client::http1::{HttpError, MAX_PAGE_BYTES};
 use rusd_transport::tls::{Connector, PairFiles, Settings as Tls};
+use rusd_transport::{Dialer, Stream};
+use std::io;
 use std::sync::Arc;
 
 /// Creates a client and authenticates.
@@ -125,6 +125,16 @@ pub fn connector(settings: &Settings) -> Outcome<EndpointConnector> {
         keep_alive: KeepAlive { interval, timeout, when_idle: false },
         ..EndpointConnector::new(dialer.with_server_name(name).with_proxy(settings.proxy.clone()))
     })
+}
+
+/// Fetches a page. It is empty if the port serves only gRPC.
+pub async fn http_get(stream: &mut Stream, path: &str) -> io::Result<HttpResponse> {
+    match http1::get(stream, "localhost", path, MAX_PAGE_BYTES).await {
+        Ok(response) => Ok(HttpResponse::read(&response)),
+        Err(HttpError::Protocol(_)) => Ok(HttpResponse::default()),
+        Err(HttpError::Io(error)) => Err(error),
+        Err(error) => Err(io::Error::other(error)),
+    }
 }
 
 impl From<RpcError> for Exit {

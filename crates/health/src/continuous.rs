@@ -1,6 +1,6 @@
 //! The state of the continuous backup, from the members' metrics.
 
-use crate::client::HttpResponse;
+use super::page::HttpResponse;
 use rusd_gocompat::format_duration;
 use serde::Serialize;
 use std::fmt;

@@ -2,7 +2,7 @@
 
 use super::member::Member;
 use super::report::{CheckContext, Finding, Step, names};
-use crate::print::iec_bytes;
+use rusd_gocompat::iec_bytes;
 
 /// Quota usage at which a finding is reported.
 const QUOTA_WARN_PERCENT: u64 = 80;

@@ -1,9 +1,6 @@
 //! A page from a member's HTTP endpoints, and a reader for the Prometheus text of `/metrics`.
 
 use http::{Response, StatusCode, header};
-use rusd_client::http1::{self, HttpError, MAX_PAGE_BYTES};
-use rusd_transport::Stream;
-use std::io;
 
 /// An HTTP/1 response.
 #[derive(Clone, Debug, Default)]
@@ -14,18 +11,9 @@ pub struct HttpResponse {
     pub text: String,
 }
 
-/// Fetches a page. It is empty if the port serves only gRPC.
-pub async fn http_get(stream: &mut Stream, path: &str) -> io::Result<HttpResponse> {
-    match http1::get(stream, "localhost", path, MAX_PAGE_BYTES).await {
-        Ok(response) => Ok(HttpResponse::read(&response)),
-        Err(HttpError::Protocol(_)) => Ok(HttpResponse::default()),
-        Err(HttpError::Io(error)) => Err(error),
-        Err(error) => Err(io::Error::other(error)),
-    }
-}
-
 impl HttpResponse {
-    fn read(response: &Response<impl AsRef<[u8]>>) -> Self {
+    /// Keeps what the checks need of a response.
+    pub fn read(response: &Response<impl AsRef<[u8]>>) -> Self {
         let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
         let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
         let body: &[u8] =

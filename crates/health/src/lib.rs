@@ -1,0 +1,33 @@
+//! The health checks of `rusd status`, `rusd doctor` and the web UI. They do no I/O: the caller
+//! observes a cluster, and gets findings with their remedies.
+//!
+//! ```text
+//! page.rs: metrics -> member.rs, cluster.rs: the observed state
+//!   -> findings.rs, *_checks.rs -> report.rs: findings, and the commands to run next
+//! ```
+
+mod certificate_checks;
+mod cluster;
+#[allow(missing_docs)]
+mod continuous;
+mod continuous_checks;
+mod etcd_quota;
+mod findings;
+#[allow(missing_docs)]
+mod member;
+mod member_checks;
+mod page;
+#[allow(missing_docs)]
+mod report;
+mod reported;
+
+pub use cluster::{Cluster, ForeignEndpoint, REQUEST_TIMEOUT};
+pub use continuous::ContinuousBackup;
+pub use etcd_quota::EtcdQuota;
+pub use member::{Alarm, CERTIFICATE_WARN_SECS, Hash, Member, Role};
+pub use member_checks::days;
+pub use page::HttpResponse;
+pub use report::{CheckContext, ConnectionArgs, Finding, Step};
+pub use reported::{
+    ClusterReport, MemberReport, ReportedState, check_metrics, describe_continuous_backup,
+};

@@ -1,0 +1,181 @@
+//! Per-member status. The field names are the schema of `-w json` and must not change.
+
+use super::continuous::ContinuousBackup;
+use super::page::HttpResponse;
+use chrono::{DateTime, Utc};
+use serde::{Serialize, Serializer};
+
+/// Matches the threshold at which a rusd member starts to warn in its log.
+pub const CERTIFICATE_WARN_SECS: i64 = 30 * 24 * 60 * 60;
+
+/// A member's role in the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Leader,
+    Follower,
+    Learner,
+    /// Added to the cluster, but never started.
+    Unstarted,
+    /// Unreachable.
+    #[default]
+    Down,
+}
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+            Self::Unstarted => "unstarted",
+            Self::Down => "down",
+        }
+    }
+}
+
+/// A member's status. Unreported values are `null`.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Member {
+    pub name: String,
+    /// In hex, as commands accept it.
+    pub id: String,
+    pub role: Role,
+    pub is_voter: bool,
+    pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
+    /// The URL that was probed.
+    pub endpoint: Option<String>,
+    /// Why it is unreachable.
+    pub error: Option<String>,
+    /// `rusd` or `etcd`.
+    pub program: Option<&'static str>,
+    /// Its etcd version, or the version it is compatible with.
+    pub version: Option<String>,
+    pub rusd_version: Option<String>,
+    pub revision: Option<i64>,
+    pub raft_term: Option<u64>,
+    pub raft_applied_index: Option<u64>,
+    /// Entries committed a second ago that it has not applied yet.
+    pub behind_entries: Option<u64>,
+    pub db_size_bytes: Option<u64>,
+    pub db_size_in_use_bytes: Option<u64>,
+    pub quota_bytes: Option<u64>,
+    pub disk_size_bytes: Option<u64>,
+    pub disk_free_bytes: Option<u64>,
+    /// Free space below which it rejects writes.
+    pub disk_low_bytes: Option<u64>,
+    /// Expiry of the certificate presented to clients.
+    #[serde(serialize_with = "as_time")]
+    pub certificate_ends: Option<i64>,
+    /// Expiry of the certificate presented to peers.
+    #[serde(serialize_with = "as_time")]
+    pub peer_certificate_ends: Option<i64>,
+    /// The earliest expiry of a CA that it depends on.
+    #[serde(serialize_with = "as_time")]
+    pub ca_certificate_ends: Option<i64>,
+    /// The earliest expiry of a certificate that its clients use.
+    #[serde(serialize_with = "as_time")]
+    pub client_certificate_ends: Option<i64>,
+    /// The clients whose certificates are due for renewal, if the user may know them.
+    #[serde(skip)]
+    pub expiring_clients: Vec<String>,
+    /// Its clock offset from this machine's.
+    pub clock_offset_secs: Option<i64>,
+    /// KV hash from the last compaction up to a revision that all members have.
+    pub hash: Option<Hash>,
+    pub alarms: Vec<Alarm>,
+    /// Whether its scheduled backups fail; `None` if it has none.
+    pub is_backup_failing: Option<bool>,
+    /// Its view of the continuous backup; `None` if it has none.
+    pub continuous_backup: Option<ContinuousBackup>,
+    /// Other errors that it reports.
+    pub complaints: Vec<String>,
+    #[serde(skip)]
+    pub clock: Option<(f64, f64)>,
+    /// Whether revision and applied index were the same in both probes.
+    #[serde(skip)]
+    pub is_still: bool,
+    #[serde(skip)]
+    pub has_leader: bool,
+    /// Hex IDs of the peers it is connected to.
+    #[serde(skip)]
+    pub connected: Vec<String>,
+    #[serde(skip)]
+    pub is_downgraded: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Hash {
+    pub hash: u32,
+    pub revision: i64,
+    pub compact_revision: i64,
+}
+
+/// An alarm listed by a member; it may concern another member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Alarm {
+    pub name: String,
+    /// ID of the affected member; empty if unknown.
+    pub member_id: String,
+}
+
+impl Member {
+    /// The version of its binary, which is what an upgrade changes.
+    pub fn own_version(&self) -> Option<&str> {
+        self.rusd_version.as_deref().or(self.version.as_deref())
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        !matches!(self.role, Role::Down | Role::Unstarted)
+    }
+
+    pub fn read_metrics(&mut self, page: &HttpResponse) {
+        let size =
+            |name: &str| page.metric(name).filter(|value| *value >= 0.0).map(|value| value as u64);
+        let is = |name: &str| page.metric(name) == Some(1.0);
+        let is_rusd = page.text.lines().any(|line| line.starts_with("rusd_"));
+        self.program = (!page.text.is_empty()).then_some(if is_rusd { "rusd" } else { "etcd" });
+        self.role = match () {
+            () if is("etcd_server_is_learner") => Role::Learner,
+            () if is("etcd_server_is_leader") => Role::Leader,
+            () => Role::Follower,
+        };
+        self.is_voter &= self.role != Role::Learner;
+        self.has_leader = is("etcd_server_has_leader");
+        self.connected =
+            page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
+        self.version = page.label("etcd_server_version").map(str::to_owned);
+        self.rusd_version = page.label("rusd_server_version").map(str::to_owned);
+        self.revision =
+            page.metric("etcd_debugging_mvcc_current_revision").map(|revision| revision as i64);
+        self.db_size_bytes = size("etcd_mvcc_db_total_size_in_bytes");
+        self.db_size_in_use_bytes = size("etcd_mvcc_db_total_size_in_use_in_bytes");
+        self.quota_bytes = size("etcd_server_quota_backend_bytes").filter(|bytes| *bytes > 0);
+        self.disk_size_bytes = size("rusd_disk_size_bytes");
+        self.disk_free_bytes = size("rusd_disk_free_bytes");
+        self.disk_low_bytes = size("rusd_disk_low_bytes");
+        self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
+        self.continuous_backup = ContinuousBackup::read(page);
+        let expiry =
+            |name: &str| Some(Utc::now().timestamp().saturating_add(page.metric(name)? as i64));
+        self.certificate_ends = expiry("rusd_certificate_expiry_seconds{side=\"client\"}");
+        self.peer_certificate_ends = expiry("rusd_certificate_expiry_seconds{side=\"peer\"}");
+        self.ca_certificate_ends = expiry("rusd_ca_certificate_expiry_seconds");
+        self.client_certificate_ends = expiry("rusd_client_certificate_expiry_seconds");
+    }
+}
+
+fn as_time<S: Serializer>(secs: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
+    secs.and_then(rfc3339).serialize(serializer)
+}
+
+/// Formats a Unix time as RFC 3339.
+fn rfc3339(secs: i64) -> Option<String> {
+    Some(DateTime::<Utc>::from_timestamp(secs, 0)?.format("%Y-%m-%dT%H:%M:%SZ").to_string())
+}
+
+#[test]
+fn times_are_in_rfc_3339() {
+    assert_eq!(rfc3339(0).as_deref(), Some("1970-01-01T00:00:00Z"));
+}
