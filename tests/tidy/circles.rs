@@ -142,19 +142,35 @@ fn neighbours(one: &str, other: &str) -> Option<[String; 2]> {
         .then(|| [ones[..=same].join("/"), others[..=same].join("/")])
 }
 
+/// Returns the examples of the dependencies that are part of a cycle of any length, or join two.
+fn in_cycles(mut uses: BTreeMap<[String; 2], String>) -> Vec<String> {
+    loop {
+        let pairs: Vec<[String; 2]> = uses.keys().cloned().collect();
+        uses.retain(|[user, used], _| {
+            pairs.iter().any(|[_, to]| to == user) && pairs.iter().any(|[from, _]| from == used)
+        });
+        if uses.len() == pairs.len() {
+            return uses.into_values().collect();
+        }
+    }
+}
+
+#[test]
+fn a_cycle_of_three_is_found() {
+    let pairs = [["a", "b"], ["b", "c"], ["c", "a"], ["c", "d"], ["e", "a"]];
+    let uses = pairs.map(|pair| (pair.map(str::to_owned), pair.concat()));
+    assert_eq!(in_cycles(uses.into()), ["ab", "bc", "ca"]);
+}
+
 #[test]
 fn no_neighbours_use_each_other() {
     let mut circles = Vec::new();
     for root in PRODUCT {
         let files = product(root).into_iter().filter(|(path, _)| !path.ends_with("/main.rs"));
         let modules = files.map(|(path, text)| (folder_of(&path).to_owned(), text)).collect();
-        let uses = Crate::new(root, &modules).uses();
-        for ([one, other], how) in uses.iter().filter(|([one, other], _)| {
-            one < other && !ALLOWED.contains(&[one.as_str(), other.as_str()])
-        }) {
-            let back = uses.get(&[other.clone(), one.clone()]);
-            circles.extend(back.map(|back| format!("{how}, and {back}")));
-        }
+        let mut uses = Crate::new(root, &modules).uses();
+        uses.retain(|[one, other], _| !ALLOWED.contains(&[one.as_str(), other.as_str()]));
+        circles.extend(in_cycles(uses));
     }
     assert_eq!(circles, Vec::<String>::new());
 }

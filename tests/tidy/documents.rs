@@ -51,10 +51,21 @@ fn documents_name_files_that_exist() {
     let mut gone = Vec::new();
     for document in documents() {
         for quoted in read(&document).split('`').skip(1).step_by(2) {
-            let is_path =
-                ["src/", "storage/", "network/", "tests/", "scripts/", "tools/", "proto/", "docs/"]
-                    .iter()
-                    .any(|start| quoted.starts_with(start));
+            let is_path = [
+                "src/",
+                "crates/",
+                "ctl/",
+                "examples/",
+                "storage/",
+                "network/",
+                "tests/",
+                "scripts/",
+                "tools/",
+                "proto/",
+                "docs/",
+            ]
+            .iter()
+            .any(|start| quoted.starts_with(start));
             if is_path && !quoted.contains([' ', '*', '\n']) {
                 let missing = expanded(quoted)
                     .into_iter()

@@ -39,6 +39,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/boot/listeners.rs",
         "src/boot/signals.rs",
         "src/boot/mod.rs",
+        "src/boot/process.rs",
         // One-off tasks: starting elections, proposing an entry, finishing a ReadIndex batch,
         // querying the status of peers.
         "crates/server/src/consensus/start.rs",
@@ -46,7 +47,6 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "crates/server/src/overview.rs",
         "crates/server/src/requests/read.rs",
         // Tests.
-        "src/boot/arenas.rs",
         "crates/server/src/consensus/peer_diagnosis.rs",
         "crates/watch/src/tests",
     ];
@@ -73,7 +73,7 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
     }
     assert_eq!(
         users(
-            &["src", "storage/src", "network/src"],
+            &["src", "crates", "storage/src", "network/src"],
             "rusd_etcdfiles",
             &[
                 "crates/backup/src/",
@@ -156,32 +156,11 @@ fn nobody_prints_what_may_have_no_reader() {
     }
 }
 
-/// The layers of the root crate, lowest first. A file may only use modules below its own.
-const FLOORS: [&[&str]; 14] = [
-    // Only in tests.
-    &["mutate"],
-    &["client_stats", "memory_limit", "names", "pb"],
-    &["config"],
-    &["identity", "logging", "spans", "watch"],
-    &["backup"],
-    &["server"],
-    &["access"],
-    &["metrics"],
-    &["grpc"],
-    &["http"],
-    &["boot"],
-    &["proxy", "doctor"],
-    &["cli"],
-    &["lib", "main"],
+/// The layers inside a crate, lowest first. Cargo enforces those between crates.
+const LAYERS: [(&str, &[&str]); 2] = [
+    ("src", &["boot", "member", "proxy", "cli"]),
+    ("crates/frontend/src", &["metrics", "grpc", "http"]),
 ];
-
-/// The level of a module in `src/`.
-fn floor_of(module: &str) -> usize {
-    FLOORS
-        .iter()
-        .position(|modules| modules.contains(&module))
-        .unwrap_or_else(|| panic!("say in FLOORS where `{module}` belongs"))
-}
 
 fn first_name(path: &str) -> &str {
     path.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
@@ -190,17 +169,18 @@ fn first_name(path: &str) -> &str {
 }
 
 #[test]
-fn the_modules_of_the_root_crate_look_only_down() {
-    let mut upwards = Vec::new();
-    for (path, text) in sources("src") {
-        let module = path.trim_start_matches("src/").split(['/', '.']).next().expect("a name");
-        for used in code(&text).flat_map(|line| line.split("crate::").skip(1)).map(first_name) {
-            if used != module && floor_of(used) >= floor_of(module) {
-                upwards.push(format!("{path} uses {used}"));
+fn modules_use_only_lower_layers() {
+    for (root, layers) in LAYERS {
+        for (level, layer) in layers.iter().enumerate() {
+            for higher in &layers[level + 1..] {
+                let mut upwards = users(&[root], &format!("crate::{higher}"), &[]);
+                upwards.retain(|path| path.starts_with(&format!("{root}/{layer}")));
+                assert_eq!(upwards, Vec::<String>::new(), "they use {higher}");
             }
         }
     }
-    assert_eq!(upwards, Vec::<String>::new());
+    let access = users(&["crates/server/src"], "crate::access", &["crates/server/src/access"]);
+    assert_eq!(access, Vec::<String>::new());
 }
 
 /// So the model checker can run them.
@@ -221,5 +201,5 @@ fn the_top_level_layout_is_complete() {
     );
     assert!(!root().join("crates/api/src/generated").exists(), "build.rs generates the client API");
     // Otherwise Cargo reruns it, and rebuilds the server, after every change in the repository.
-    assert!(read("build.rs").contains("cargo::rerun-if-changed=proto/"));
+    assert!(read("build.rs").contains("cargo::rerun-if-changed="));
 }

@@ -18,9 +18,19 @@ mod source;
 mod unused;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 8] = [
+const PRODUCT: [&str; 18] = [
     "src",
-    "crates",
+    "crates/api/src",
+    "crates/backup/src",
+    "crates/client/src",
+    "crates/config/src",
+    "crates/doctor/src",
+    "crates/frontend/src",
+    "crates/identity/src",
+    "crates/logging/src",
+    "crates/server/src",
+    "crates/sys/src",
+    "crates/watch/src",
     "ctl/src",
     "storage/src",
     "network/src",
@@ -28,3 +38,11 @@ const PRODUCT: [&str; 8] = [
     "etcdfiles/src",
     "gocompat/src",
 ];
+
+#[test]
+fn every_crate_is_checked() {
+    for entry in std::fs::read_dir(source::root().join("crates")).expect("a directory") {
+        let folder = format!("crates/{}/src", entry.expect("an entry").file_name().display());
+        assert!(PRODUCT.contains(&folder.as_str()), "add {folder} to PRODUCT");
+    }
+}

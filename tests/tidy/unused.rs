@@ -7,9 +7,13 @@ use std::collections::HashMap;
 const KINDS: [&str; 7] = ["fn", "const", "static", "struct", "enum", "trait", "type"];
 
 /// Items allowed although their name occurs only once in the source.
-const NAMED_ELSEWHERE: [&str; 1] = [
+const NAMED_ELSEWHERE: [&str; 4] = [
     // Used by generated messages, which are not scanned.
     "NestedTxn",
+    // For users of the library.
+    "render_proxy",
+    "start_member",
+    "stop_member_now",
 ];
 
 #[test]
