@@ -23,7 +23,7 @@ case ${2:-sbom} in
     sbom)
         sums=$(awk -F'"' '/^name/ { name = $2 } /^version/ { version = $2 } /^checksum/ { print name " " version " " $2 }' Cargo.lock |
             jq -R 'split(" ") | { (.[0] + "@" + .[1]): .[2] }' | jq -s add)
-        jq --argjson sums "$sums" --arg rustc "$(rustc --version | cut -d' ' -f2)" --arg time "$(date -u -d "@${SOURCE_DATE_EPOCH:-$(date +%s)}" +%FT%TZ)" '
+        jq --arg target "$target" --argjson sums "$sums" --arg rustc "$(rustc --version | cut -d' ' -f2)" --arg time "$(date -u -d "@${SOURCE_DATE_EPOCH:-$(date +%s)}" +%FT%TZ)" '
             def key: .name + "@" + .version;
             def ref: "pkg:cargo/" + .name + "@" + (.version | gsub("\\+"; "%2B"));
             . as $all | (.packages | map({ (.id): ref }) | add) as $refs
@@ -40,7 +40,7 @@ case ${2:-sbom} in
                 components: ([.packages[] | select(.id != $all.root) | component] + [
                     { type: "library", "bom-ref": "rust-std", name: "rust-std", version: $rustc, licenses: [{ expression: "MIT OR Apache-2.0" }] },
                     { type: "library", "bom-ref": "musl", name: "musl", version: "as shipped with Rust \($rustc)", licenses: [{ expression: "MIT" }] }
-                ]),
+                ] | map(select(.name != "musl" or ($target | endswith("musl"))))),
                 dependencies: [.packages[] | { ref: ref, dependsOn: ([$all.uses[.id][] | $refs[.] | values] | unique) }]
             }' <<<"$packages"
         ;;
