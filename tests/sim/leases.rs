@@ -16,8 +16,8 @@ const FAULT_CLIENTS: usize = 3;
 const TRANSFER_CLIENTS: usize = 12;
 /// How many ids each client uses for one fault, at most.
 const ROUNDS_MAX: usize = 6;
-/// Above the ids of the first tenant in `tests/support/src/linearizability`, and below those of the others. The
-/// server takes ids from 2^32 on for its own, which are not reused.
+/// Above the ids of the first tenant in `tests/support/src/linearizability`, and below those of the
+/// others. The server takes ids from 2^32 on for its own, which are not reused.
 const FIRST_ID: i64 = 1 << 30;
 const TRANSFERS: usize = 5;
 const SHORT_TTL_SECS: i64 = 4;

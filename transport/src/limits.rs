@@ -10,13 +10,13 @@
 //! | limit of h2 | its error | how legitimate clients stay below it |
 //! |---|---|---|
 //! | small unread DATA frames | `too_many_data_frames` | half of [`CONNECTION_WINDOW_BYTES`] |
-//! | empty DATA frames | `too_many_data_frames` | `crates/frontend/src/http/h2_compat.rs` removes them |
+//! | empty DATA frames | `too_many_data_frames` | the frontend's `http/h2_compat.rs` removes them |
 //! | frames for closed streams | `too_many_internal_resets` | no limit: [`MAX_ERROR_RESETS`] |
 //! | streams reset before accept | `too_many_resets` | [`MAX_PENDING_RESET_STREAMS`] |
 //! | CONTINUATION frames | `too_many_continuations` | follows from [`MAX_HEADER_BYTES`] |
 //! | metadata of four times the limit | `header_list_way_too_large` | [`MAX_HEADER_BYTES`] |
 //! | concurrent streams | stream refused | `--max-concurrent-streams`, [`MAX_CONCURRENT_STREAMS`] |
-//! | pings | `too_many_pings` | they are counted as in etcd, in `crates/frontend/src/http/pings.rs` |
+//! | pings | `too_many_pings` | they are counted as in etcd, in the frontend's `http/pings.rs` |
 //!
 //! Streams read ahead, so that few DATA frames stay unread. Metadata that are slightly too large
 //! fail only their request.

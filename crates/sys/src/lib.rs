@@ -4,10 +4,11 @@
 //! those that they do better. What a system lacks is an `Unsupported` error or `None`.
 //!
 //! Syncing needs nothing here: on macOS, `File::sync_all` and `File::sync_data` are `F_FULLFSYNC`,
-//! and sled calls the former. Never call `fsync` directly: there it leaves data in the disk's cache.
+//! and sled calls the former. Never call `fsync` directly: there it leaves data in the disk's
+//! cache.
 //!
-//! Every call goes through libc, so that `sim/preload` and the fault tests can replace it. Note that
-//! rustix calls the large-file names, such as `fallocate64`.
+//! Every call goes through libc, so that `sim/preload` and the fault tests can replace it. Note
+//! that rustix calls the large-file names, such as `fallocate64`.
 
 pub mod heap;
 #[cfg(target_os = "linux")]

@@ -4,7 +4,7 @@
 //! | kind | scope | enforced by |
 //! |---|---|---|
 //! | size | a key prefix | all members, at apply time (`apply/size.rs`) |
-//! | writes per second | a key prefix | each member for its own clients (`crates/server/src/limits`) |
+//! | writes per second | a key prefix | each member for its own clients (`crates/server`) |
 //! | requests in flight | a user, or a client address | the same |
 //!
 //! One log command changes all kinds. Without any limits, a check costs one relaxed load.

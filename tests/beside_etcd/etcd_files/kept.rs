@@ -1,6 +1,7 @@
 //! On-disk compatibility: this release must open every store of an earlier release in
-//! `tests/beside_etcd/etcd_files/stores`. Each is the data dir of a killed member, as `COMMIT.tar.gz`, with its
-//! expected content beside it. `COMMIT.backup.tgz` is that member's continuous backup and its key.
+//! `tests/beside_etcd/etcd_files/stores`. Each is the data dir of a killed member, as
+//! `COMMIT.tar.gz`, with its expected content beside it. `COMMIT.backup.tgz` is that member's
+//! continuous backup and its key.
 
 use crate::etcd_files::dataset::{fill, read_contents, rng};
 use crate::etcd_files::round::{Kind, restored};

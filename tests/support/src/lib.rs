@@ -2,7 +2,7 @@
 //!
 //! | feature | modules |
 //! |---|---|
-//! | none | `process`, `ports`, `values`, `rng`, `mutate`; on Linux the faults of `shim` and `disk` |
+//! | none | `process`, `ports`, `values`, `rng`, `mutate`; on Linux `shim` and `disk` |
 //! | `store` | `store`, a state machine without consensus |
 //! | `cluster` | `cluster` of server processes, `client`, workloads and their checkers |
 //!

@@ -9,8 +9,8 @@ const CAP_SYS_RESOURCE: u32 = 24;
 /// Whether it may use the 5% of a disk that ext4 reserves for root. Like etcd, a server running as
 /// root continues on a disk that is full for other users. The result is cached.
 ///
-/// The `resuid` mount option and quotas are not checked: if they deny the space, the headroom cannot
-/// be replenished, and the store reports a low disk long before a write fails.
+/// The `resuid` mount option and quotas are not checked: if they deny the space, the headroom
+/// cannot be replenished, and the store reports a low disk long before a write fails.
 pub fn may_use_reserved_blocks() -> bool {
     static ALLOWED: LazyLock<bool> =
         LazyLock::new(|| is_root(&read("/proc/self/status"), &read("/proc/self/uid_map")));
