@@ -18,7 +18,7 @@ mod source;
 mod unused;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 18] = [
+const PRODUCT: [&str; 19] = [
     "src",
     "crates/api/src",
     "crates/backup/src",
@@ -26,6 +26,7 @@ const PRODUCT: [&str; 18] = [
     "crates/config/src",
     "crates/doctor/src",
     "crates/frontend/src",
+    "crates/health/src",
     "crates/identity/src",
     "crates/logging/src",
     "crates/server/src",
