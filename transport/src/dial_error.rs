@@ -3,8 +3,10 @@
 //! They travel inside an [`io::Error`], because in TLS 1.3 a client learns of its rejection only
 //! when it reads.
 
-use crate::go_errors;
 use std::io;
+
+/// A plaintext client connected to a TLS port.
+pub(crate) const NO_TLS: &str = "tls: first record does not look like a TLS handshake";
 
 /// Why a connection could not be established. Each text is a complete message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,7 +23,7 @@ pub enum DialError {
     #[error("{0}")]
     Proxy(String),
     /// The other side does not use TLS.
-    #[error("{}", go_errors::NO_TLS)]
+    #[error("{NO_TLS}")]
     NotTls,
     /// The other side has sent a TLS alert, usually to reject this side's certificate.
     #[error("{0}")]

@@ -1,11 +1,10 @@
 //! Go-compatible TLS error messages. Runbooks, alerts and etcd's own tests search logs for them.
 
-use crate::DialError;
+use crate::dial_error::DialError;
+pub(crate) use crate::dial_error::NO_TLS;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use std::io;
 
-/// A plaintext client connected to a TLS port.
-pub(crate) const NO_TLS: &str = "tls: first record does not look like a TLS handshake";
 /// A trusted CA has signed the certificate, but it isn't on the allow list.
 pub(crate) const NOT_ALLOWED: &str = "client certificate authentication failed";
 

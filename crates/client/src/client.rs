@@ -13,7 +13,11 @@ use crate::balancer::{Balancer, Connection, WhenDown, was_not_processed};
 use crate::codec::{decode, encode, send};
 use crate::connect::EndpointConnector;
 use crate::error::{DEADLINE_EXCEEDED, NOT_FOR_LEARNERS, NoEndpoints, RpcError};
-use crate::pb::{AuthenticateRequest, AuthenticateResponse};
+use crate::pb::{
+    AuthenticateRequest, AuthenticateResponse, DeleteRangeRequest, DeleteRangeResponse,
+    MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse, TxnRequest, TxnResponse,
+};
 use crate::rpc::{Method, method};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -359,5 +363,55 @@ pub async fn with_deadline<T>(
     match deadline {
         Some(deadline) => timeout_at(deadline, work).await,
         None => Ok(work.await),
+    }
+}
+
+/// Typed wrappers of the common RPCs.
+impl ClientInner {
+    /// Reads keys.
+    pub async fn range(
+        &self,
+        request: RangeRequest,
+        deadline: Deadline,
+    ) -> Result<RangeResponse, RpcError> {
+        self.call(method::RANGE, request, deadline).await
+    }
+
+    /// Deletes keys.
+    pub async fn delete(
+        &self,
+        request: DeleteRangeRequest,
+        deadline: Deadline,
+    ) -> Result<DeleteRangeResponse, RpcError> {
+        self.call(method::DELETE_RANGE, request, deadline).await
+    }
+
+    /// Read-only txns are retried like other reads.
+    pub async fn txn(
+        &self,
+        request: TxnRequest,
+        deadline: Deadline,
+    ) -> Result<TxnResponse, RpcError> {
+        use crate::pb::request_op::Request;
+        let reads = request
+            .success
+            .iter()
+            .chain(&request.failure)
+            .all(|op| matches!(op.request, Some(Request::RequestRange(_))));
+        self.call(Method { is_retryable: reads, ..method::TXN }, request, deadline).await
+    }
+
+    /// The status of the member at the current endpoint.
+    pub async fn status(&self, deadline: Deadline) -> Result<StatusResponse, RpcError> {
+        self.call(method::STATUS, StatusRequest {}, deadline).await
+    }
+
+    /// The member list. A linearizable one needs a quorum.
+    pub async fn members(
+        &self,
+        linearizable: bool,
+        deadline: Deadline,
+    ) -> Result<MemberListResponse, RpcError> {
+        self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, deadline).await
     }
 }

@@ -6,7 +6,7 @@
 //! | `client.rs` | logins, unary RPCs and their retries |
 //! | `balancer.rs` | the choice of an endpoint, and failover |
 //! | `connect.rs`, `preface.rs` | a connection to one endpoint, and when it is ready |
-//! | `rpc.rs`, `codec.rs` | the RPC table, typed wrappers, and encoding |
+//! | `rpc.rs`, `codec.rs` | the RPC table, and encoding |
 //! | `stream.rs` | streaming RPCs |
 //! | `watch.rs` | watches that resume after a reconnect |
 //! | `lease.rs` | lease keep-alive and sessions |

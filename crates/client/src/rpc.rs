@@ -1,10 +1,4 @@
-//! The table of RPCs with their retry policy, and typed wrappers for the common ones.
-
-use super::{ClientInner, Deadline, RpcError};
-use crate::pb::{
-    DeleteRangeRequest, DeleteRangeResponse, MemberListRequest, MemberListResponse, RangeRequest,
-    RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
-};
+//! The table of RPCs with their retry policy.
 
 /// An RPC method.
 #[derive(Clone, Copy, Debug)]
@@ -84,55 +78,6 @@ pub mod method {
     pub const LIMITS_SET: Method = retryable("/rusd.limits.Limits/Set");
     pub const LIMITS_REMOVE: Method = non_retryable("/rusd.limits.Limits/Remove");
     pub const LIMITS_LIST: Method = retryable("/rusd.limits.Limits/List");
-}
-
-impl ClientInner {
-    /// Reads keys.
-    pub async fn range(
-        &self,
-        request: RangeRequest,
-        deadline: Deadline,
-    ) -> Result<RangeResponse, RpcError> {
-        self.call(method::RANGE, request, deadline).await
-    }
-
-    /// Deletes keys.
-    pub async fn delete(
-        &self,
-        request: DeleteRangeRequest,
-        deadline: Deadline,
-    ) -> Result<DeleteRangeResponse, RpcError> {
-        self.call(method::DELETE_RANGE, request, deadline).await
-    }
-
-    /// Read-only txns are retried like other reads.
-    pub async fn txn(
-        &self,
-        request: TxnRequest,
-        deadline: Deadline,
-    ) -> Result<TxnResponse, RpcError> {
-        use crate::pb::request_op::Request;
-        let reads = request
-            .success
-            .iter()
-            .chain(&request.failure)
-            .all(|op| matches!(op.request, Some(Request::RequestRange(_))));
-        self.call(Method { is_retryable: reads, ..method::TXN }, request, deadline).await
-    }
-
-    /// The status of the member at the current endpoint.
-    pub async fn status(&self, deadline: Deadline) -> Result<StatusResponse, RpcError> {
-        self.call(method::STATUS, StatusRequest {}, deadline).await
-    }
-
-    /// The member list. A linearizable one needs a quorum.
-    pub async fn members(
-        &self,
-        linearizable: bool,
-        deadline: Deadline,
-    ) -> Result<MemberListResponse, RpcError> {
-        self.call(method::MEMBER_LIST, MemberListRequest { linearizable }, deadline).await
-    }
 }
 
 /// Returns the `range_end` that selects all keys with a prefix.

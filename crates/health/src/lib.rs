@@ -23,6 +23,7 @@ mod reported;
 
 pub use cluster::{Cluster, ForeignEndpoint, REQUEST_TIMEOUT};
 pub use continuous::ContinuousBackup;
+pub use continuous_checks::of_cluster as continuous_backup_of;
 pub use etcd_quota::EtcdQuota;
 pub use member::{Alarm, CERTIFICATE_WARN_SECS, Hash, Member, Role};
 pub use member_checks::days;

@@ -29,7 +29,7 @@ pub fn width() -> usize {
 pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize) -> OutputBuffer {
     let mut text = OutputBuffer::default();
     table(&mut text, &cluster.members, now_secs, width);
-    if let Some((_, backup)) = super::continuous_checks::of_cluster(cluster.members.iter()) {
+    if let Some((_, backup)) = rusd_health::continuous_backup_of(cluster.members.iter()) {
         text.line(format!("\nContinuous backup: {backup}."));
     }
     if findings.is_empty() {
