@@ -8,7 +8,7 @@ use crate::{Error, Server};
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
 use rusd_backup::backup_dir::{BackupDir, BackupDirError, BackupFile};
-use rusd_ctl::EtcdQuota;
+use rusd_health::EtcdQuota;
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -91,7 +91,7 @@ pub struct Consensus {
 
 impl Consensus {
     /// The openraft handle, for membership changes.
-    pub(crate) fn raft(&self) -> &Raft {
+    pub fn raft(&self) -> &Raft {
         &self.raft
     }
 

@@ -5,7 +5,7 @@
 
 use rusd_api::inspect as pb;
 use rusd_config::names::alarm_name;
-use rusd_ctl::status::{ClusterReport, Finding, MemberReport, REQUEST_TIMEOUT, ReportedState};
+use rusd_health::{ClusterReport, Finding, MemberReport, REQUEST_TIMEOUT, ReportedState};
 use rusd_server::Server;
 use rusd_server::overview::{Description, Descriptions};
 use rusd_storage::command::MemberRecord;
