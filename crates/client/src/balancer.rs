@@ -97,6 +97,13 @@ impl Balancer {
         Some(current.insert(Arc::new(connection)).clone())
     }
 
+    /// Abandons the current connection, unless one is being chosen right now.
+    pub fn fail_over(&self) {
+        if let Ok(Some(connection)) = self.current.try_lock().as_deref() {
+            connection.abandon();
+        }
+    }
+
     async fn dial(&self, endpoint: usize, delay: Duration) -> Result<Connection, ()> {
         if !delay.is_zero() {
             sleep(delay).await;

@@ -132,6 +132,11 @@ impl ClientInner {
         self.balancer.endpoints()
     }
 
+    /// Makes the next RPC prefer another endpoint.
+    pub fn fail_over(&self) {
+        self.balancer.fail_over();
+    }
+
     /// Connects to the first endpoint for HTTP/1.
     pub async fn dial_http(&self) -> io::Result<rusd_transport::Stream> {
         self.dial_http_at(&self.endpoints()[0]).await

@@ -90,6 +90,7 @@ impl<'a> DiscoveryClient<'a> {
             "retry connecting to discovery service"
         );
         tokio::time::sleep(backoff).await;
+        self.client.fail_over();
         if let Err(error) = self.client.log_in().await {
             tracing::warn!(%error, "can't log in to the discovery service");
         }
