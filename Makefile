@@ -45,8 +45,8 @@ test-rest: tools ## only what test-all adds to test
 		$(cargo_test) --doc || code=$$?; \
 		scripts/skipped.sh $(skipped) && exit $$code
 
-unit: ## the fast unit tests of test-all, which need no tools; ONLY=lease selects by name
-	$(cargo_test) --lib --bins -- --skip ::slow_ $(ONLY)
+unit: ## the unit tests of test-all that need no tools; ONLY=lease selects by name
+	$(cargo_test) --lib --bins -- --skip against_go $(ONLY)
 
 .PHONY: release-check
 release-check: ## tier 3: every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects

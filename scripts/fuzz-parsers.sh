@@ -41,7 +41,7 @@ programs=$(RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/fuzz-parsers.sh "${CARGO:-cargo}
 tests=()
 while read -r program; do
     while read -r name _; do
-        [[ $name != *::?(slow_)fuzz_*"$word"* ]] || tests+=("$program" "${name%:}")
+        [[ $name != *::fuzz_*"$word"* ]] || tests+=("$program" "${name%:}")
     done < <("$program" --list)
 done <<<"$programs"
 [ ${#tests[@]} -gt 0 ] || { echo "$0: no fuzz test has '$word' in its name" >&2; exit 2; }

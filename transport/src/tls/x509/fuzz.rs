@@ -134,7 +134,7 @@ fn chain_seed(chain: &Value, key: &Ed25519KeyPair) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn slow_fuzz_chains_against_go() {
+fn fuzz_chains_against_go() {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is a key");
     let samples = go_results("certificates-chains");
     let seeds = samples.iter().filter_map(|sample| chain_seed(&sample["value"], &key));
@@ -168,7 +168,7 @@ fn slow_fuzz_chains_against_go() {
 }
 
 #[test]
-fn slow_fuzz_der_against_go() {
+fn fuzz_der_against_go() {
     let mut seeds: Vec<Vec<u8>> = KNOWN.values().filter(|der| der.len() < 2000).cloned().collect();
     seeds.sort();
     let mut go = Go::start();
