@@ -85,9 +85,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         DevError::Flags(ParseError::Usage(diagnostic)) => (EXIT_USAGE, diagnostic.advice.clone()),
         DevError::Config(error) => (EXIT_USAGE, error.advice()),
         DevError::Flags(_) | DevError::Reserved(_) | DevError::Logging(_) => (EXIT_USAGE, None),
-        DevError::Cluster(error) if error.kind() == ErrorKind::Listen => {
-            (EXIT_FAILURE, Some("stop what uses the port, or choose another with --port".into()))
-        }
+        DevError::Cluster(error) if error.kind() == ErrorKind::Listen => (
+            EXIT_FAILURE,
+            Some("free that port; the first client port can be changed with --port".into()),
+        ),
         DevError::Cluster(error) => (EXIT_FAILURE, error.advice()),
         DevError::Runtime(_) | DevError::Signals(_) => (EXIT_FAILURE, None),
     };
