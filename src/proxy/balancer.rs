@@ -4,7 +4,9 @@
 //! learners. It needs no credentials: a member reaches the quorum before it refuses the caller.
 
 use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
+use crate::pb::etcdserverpb::{
+    MemberListRequest, MemberListResponse, RangeRequest, StatusRequest, StatusResponse,
+};
 use rusd_client::{
     DEADLINE_EXCEEDED, EndpointConnector, KeepAlive, NO_LEADER, NO_RESPONSE, NOT_FOR_LEARNERS,
     method, urls_of,
@@ -276,6 +278,10 @@ impl Balancer {
                 () = sleep(interval) => {}
                 () = connection.check_now.notified() => {}
             }
+            // Reads that keep failing would trigger alerts on a learner.
+            while health == Health::Learner && is_learner(connection.channel.clone()).await {
+                sleep(CHECK_INTERVAL).await;
+            }
         }
     }
 
@@ -357,6 +363,12 @@ async fn check(channel: Channel) -> (Health, String) {
         _ => Health::Suspect,
     };
     (health, status.message().into())
+}
+
+/// False also if the member does not say, as with authentication.
+async fn is_learner(channel: Channel) -> bool {
+    let status = rusd_client::unary(channel, method::STATUS, &StatusRequest {});
+    matches!(timeout(CHECK_TIMEOUT, status).await, Ok(Ok(StatusResponse { is_learner: true, .. })))
 }
 
 fn unreachable(backends: &[Backend]) -> Status {

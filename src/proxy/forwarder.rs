@@ -85,7 +85,7 @@ impl Forwarder {
         let is_buffered = streamed.is_none();
         let is_read = is_buffered && only_reads(head.uri.path());
         let mut retries = if is_read { MAX_READ_ATTEMPTS - 1 } else { 0 };
-        let give_up = Instant::now() + MEMBER_TIMEOUT;
+        let mut give_up = Instant::now() + MEMBER_TIMEOUT;
         let mut tried = Vec::new();
         loop {
             let picked = timeout_at(give_up, self.balancer.pick_avoiding(&tried)).await;
@@ -122,6 +122,7 @@ impl Forwarder {
                         return Err(status);
                     }
                     retries -= 1;
+                    give_up = Instant::now() + MEMBER_TIMEOUT;
                 }
             }
             sleep(RETRY_DELAY).await;

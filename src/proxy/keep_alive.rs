@@ -53,6 +53,7 @@ impl Session {
                         }
                     }
                     Step::Response(response) => {
+                        self.member.token_accepted();
                         if let Some(at) = self.pending.iter().position(|id| *id == response.id) {
                             self.pending.remove(at);
                             return Ok(Some(response));

@@ -118,6 +118,11 @@ where
         self.cluster.balancer.pick_other(&self.rejected_by).is_some()
     }
 
+    /// Forgets earlier rejections, which may have come from members that lagged.
+    pub fn token_accepted(&mut self) {
+        self.rejected_by.clear();
+    }
+
     fn recover(&mut self, status: Status) -> Result<(), Status> {
         let may_retry = match status.code() {
             Code::Unavailable => true,

@@ -159,6 +159,7 @@ impl Feed {
     fn on_created(&mut self, response: WatchResponse) {
         let revision = response.header.unwrap_or_default().revision;
         self.created_at = Some(revision);
+        self.member.token_accepted();
         if self.position.next == 0 {
             self.position.next = revision.saturating_add(1);
             self.position.complete_from = self.position.next;

@@ -248,7 +248,7 @@ async fn proxies_of_rusd_and_etcd_list_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_clients_do_not_block_others() {
     let cluster = Cluster::running(1, &[]).await;
-    let (mut proxy, endpoint) = start(&harness::rusd(), "grpc-proxy", &cluster, &[]);
+    let (mut proxy, endpoint) = start(&rusd_testkit::rusd(), "grpc-proxy", &cluster, &[]);
     proxy.wait_line("started gRPC proxy").await;
     let url = format!("http://{endpoint}");
     let mut silent = Vec::new();
