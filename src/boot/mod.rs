@@ -74,6 +74,8 @@ const CONSENSUS_THREADS: usize = 2;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long open requests may continue on a removed member.
 const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// After this long, an embedded member skips the remaining steps of its shutdown.
+const EMBEDDED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long startup waits for the cluster version.
 const CLUSTER_VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval for conditions that have no notification.
@@ -161,6 +163,8 @@ pub(crate) struct Owner<'a> {
 pub(crate) enum Exit {
     /// On request, with the result of closing the store.
     Stopped(Result<(), StorageError>),
+    /// On request, but the steps of the shutdown were cut short.
+    TimedOut,
     Removed,
     /// It has adopted a new member id, and must be started again.
     Rejoin,
@@ -206,12 +210,13 @@ impl Runtimes {
         owner: &Owner<'_>,
     ) -> Result<Exit, BootError> {
         let front = self.front.handle().clone();
+        let deadline = shutdown_deadline(&owner.request, config.is_embedded);
         self.consensus.block_on(async {
             tokio::select! {
                 exit = run_member(Arc::new(config), ports, secured, ready, front, owner) => exit,
-                () = shutdown_deadline(&owner.request) => {
+                () = deadline => {
                     tracing::warn!("shutdown timed out, exiting; acknowledged writes are safe in the log");
-                    Ok(Exit::Stopped(Ok(())))
+                    Ok(Exit::TimedOut)
                 }
             }
         })
@@ -232,8 +237,12 @@ fn runtime(name: String, threads: usize) -> Result<Runtime, BootError> {
 
 /// Resolves when the member must stop unconditionally. A hanging disk, or a startup that waits for
 /// peers, must not block the exit.
-async fn shutdown_deadline(request: &StopRequest) {
+async fn shutdown_deadline(request: &StopRequest, is_embedded: bool) {
     request.stop.cancelled().await;
+    if is_embedded {
+        // Its threads are joined in any case, so a shorter deadline would save no time.
+        return tokio::time::sleep(EMBEDDED_SHUTDOWN_TIMEOUT).await;
+    }
     let forced = async {
         request.force.cancelled().await;
         tokio::time::sleep(shutdown::FORCED_CLOSE_TIMEOUT).await;

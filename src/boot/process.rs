@@ -55,7 +55,7 @@ pub fn run_with(config: Config, on_ready: impl FnOnce(&Config)) -> Result<(), Bo
     runtimes.consensus.shutdown_background();
     match exit? {
         // As in etcd, removal is not a failure.
-        Exit::Stopped(_) | Exit::Removed => Ok(()),
+        Exit::Stopped(_) | Exit::TimedOut | Exit::Removed => Ok(()),
         Exit::Rejoin => Err(BootError::Rejoin(reexec().to_string())),
     }
 }

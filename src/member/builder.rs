@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Configures and starts a [`Member`]. A clone starts it again after a shutdown.
 ///
 /// The defaults are those of the `rusd` binary, except that the member listens on free ports of
-/// 127.0.0.1, and advertises the URLs on which it listens. The last value of a setting wins, and
-/// [`start`](Self::start) reports invalid ones.
+/// 127.0.0.1, and advertises the URLs on which it listens, with 127.0.0.1 for 0.0.0.0. The last
+/// value of a setting wins, and [`start`](Self::start) reports invalid ones.
 #[derive(Clone)]
 #[must_use]
 pub struct MemberBuilder(pub(super) Settings);

@@ -32,7 +32,8 @@ pub enum ErrorKind {
     Membership,
     /// The member was removed from its cluster. Its data directory cannot be started again.
     Removed,
-    /// A [`Cluster`](crate::Cluster) had no quorum in time. Start more of its members.
+    /// A [`Cluster`](crate::Cluster) had no quorum in time: start more of its members. Or a
+    /// shutdown was cut short: the member has stopped all the same.
     Timeout,
     /// The system refused a thread or another resource. Try again later.
     System,

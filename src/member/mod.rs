@@ -92,7 +92,7 @@ impl Member {
     /// If the future is dropped while it waits, the shutdown continues in the background.
     ///
     /// # Errors
-    /// The member had [`failed`](Self::failed), or its store did not close cleanly.
+    /// The member had [`failed`](Self::failed), or its store did not close cleanly and in time.
     pub async fn shutdown(self) -> Result<(), Error> {
         self.supervisor.stop().await
     }

@@ -100,7 +100,9 @@ impl Settings {
     pub fn bind(&self, mut config: Config) -> Result<Bound, BootError> {
         let secured = boot::prepare(&config)?;
         let bind = |config: &Config| Ports::bind_within(config, &secured, BIND_TIMEOUT);
-        let reused = with_first_peer_port(&config).and_then(|config| bind(&config).ok());
+        let reused = with_first_peer_port(&config).and_then(|config| {
+            let warn = |error: &boot::PortError| tracing::warn!(%error, "failed to reuse the peer port; peers do not know the new one");
+            bind(&config).inspect_err(warn).ok() });
         let has_new_address =
             reused.is_none() && config.listen_peer_urls.iter().all(|url| url.port() == Some(0));
         let ports = reused.map_or_else(|| bind(&config), Ok)?;

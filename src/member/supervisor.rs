@@ -50,7 +50,7 @@ impl Supervisor {
         let for_thread = shared.clone();
         let work = move || {
             let outcome = run(&settings, &config, &for_thread, &ready_sender);
-            outcome_sender.send_replace(Some(outcome.map_err(Error::from_boot)));
+            outcome_sender.send_replace(Some(outcome));
         };
         let thread = thread::Builder::new().name("rusd-member".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn(work).map_err(BootError::Threads).map_err(Error::from_boot)?;
@@ -109,7 +109,7 @@ fn run(
     config: &Config,
     shared: &Shared,
     ready: &mpsc::Sender<Ready>,
-) -> Result<(), BootError> {
+) -> Result<(), Error> {
     let on_ready = |server: &Server| {
         *shared.consensus.lock() = Arc::downgrade(&server.consensus);
         // The caller may have stopped waiting.
@@ -123,15 +123,21 @@ fn run(
     };
     let thread_prefix = format!("{}-", config.name.escape_debug());
     loop {
-        let Bound { config, ports, secured, has_new_address } = settings.bind(config.clone())?;
+        let Bound { config, ports, secured, has_new_address } =
+            settings.bind(config.clone()).map_err(Error::from_boot)?;
         let owner = Owner { request: shared.request.clone(), has_new_address, on_ready: &on_ready };
-        let runtimes = Runtimes::new(&thread_prefix, settings.client_threads)?;
+        let runtimes =
+            Runtimes::new(&thread_prefix, settings.client_threads).map_err(Error::from_boot)?;
         let exit = runtimes.run(config, ports, secured, None, &owner);
         *shared.consensus.lock() = Weak::new();
         drop(runtimes);
-        match exit? {
-            Exit::Stopped(closed) => return Ok(closed?),
-            Exit::Removed => return Err(BootError::Removed),
+        match exit.map_err(Error::from_boot)? {
+            Exit::Stopped(closed) => return closed.map_err(|error| Error::from_boot(error.into())),
+            Exit::TimedOut => {
+                let message = "shutdown timed out; acknowledged writes are safe in the log";
+                return Err(Error::new(ErrorKind::Timeout, message));
+            }
+            Exit::Removed => return Err(Error::from_boot(BootError::Removed)),
             Exit::Rejoin => {}
         }
     }
