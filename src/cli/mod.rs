@@ -34,7 +34,6 @@ mod reference;
 mod restore;
 mod restore_point;
 mod snapshot;
-mod subprocess;
 mod utl;
 mod version;
 
