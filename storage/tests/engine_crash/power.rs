@@ -4,10 +4,10 @@
 //! This is milder than a real power cut, since the drive's cache survives, but it loses everything
 //! that was written without a sync.
 
-use super::rng::Rng;
-use super::skipped;
 use super::workload;
 use super::{ChildProcess, Reported, SERIAL, format_of, kill_point, number, seed};
+use rusd_testkit::rng::Rng;
+use rusd_testkit::skipped;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;

@@ -241,7 +241,7 @@ async fn a_compaction_in_between_is_gone_on_from_only_above_it() {
     );
     sender.compact(sender.revision()).await;
     sender.run_gc();
-    assert_eq!(break_everywhere(&first, &mut sender).await, []);
+    assert_eq!(break_everywhere(&first, &mut sender).await, [0_i64; 0]);
 }
 
 /// The content of a snapshot depends neither on the sender nor on its GC progress.

@@ -2,7 +2,6 @@
 //! loopback address, and processes started with [`Dns::prefix`] see a replacement file in a mount
 //! namespace. Requires root.
 
-use crate::harness;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
@@ -44,7 +43,7 @@ impl Dns {
             dns.command("true".as_ref()).output().is_ok_and(|output| output.status.success())
         });
         if !works {
-            harness::skipped("discovery by DNS", "port 53 and mount namespaces need root");
+            rusd_testkit::skipped("discovery by DNS", "port 53 and mount namespaces need root");
             return None;
         }
         let socket = socket.expect("it works");

@@ -58,7 +58,7 @@ async fn three_members_find_each_other_in_a_registry() {
         }
 
         let endpoints =
-            format!("--discovery-endpoints=127.0.0.1:{},{address}", harness::ports::free());
+            format!("--discovery-endpoints=127.0.0.1:{},{address}", rusd_testkit::ports::free());
         let ca = format!("--discovery-cacert={}", authority.path("ca.crt"));
         let login =
             ["--discovery-user=root", "--discovery-password=pw", "--discovery-dial-timeout=30s"];
@@ -139,7 +139,7 @@ fn refused(program: &Path, flags: &[String]) -> RunOutput {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registry_faults_give_etcds_errors() {
-    let keeper = registry(&harness::rusd(), &[], "bad", "x").await;
+    let keeper = registry(&rusd_testkit::rusd(), &[], "bad", "x").await;
     for (number, program) in binaries().into_iter().enumerate() {
         let url = format!("url{number}");
         put(&keeper, &format!("{url}/_config/size"), "2");
@@ -179,7 +179,7 @@ async fn registry_faults_give_etcds_errors() {
 /// An etcd panics here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_with_the_same_name_are_refused() {
-    let keeper = registry(&harness::rusd(), &[], "same", "2").await;
+    let keeper = registry(&rusd_testkit::rusd(), &[], "same", "2").await;
     let mut cluster = Cluster::prepare(2, &["--name=same"]);
     cluster.initial_cluster = String::new();
     for member in 0..2 {

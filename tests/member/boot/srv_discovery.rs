@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 /// The rusd binary, and etcd's if installed.
 pub fn binaries() -> Vec<PathBuf> {
-    let etcd = harness::find_tool("etcd");
+    let etcd = rusd_testkit::find_tool("etcd");
     if etcd.is_none() {
-        harness::skipped("discovery with etcd itself", "tools/bin/etcd is missing");
+        rusd_testkit::skipped("discovery with etcd itself", "tools/bin/etcd is missing");
     }
-    [Some(harness::rusd()), etcd].into_iter().flatten().collect()
+    [Some(rusd_testkit::rusd()), etcd].into_iter().flatten().collect()
 }
 
 /// Three members at `SCHEME://mN.rusd.test:PORT`, and a DNS server that knows them.
@@ -44,7 +44,7 @@ fn prepare(program: &Path, scheme: &str, service: &str, flags: &[&str]) -> Optio
 
 /// The expected `member list` lines. The ids equal those of the equivalent `--initial-cluster`.
 fn expected(cluster: &Cluster, scheme: &str) -> Vec<String> {
-    let line = |member: &harness::cluster::Member| {
+    let line = |member: &rusd_testkit::cluster::Member| {
         let url = format!("{scheme}://{}.rusd.test:{}", member.name, member.peer_port);
         let id = rusd::identity::member_id(std::slice::from_ref(&url), "etcd-cluster", None);
         format!("{id:x}, started, {}, {url}, {}, false", member.name, member.client_url())
@@ -129,7 +129,7 @@ pub fn last_error(ended: &RunOutput) -> String {
 
 #[test]
 fn bad_srv_records_give_etcds_errors() {
-    let (ours, other) = (harness::ports::free(), harness::ports::free());
+    let (ours, other) = (rusd_testkit::ports::free(), rusd_testkit::ports::free());
     let server = |port: u16, host: &str| Record::Srv(port, host.into());
     let zone = [
         ("us.test", Record::Localhost),
