@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds and runs tests/outside-crate as a user would: with a git dependency on HEAD, and without
-# our [patch], lock file, profiles or .cargo/config.toml. Uncommitted changes are not tested.
+# our lock file, profiles or .cargo/config.toml. Uncommitted changes are not tested.
 set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 target="${CARGO_TARGET_DIR:-$root/target}"

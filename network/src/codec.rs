@@ -4,8 +4,8 @@
 use crate::pb;
 use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rusd_storage::command::{is_delta_txn, state};
 use rusd_storage::raft::can_share_log;
@@ -168,14 +168,14 @@ fn entry_from(message: pb::Entry) -> Result<Entry, Malformed> {
 }
 
 /// Encodes a response of the append stream.
-pub fn stream_response_to(response: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub fn stream_response_to(response: AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, position, vote) = match response {
         Ok(last) => (Outcome::Success, last.as_ref().map(log_id_to), None),
-        Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(log_id_to(&at)), None),
-        Err(StreamAppendError::HigherVote(vote)) => {
-            (Outcome::HigherVote, None, Some(vote_to(&vote)))
+        Err(AppendError::Conflict { log_id: at, .. }) => {
+            (Outcome::Conflict, Some(log_id_to(&at)), None)
         }
+        Err(AppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to(&vote))),
     };
     pb::AppendResponse { outcome: outcome as i32, position, vote }
 }
@@ -183,46 +183,41 @@ pub fn stream_response_to(response: StreamAppendResult<TypeConfig>) -> pb::Appen
 /// Decodes a response of the append stream.
 pub fn stream_response_from(
     message: pb::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
         Outcome::Success | Outcome::Partial => Ok(message.position.map(log_id_from).transpose()?),
-        Outcome::Conflict => Err(StreamAppendError::Conflict(log_id_from(
+        Outcome::Conflict => Err(conflict(log_id_from(
             message.position.ok_or(Malformed("a conflict without position"))?,
         )?)),
-        Outcome::HigherVote => Err(StreamAppendError::HigherVote(vote_from(message.vote)?)),
+        Outcome::HigherVote => Err(AppendError::HigherVote(vote_from(message.vote)?)),
         Outcome::Unspecified => return Err(Malformed("an unknown append outcome")),
     })
 }
 
-/// Encodes the response to a unary append.
-pub fn append_response_to(response: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
-    use pb::append_response::Outcome;
-    let (outcome, position, vote) = match response {
-        AppendEntriesResponse::Success => (Outcome::Success, None, None),
-        AppendEntriesResponse::PartialSuccess(last) => {
-            (Outcome::Partial, last.as_ref().map(log_id_to), None)
-        }
-        AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
-        AppendEntriesResponse::HigherVote(vote) => {
-            (Outcome::HigherVote, None, Some(vote_to(&vote)))
-        }
-    };
-    pb::AppendResponse { outcome: outcome as i32, position, vote }
+fn conflict(log_id: LogId) -> AppendError<TypeConfig> {
+    AppendError::Conflict { log_id, hint: None }
 }
 
-/// Decodes the response to a unary append.
+/// Encodes the response to a unary append. Its position follows from the request.
+pub fn append_response_to(response: AppendResult<TypeConfig>) -> pb::AppendResponse {
+    pb::AppendResponse { position: None, ..stream_response_to(response) }
+}
+
+/// Decodes the response to a unary append. That has no entries, so it is about `previous`.
 pub fn append_response_from(
     message: pb::AppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<LogId>,
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     Ok(match message.outcome() {
-        Outcome::Success => AppendEntriesResponse::Success,
-        Outcome::Partial => {
-            AppendEntriesResponse::PartialSuccess(message.position.map(log_id_from).transpose()?)
+        Outcome::Success => Ok(previous),
+        // openraft assumes that an append from the start of the log never conflicts.
+        Outcome::Conflict => {
+            Err(conflict(previous.ok_or(Malformed("conflict without a previous entry"))?))
         }
-        Outcome::Conflict => AppendEntriesResponse::Conflict,
-        Outcome::HigherVote => AppendEntriesResponse::HigherVote(vote_from(message.vote)?),
+        Outcome::HigherVote => Err(AppendError::HigherVote(vote_from(message.vote)?)),
+        Outcome::Partial => return Err(Malformed("partial success without entries")),
         Outcome::Unspecified => return Err(Malformed("an unknown append outcome")),
     })
 }
@@ -232,16 +227,13 @@ pub fn vote_request_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-/// Decodes a (pre-)vote request.
+/// Decodes a (pre-)vote request, except for `leadership_transfer`, which `voting.rs` handles.
 pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
-    let mut request =
-        VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?);
-    request.leadership_transfer = message.leadership_transfer;
-    Ok(request)
+    Ok(VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?))
 }
 
 /// Encodes a (pre-)vote response.
@@ -428,22 +420,25 @@ mod tests {
         for response in [
             Ok(None),
             Ok(Some(id(1, 2))),
-            Err(StreamAppendError::Conflict(id(1, 2))),
-            Err(StreamAppendError::HigherVote(Vote::new(2, 1))),
+            Err(conflict(id(1, 2))),
+            Err(AppendError::HigherVote(Vote::new(2, 1))),
         ] {
             assert_eq!(stream_response_from(stream_response_to(response.clone())), Ok(response));
         }
         for response in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(id(1, 1))),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(Vote::new_committed(2, 1)),
+            Ok(Some(id(1, 1))),
+            Err(conflict(id(1, 1))),
+            Err(AppendError::HigherVote(Vote::new_committed(2, 1))),
         ] {
-            assert_eq!(append_response_from(append_response_to(response.clone())), Ok(response));
+            let message = append_response_to(response.clone());
+            assert_eq!(message.position, None);
+            assert_eq!(append_response_from(message, Some(id(1, 1))), Ok(response));
         }
         let mut vote_request = VoteRequest::new(Vote::new(4, 2), Some(id(3, 9)));
-        vote_request.leadership_transfer = true;
-        assert_eq!(vote_request_from(vote_request_to(&vote_request)), Ok(vote_request));
+        assert_eq!(vote_request_from(vote_request_to(&vote_request)).as_ref(), Ok(&vote_request));
+        assert!(!vote_request_to(&vote_request).leadership_transfer);
+        vote_request.leadership_transfer_from = Some(Vote::new_committed(3, 1));
+        assert!(vote_request_to(&vote_request).leadership_transfer);
         let response = VoteResponse::new(Vote::new(4, 2), Some(id(3, 9)), true);
         assert_eq!(vote_response_from(vote_response_to(&response)), Ok(response));
         let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None);
@@ -494,6 +489,11 @@ mod tests {
                 .clear())
             .is_err()
         );
+        let no_voters = corrupt(|message| {
+            message.entries[0].membership.as_mut().expect("is there").configs[0].ids.clear();
+        });
+        assert!(no_voters.is_err());
+        assert!(append_response_from(append_response_to(Err(conflict(id(1, 1)))), None).is_err());
         assert!(
             stream_response_from(pb::AppendResponse { outcome: 77, ..Default::default() }).is_err()
         );

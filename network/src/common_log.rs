@@ -1,9 +1,9 @@
 //! Match index shortcut: saves a new leader from sending entries that a follower already has.
 //!
-//! openraft finds the end of a follower's log by binary search, with probes of up to 1 MiB of
-//! entries each. After a failover the logs are nearly always equal, and on a slow or high-latency
-//! link that search delays the first commit by many seconds. So the leader verifies its best guess
-//! once, with an empty append, and then answers all probes up to there locally.
+//! If a follower lacks the leader's last entry, openraft finds the end of its log by binary search,
+//! with probes of up to 1 MiB of entries each. On a slow or high-latency link that delays the first
+//! commit by many seconds. So the leader verifies its best guess once, with an empty append, and
+//! then answers all probes up to there locally.
 
 use openraft::raft::AppendEntriesRequest;
 use rusd_storage::raft::types::{LogId, TypeConfig};

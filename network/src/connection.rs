@@ -13,9 +13,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -103,7 +102,7 @@ impl Connection {
             self.append_entries(test, RPCOption::new(self.links.timeouts.stall)).await?,
             last,
         ) {
-            (AppendEntriesResponse::Success, Some(last)) => {
+            (Ok(_), Some(last)) => {
                 self.acknowledged.lock().record(term, position(&last));
                 CommonLog::Confirmed(term, last)
             }
@@ -119,7 +118,7 @@ impl Connection {
         &self,
         term: u64,
         sent: Arc<Sent>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    ) -> BoxStream<'static, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         let acknowledged = self.acknowledged.clone();
         let verdict = future::lazy(move |_| {
             let last = acknowledged.lock().in_term(term).map_or(0, |last| last.index);
@@ -161,27 +160,20 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.metrics.heartbeat_sent.touch();
         let send = |mut client: Client, request| async move { client.heartbeat(request).await };
         let acknowledged = self.acknowledged.lock().in_term(rpc.vote.leader_id.term);
-        let is_first = rpc.prev_log_id.is_none();
+        debug_assert!(rpc.entries.is_empty(), "entries are sent on the append stream");
+        let previous = rpc.prev_log_id;
         let response =
             self.call(Some(option.hard_ttl()), codec::append_to(rpc, acknowledged), send).await?;
-        match codec::append_response_from(response)? {
-            // openraft assumes that an append from the start of the log never conflicts.
-            AppendEntriesResponse::Conflict if is_first => {
-                Err(Malformed("conflict without a previous entry").into())
-            }
-            AppendEntriesResponse::HigherVote(vote) => {
-                self.links.check_vote(&vote)?;
-                Ok(AppendEntriesResponse::HigherVote(vote))
-            }
-            response => {
-                self.metrics.followed.touch();
-                Ok(response)
-            }
+        let response = codec::append_response_from(response, previous)?;
+        match &response {
+            Err(AppendError::HigherVote(vote)) => self.links.check_vote(vote)?,
+            _ => self.metrics.followed.touch(),
         }
+        Ok(response)
     }
 
     fn stream_append<'s, S>(
@@ -191,7 +183,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> BoxFuture<
         's,
         Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
             RPCError<TypeConfig>,
         >,
     >
@@ -204,8 +196,6 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // After a failure openraft backs off before it yields the next request. So await the
-            // first request here; otherwise a failed connection would be retried without backoff.
             let Some(mut first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
             };
@@ -247,7 +237,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                             acknowledged.lock().record(term, position(last));
                             metrics.followed.touch();
                         }
-                        Err(StreamAppendError::HigherVote(vote)) => links.check_vote(vote)?,
+                        Err(AppendError::HigherVote(vote)) => links.check_vote(vote)?,
                         _ => {}
                     }
                     Ok(response)

@@ -449,8 +449,9 @@ impl RaftInternal for Service {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
+        let keeps_leader = !request.get_ref().leadership_transfer && self.0.local.has_live_leader();
         let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
-        let response = voting::vote(&self.0.raft, vote_request, self.0.local.has_live_leader())
+        let response = voting::vote(&self.0.raft, vote_request, self.0.local.vote(), keeps_leader)
             .await
             .map_err(fatal)?;
         Ok(Response::new(codec::vote_response_to(&response)))

@@ -31,13 +31,13 @@
 //! | request timeout | 5 s + 2 E, as in etcd | a forwarded client request |
 //!
 //! openraft has three settings, and uses each for several things. If they were H and E, it would
-//! drop a heartbeat's response after H, and a vote after a fraction of E. So they serve only as its
+//! time a heartbeat out after H, and a vote after a fraction of E. So they serve only as its
 //! RPC timeouts, and `crates/server/src/consensus/{heartbeats,election}.rs` trigger heartbeats and
 //! elections.
 //!
 //! | openraft's | value | what it limits |
 //! |---|---|---|
-//! | `heartbeat_interval` | `stall` | a heartbeat, whose response waits for the follower's disk |
+//! | `heartbeat_interval` | `stall` | a heartbeat, whose response may wait for a disk |
 //! | `election_timeout_min` | `stall` + 1 ms | a vote, a pre-vote, a leader transfer |
 //! | `election_timeout_max` | 3 `stall` | the age of the newest response that lets a leader write |
 //!

@@ -8,19 +8,26 @@
 use crate::{PeerLinks, Raft};
 use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
-use rusd_storage::raft::types::TypeConfig;
+use rusd_storage::raft::types::{TypeConfig, Vote};
 use std::sync::atomic::Ordering::Relaxed;
 
 type Outcome = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 
-/// Handles a vote request.
-pub async fn vote(raft: &Raft, request: VoteRequest<TypeConfig>, has_live_leader: bool) -> Outcome {
-    if has_live_leader && !request.leadership_transfer {
+/// Handles a vote request. `own` is this member's vote. It `keeps_leader` if that is alive and has
+/// not transferred leadership to the candidate.
+pub async fn vote(
+    raft: &Raft,
+    request: VoteRequest<TypeConfig>,
+    own: Option<Vote>,
+    keeps_leader: bool,
+) -> Outcome {
+    if keeps_leader {
         // A pre-vote changes nothing, and returns the state that the candidate needs.
         return Ok(VoteResponse { vote_granted: false, ..raft.pre_vote(request).await? });
     }
-    // The flag bypasses openraft's lease, and nothing else.
-    raft.vote(VoteRequest { leadership_transfer: true, ..request }).await
+    // Naming the current leader bypasses openraft's lease, and nothing else. If a newer leader has
+    // just appeared, its lease holds.
+    raft.vote(VoteRequest { leadership_transfer_from: own, ..request }).await
 }
 
 /// Handles a pre-vote request: would this member vote for the candidate?

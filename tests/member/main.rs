@@ -1,5 +1,7 @@
 //! Single-member tests: startup and shutdown, flags, ports, input validation and disk usage.
 
+#![recursion_limit = "256"]
+
 mod boot;
 mod flags;
 mod fuzz;

@@ -6,13 +6,11 @@
 //! | `circles` | no dependency cycles between sibling modules |
 //! | `sizes` | length limits for files and functions |
 //! | `unused` | no unused `pub` items |
-//! | `locked` | who may depend on the crates in `patches/` |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 
 mod circles;
 mod documents;
 mod layers;
-mod locked;
 mod sizes;
 mod source;
 mod unused;

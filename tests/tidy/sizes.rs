@@ -9,7 +9,7 @@ const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 150;
 const COMMENT_COLUMNS_MAX: usize = 100;
 
-const TESTS: [&str; 9] = [
+const TESTS: [&str; 8] = [
     "tests",
     "benches",
     "ctl/tests",
@@ -17,7 +17,6 @@ const TESTS: [&str; 9] = [
     "storage/examples",
     "transport/tests",
     "etcdfiles/tests",
-    "patches",
     "sim",
 ];
 

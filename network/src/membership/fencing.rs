@@ -268,9 +268,10 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Records that the member has everything up to `position`.
+    /// Records that the member has everything up to `position`. The stream of an earlier term may
+    /// still deliver responses, which are ignored.
     pub fn record(&mut self, term: u64, position: LogPosition) {
-        if self.term != term || self.position < Some(position) {
+        if (self.term, self.position) < (term, Some(position)) {
             *self = Self { term, position: Some(position) };
         }
     }
@@ -501,6 +502,7 @@ mod tests {
         }
         assert_eq!(known.in_term(3), None);
         known.record(3, at(4));
+        known.record(2, at(9));
         assert_eq!((known.in_term(2), known.in_term(3)), (None, Some(at(4))));
     }
 }

@@ -16,7 +16,7 @@ use crate::engine::{Engine, LogEntry};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -165,6 +165,39 @@ impl LogStore {
             }
         }
     }
+
+    /// Reads one chunk, and defers its commands unless it is the next to be applied.
+    fn read_to_apply(&self, first: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+        let mut entries = self.read_remaining(first, end, true)?;
+        if first > self.state.applied().map_or(0, |applied| applied.index + 1) {
+            for command in entries.iter_mut().filter_map(|entry| entry.payload.command.as_mut()) {
+                *command = Command::deferred();
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Reads deferred commands, a chunk at a time. It must serve only one call of `apply`: a chunk may
+/// reach past that call's entries, into ones that are not committed.
+#[derive(Default)]
+pub(super) struct DeferredReader(std::vec::IntoIter<LogEntry>);
+
+impl DeferredReader {
+    /// Returns `entry` with its command. The log has it, since it is committed and not applied.
+    pub(super) fn load(&mut self, engine: &Engine, entry: Entry) -> Result<Entry, StorageError> {
+        if !entry.payload.command.as_ref().is_some_and(Command::is_deferred) {
+            return Ok(entry);
+        }
+        let at = position(&entry.log_id);
+        if self.0.as_slice().last().is_none_or(|last| last.position.index < at.index) {
+            self.0 = engine.read_log(at.index, u64::MAX, REPLICATION_BYTES_MAX)?.into_iter();
+        }
+        let logged = self.0.find(|logged| logged.position == at).ok_or_else(|| {
+            StorageError::Assertion(format!("committed entry {} is not in the log", at.index))
+        })?;
+        decode(logged)
+    }
 }
 
 /// Encodes an entry for the engine.
@@ -279,7 +312,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.read_remaining(first, end, false)?)
     }
 
-    /// Reads the entries to apply a chunk at a time. After an absence they may not fit in memory.
+    /// Reads the entries to apply. openraft collects the whole range and also reads ahead, but
+    /// after an absence the commands may not fit in memory. So only the chunk that is applied next
+    /// keeps them; [`DeferredReader`] reads the others again.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -287,23 +322,24 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut next, end) = indexes(&range);
-        let mut chunk = Vec::<Entry>::new().into_iter();
-        stream::iter(std::iter::from_fn(move || {
-            if chunk.as_slice().is_empty() && next < end {
-                match self.read_remaining(next, end, true) {
-                    Ok(entries) => {
-                        next = entries.last().map_or(end, |last| last.log_id.index + 1);
-                        chunk = entries.into_iter();
-                    }
-                    Err(error) => {
-                        next = end;
-                        return Some(Err(io::Error::from(error)));
-                    }
-                }
+        let (first, end) = indexes(&range);
+        let store = &*self;
+        let chunks = stream::unfold(first, move |next| async move {
+            if next >= end {
+                return None;
             }
-            chunk.next().map(Ok)
-        }))
+            if next > first {
+                tokio::task::yield_now().await;
+            }
+            let chunk = store.read_to_apply(next, end);
+            let last = chunk.as_ref().ok().and_then(|entries| entries.last());
+            let next = last.map_or(end, |last| last.log_id.index + 1);
+            Some((chunk, next))
+        });
+        chunks.flat_map(|chunk| match chunk {
+            Ok(entries) => stream::iter(entries).map(Ok).left_stream(),
+            Err(error) => stream::iter([Err(io::Error::from(error))]).right_stream(),
+        })
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -2,6 +2,7 @@
 //! entries, provides snapshots at a pinned revision, and installs received ones.
 
 use super::gc_assist::GcAssist;
+use super::log_store::DeferredReader;
 use super::single_member::SingleMemberTracker;
 use super::types::{
     Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
@@ -350,18 +351,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let (mut next, mut last) = (entries.next().await, self.state.applied());
+        let mut deferred = DeferredReader::default();
         while let Some(first) = next.take() {
             // Backpressure: a slow or hung disk blocks only apply.
             self.engine.queue_space().await;
             let full_bytes = self.state.held_bytes() + BATCH_BYTES;
-            let mut applied = self.apply_one(last, first?)?;
+            let mut load = |(entry, responder)| {
+                deferred.load(&self.engine, entry).map(|entry| (entry, responder))
+            };
+            let mut applied = self.apply_one(last, load(first?)?)?;
             // Further entries that are ready join the batch.
             for _ in 1..BATCH_ENTRIES {
                 if !self.engine.has_queue_space() || self.state.held_bytes() > full_bytes {
                     break;
                 }
                 match entries.next().now_or_never() {
-                    Some(Some(more)) => applied = self.apply_one(Some(applied), more?)?,
+                    Some(Some(more)) => applied = self.apply_one(Some(applied), load(more?)?)?,
                     Some(None) => {
                         self.end_batch(applied);
                         return Ok(());

@@ -14,34 +14,46 @@ use std::fmt;
 /// An encoded [`crate::command::Proposal`]. A new one can only be made from [`EncodedProposal`],
 /// which has checked that every reader of the log can decode it.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Command(Bytes);
+pub struct Command {
+    bytes: Bytes,
+    is_deferred: bool,
+}
 
 impl Command {
     /// The command of an entry that is in a log already, ours or the leader's.
     pub fn logged(bytes: Bytes) -> Self {
-        Self(bytes)
+        Self { bytes, is_deferred: false }
+    }
+
+    /// A placeholder for a command that the state machine must read from the log.
+    pub(super) fn deferred() -> Self {
+        Self { bytes: Bytes::new(), is_deferred: true }
+    }
+
+    pub(super) fn is_deferred(&self) -> bool {
+        self.is_deferred
     }
 
     /// The encoded proposal.
     pub fn bytes(&self) -> &Bytes {
-        &self.0
+        &self.bytes
     }
 
     /// The encoded proposal.
     pub fn into_bytes(self) -> Bytes {
-        self.0
+        self.bytes
     }
 }
 
 impl From<EncodedProposal> for Command {
     fn from(encoded: EncodedProposal) -> Self {
-        Self(encoded.into_bytes())
+        Self::logged(encoded.into_bytes())
     }
 }
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Command({} bytes)", self.0.len())
+        write!(f, "Command({} bytes)", self.bytes.len())
     }
 }
 
@@ -85,8 +97,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Command;
-    type NodeId = u64;
-    type Node = Node;
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self::default()
@@ -131,6 +142,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Node>;
     type Payload = Payload;
     type Entry = openraft::Entry<CommittedLeaderId, Payload>;
     type Responder<T>
@@ -184,8 +197,8 @@ pub fn membership_to_state(membership: &Membership) -> state::Membership {
     }
 }
 
-/// Converts the protobuf message into a membership; `None` if openraft finds it inconsistent (a
-/// voter without a node).
+/// Converts the protobuf message into a membership; `None` if it has a voter without a node, or an
+/// empty set of voters.
 pub fn membership_from_state(message: &state::Membership) -> Option<Membership> {
     let configs: Vec<BTreeSet<u64>> =
         message.configs.iter().map(|voters| voters.ids.iter().copied().collect()).collect();
@@ -194,5 +207,8 @@ pub fn membership_from_state(message: &state::Membership) -> Option<Membership> 
         .iter()
         .map(|node| (node.id, Node { peer_urls: node.peer_urls.clone() }))
         .collect();
+    if configs.iter().any(BTreeSet::is_empty) {
+        return None;
+    }
     Membership::new(configs, nodes).ok()
 }

@@ -9,7 +9,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use prost::Message;
 use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
 use rusd_storage::engine;
-use rusd_storage::raft::log_store::encode_vote;
+use rusd_storage::raft::log_store::{REPLICATION_BYTES_MAX, encode_vote};
 use rusd_storage::raft::types::{Entry, Membership, Node, Payload, TypeConfig, Vote, log_id};
 use rusd_storage::raft::{LogStore, OpenedStore, Options, ResultSink, StateMachine, open};
 use rusd_storage::transfer::{Receiver, SnapshotPayload};
@@ -251,4 +251,29 @@ async fn entries_to_apply_are_read_in_chunks() {
         member.put("key", "later").await.expect("a put");
     }
     assert_eq!(indexes.collect::<Vec<_>>().await, [3, 4, 5, 6, 7, 8]);
+}
+
+/// openraft collects several ranges before it applies the first.
+#[tokio::test]
+async fn read_ahead_is_bounded_and_loses_no_command() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut store = opened(directory.path()).expect("a new store");
+    let value = |index: u64| format!("{index:02}").repeat(150_000);
+    let mut entries: Vec<Entry> =
+        (0..20).map(|index| put(index, &format!("key{index:02}"), &value(index))).collect();
+    entries[7].payload = Payload::default();
+    append(&store, &entries).await;
+    let mut batches: Vec<Vec<Entry>> = Vec::new();
+    for range in [0..12, 12..13, 13..19] {
+        let read = openraft::RaftLogReader::entries_stream(&mut store.log_store, range).await;
+        batches.push(read.map(|entry| entry.expect("readable")).collect().await);
+    }
+    let commands = batches.iter().flatten().filter_map(|entry| entry.payload.command.as_ref());
+    let held: usize = commands.map(|command| command.bytes().len()).sum();
+    assert!((1..=REPLICATION_BYTES_MAX).contains(&held), "{held} bytes were read ahead");
+    for batch in batches {
+        apply(&mut store.state_machine, batch).await;
+    }
+    let expected = (0..19).filter(|index| *index != 7).map(|index| value(index).into_bytes());
+    assert!(all(&store).kvs.iter().map(|kv| kv.value.to_vec()).eq(expected));
 }

@@ -104,7 +104,7 @@ const DECODERS: &[Decoder] = &[
     ("delta", message::<state::Delta>),
     ("append", |bytes| converted(bytes, codec::append_from)),
     ("append-answer", |bytes| {
-        converted(bytes.clone(), codec::append_response_from);
+        converted(bytes.clone(), |message| codec::append_response_from(message, None));
         converted(bytes, codec::stream_response_from);
     }),
     ("vote", |bytes| converted(bytes, codec::vote_request_from)),

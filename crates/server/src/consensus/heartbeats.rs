@@ -1,6 +1,6 @@
 //! Leader heartbeats and CheckQuorum.
 //!
-//! openraft keeps one heartbeat in flight per member. The response waits for that member's disk,
+//! openraft keeps one heartbeat in flight per member. The response may wait for that member's disk,
 //! and no heartbeat is sent while the leader waits for its own disk. So a member that has had no
 //! heartbeat for over an interval gets a probe: a `ConfirmLeader` RPC, served from memory. A
 //! follower thus hears from its leader every one or two intervals, whatever the disk and network

@@ -214,7 +214,7 @@ impl Consensus {
             return;
         }
         self.stop.cancel();
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!("consensus shutdown failed: {error}");
         }
     }

@@ -47,6 +47,7 @@ fn raft_config(config: &Config, timeouts: Timeouts) -> Result<openraft::Config, 
         election_timeout_min,
         election_timeout_max,
         enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(config.pre_vote),
         // Linearizable reads rely on it, see requests/read.rs.
         enable_leader_restore: Some(false),

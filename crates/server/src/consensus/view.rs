@@ -204,8 +204,8 @@ impl Consensus {
         self.leader.subscribe()
     }
 
-    /// Tracks openraft's server metrics, which change rarely. The channel closes when openraft
-    /// stops.
+    /// Tracks openraft's server metrics, and publishes the rare changes of the view. The channel
+    /// closes when openraft stops.
     pub async fn track_metrics(self: Arc<Self>) {
         let mut server = self.raft.server_metrics();
         loop {

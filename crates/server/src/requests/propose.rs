@@ -26,6 +26,7 @@ use crate::requests::version_gate::VersionGate;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
+use openraft::raft::WriteOption;
 use parking_lot::Mutex;
 use prost::Message;
 use rusd_network::{ForwardFailures, Forwarder, pb};
@@ -312,7 +313,7 @@ impl Proposer {
             inner
                 .consensus
                 .raft()
-                .client_write_many(commands)
+                .client_write_many(commands, WriteOption::default())
                 .await
                 .map_err(|_| pb::Refusal::Stopped)
         };
