@@ -205,9 +205,13 @@ impl Store {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<bool, StorageError> {
         let round = self.work.lock().round.clone();
-        round.lock().processed = 0;
+        // If another thread is compacting, taking turns with it would only add context switches.
+        match round.try_lock() {
+            Some(mut round) => round.processed = 0,
+            None => return Ok(true),
+        }
         while self.compact_some(records)? {
-            let round = round.lock();
+            let Some(round) = round.try_lock() else { return Ok(true) };
             // An idle or settling round waits for another thread, so it must not spin.
             let is_waiting = matches!(round.phase, CompactionPhase::Idle | CompactionPhase::Settle);
             let is_full = round.processed >= records && !self.is_compaction_urgent();
