@@ -62,6 +62,8 @@ impl RevisionTimes {
 
 /// Samples the revision whenever it has changed.
 pub async fn sample(server: &Server) {
+    // A read before the first election would be logged as slow.
+    let _ = server.consensus.watch_leader().wait_for(|leader| *leader != 0).await;
     loop {
         let is_new = server.revision_times.newest() != Some(server.state.store().revision());
         // A member that is catching up would record a stale revision as current.
