@@ -469,8 +469,11 @@ async fn get_ready(
 }
 
 async fn wait_for(condition: impl Fn() -> bool) {
+    // A lone member waits only a few milliseconds.
+    let mut delay = Duration::from_millis(1);
     while !condition() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(delay).await;
+        delay = POLL_INTERVAL.min(delay + Duration::from_millis(1));
     }
 }
 
