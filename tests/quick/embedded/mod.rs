@@ -13,7 +13,6 @@ use rusd_testkit::eventually;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use tempfile::TempDir;
-use tokio_stream::StreamExt;
 use tonic::Streaming;
 
 fn directory() -> TempDir {
@@ -39,7 +38,7 @@ async fn assert_value(url: &str, key: &str, value: &str) {
 async fn watch(url: &str, key: &'static str) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest { key: key.into(), ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let requests = tokio_stream::once(request);
     let mut stream =
         Client::long_timeout(url).watch.watch(requests).await.expect("a stream").into_inner();
     assert!(stream.message().await.expect("no error").expect("a response").created);

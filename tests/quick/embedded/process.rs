@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Set in the new process.
 const ALONE: &str = "RUSD_TEST_ALONE";
 /// Growth of the heap that is put down to caches, and to sled's deferred frees.
-const HEAP_SLACK_BYTES: usize = 1 << 20;
+const HEAP_SLACK_BYTES: usize = 512 << 10;
 
 /// Runs `test` in a new process, with variables that would break or expose a member that read them.
 fn alone(test: impl Future<Output = ()>) {
@@ -112,7 +112,8 @@ async fn starts_leak_nothing(starts: usize) {
     }
     println!("heap bytes: {heap:?}");
     let least = |samples: &[usize]| *samples.iter().min().expect("there are samples");
-    let (early, late) = heap.split_at(heap.len() / 2);
+    // The first third fills the caches.
+    let (early, late) = heap[heap.len() / 3..].split_at(heap.len() / 3);
     assert!(least(late) <= least(early) + HEAP_SLACK_BYTES);
 }
 
@@ -142,13 +143,14 @@ fn members_leave_the_process_as_it_was() {
     });
 }
 
-/// Makes the open descriptors of the journal read-only.
+/// Makes the open descriptors of the journal and of sled's file read-only.
 #[allow(unsafe_code)]
-fn break_journal(data_dir: &Path) {
+fn fail_writes(data_dir: &Path) {
     let data_dir = data_dir.canonicalize().expect("it exists");
     for link in entries("/proc/self/fd") {
         let Ok(path) = fs::read_link(&link) else { continue };
-        if path.starts_with(&data_dir) && path.to_string_lossy().to_lowercase().contains("journal")
+        if path.starts_with(&data_dir)
+            && (path.ends_with("db") || path.extension() == Some("journal".as_ref()))
         {
             let read_only = fs::File::open(&path).expect("it opens");
             let fd =
@@ -166,7 +168,7 @@ fn a_disk_fault_reaches_the_caller_who_can_start_again() {
         let dir = directory();
         let member = Member::builder(dir.path()).start().await.expect("it starts");
         put(member.client_url(), "a", "1").await;
-        break_journal(dir.path());
+        fail_writes(dir.path());
         Client::new(member.client_url()).put("b", "2").await.expect_err("it is not durable");
         let error = tokio::time::timeout(TEST_TIMEOUT, member.failed()).await.expect("it stops");
         assert_eq!(error.kind(), ErrorKind::Storage, "{error}");
