@@ -202,6 +202,24 @@ impl Balancer {
         best == Some(Health::Leaderless)
     }
 
+    /// Waits until the members that get requests reach a quorum. Their last checks may predate the
+    /// leader's failure, so they are checked again.
+    pub(super) async fn wait_for_quorum(&self) {
+        loop {
+            let mut urls = Vec::new();
+            let mut checks = Vec::new();
+            while let Some(connection) = self.pick_other(&urls) {
+                urls.push(connection.url);
+                checks.push(check(connection.channel));
+            }
+            let results = futures::future::join_all(checks).await;
+            if results.iter().map(|(health, _)| *health).max() == Some(Health::Healthy) {
+                return;
+            }
+            sleep(RECHECK_INTERVAL).await;
+        }
+    }
+
     /// Waits for the error that ends the streams which require a leader.
     pub(super) async fn leader_lost(&self) -> Status {
         self.persists(LEADER_TIMEOUT, |backends| {

@@ -35,7 +35,13 @@ pub fn serve(
         next_id: 0,
     };
     Box::pin(stream::try_unfold(session, |mut session| async move {
-        Ok::<_, Status>(Some((session.next().await?, session)))
+        let next = session.next().await;
+        // The client will log in again. etcd's Go client gives up its watches if that fails.
+        if next.as_ref().is_err_and(|status| login_error(status.message()).is_some()) {
+            let balancer = session.watches.cluster.balancer.clone();
+            balancer.wait_for_quorum().await;
+        }
+        next.map(|response| Some((response, session)))
     }))
 }
 

@@ -220,6 +220,41 @@ async fn only_streams_that_require_a_leader_end_without_one() {
 }
 
 #[tokio::test]
+async fn a_watch_resumes_with_its_token_or_ends_once_a_login_is_possible() -> Result<(), Status> {
+    let mut cluster = Cluster::prepare(2, &["--bcrypt-cost=4"]);
+    let secret = cluster.root().join("secret");
+    std::fs::write(&secret, "s".repeat(32))?;
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.display());
+    for member in &mut cluster.members {
+        member.flags.push(jwt.clone());
+    }
+    cluster.start_all();
+    cluster.wait_all().await;
+    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let mut anonymous = WatchStream::of(&proxy, &[], key("k")).await;
+    let tokens = enable_auth(&proxy).await?;
+    let root = [("token", tokens[0].as_str())];
+    let mut authorized = WatchStream::of(&proxy, &root, key("k")).await;
+    link.is_up.send_replace(false);
+    wait_watchers(&cluster, 0).await;
+    cluster.kill(1);
+    link.is_up.send_replace(true);
+    authorized.progress().await;
+    authorized.progress().await;
+    let early = futures::FutureExt::now_or_never(anonymous.responses.message());
+    assert!(early.is_none(), "{early:?}");
+
+    cluster.start(1);
+    let status = receive(&mut anonymous.responses).await.expect_err("the stream ends");
+    assert_eq!(status.code(), Code::Unavailable);
+    assert_eq!(status.message(), "etcdserver: user name is empty");
+    let write = PutRequest { key: "k".into(), ..Default::default() };
+    proxy.client().kv.put(with(&root, write)).await?;
+    authorized.expect_events([2]).await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_lost_response_repeats_a_read_but_never_a_write() {
     let cluster = Cluster::running(1, &[]).await;
     let (link, proxy) = Link::with_proxy(&cluster).await;
@@ -245,6 +280,8 @@ async fn a_failure_between_fragments_repeats_none() {
         let filler = if key == "k5" { MARKER } else { "value" };
         client.put(key, filler.repeat(80_000)).await.expect("the put succeeds");
     }
+    // A resumed watch reads its last revision again, and an event there would shift the fragments.
+    put(&client, "other").await;
     let whole = WatchCreateRequest { range_end: "l".into(), prev_kv: true, ..key("k") };
     let fragmented = WatchCreateRequest { fragment: true, ..whole.clone() };
     let mut watch = WatchStream::of(&proxy, &[], fragmented).await;

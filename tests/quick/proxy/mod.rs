@@ -5,6 +5,7 @@ mod flags;
 mod sharing;
 
 use futures::channel::mpsc;
+use rusd::pb::authpb::Permission;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::*;
 use rusd_testkit::client::{Client, http_request};
@@ -174,4 +175,26 @@ async fn wait_watchers(cluster: &Cluster, count: u32) {
         (sum == f64::from(count)).then_some(())
     })
     .await;
+}
+
+/// Returns the tokens of root and of ann, who may read `k`.
+async fn enable_auth(proxy: &Proxy) -> Result<Vec<String>, Status> {
+    let mut auth = proxy.client().auth;
+    for name in ["root", "ann"] {
+        let password = "secret".into();
+        let user = AuthUserAddRequest { name: name.into(), password, ..Default::default() };
+        auth.user_add(user).await?;
+        auth.role_add(AuthRoleAddRequest { name: name.into() }).await?;
+        let grant = AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
+        auth.user_grant_role(grant).await?;
+    }
+    let perm = Some(Permission { key: "k".into(), ..Default::default() });
+    auth.role_grant_permission(AuthRoleGrantPermissionRequest { name: "ann".into(), perm }).await?;
+    auth.auth_enable(AuthEnableRequest {}).await?;
+    let mut tokens = Vec::new();
+    for name in ["root", "ann"] {
+        let login = AuthenticateRequest { name: name.into(), password: "secret".into() };
+        tokens.push(auth.authenticate(login).await?.into_inner().token);
+    }
+    Ok(tokens)
 }

@@ -1,7 +1,6 @@
 //! Coalesced watches behave like watches on a member.
 
 use super::*;
-use rusd::pb::authpb::Permission;
 
 #[tokio::test]
 async fn equal_watches_share_one_and_keep_their_own_revisions() {
@@ -76,26 +75,10 @@ async fn a_stream_has_its_own_watch_ids() {
 
 #[tokio::test]
 async fn watches_are_authorized_and_never_shared_across_tokens() -> Result<(), Status> {
-    let mut cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
+    let cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
     let proxy = Proxy::start(&cluster, &[]).await;
     let mut anonymous = WatchStream::of(&proxy, &[], key("k")).await;
-    let mut auth = proxy.client().auth;
-    for name in ["root", "ann"] {
-        let password = "secret".into();
-        let user = AuthUserAddRequest { name: name.into(), password, ..Default::default() };
-        auth.user_add(user).await?;
-        auth.role_add(AuthRoleAddRequest { name: name.into() }).await?;
-        let grant = AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
-        auth.user_grant_role(grant).await?;
-    }
-    let perm = Some(Permission { key: "k".into(), ..Default::default() });
-    auth.role_grant_permission(AuthRoleGrantPermissionRequest { name: "ann".into(), perm }).await?;
-    auth.auth_enable(AuthEnableRequest {}).await?;
-    let mut tokens = Vec::new();
-    for name in ["root", "ann"] {
-        let login = AuthenticateRequest { name: name.into(), password: "secret".into() };
-        tokens.push(auth.authenticate(login).await?.into_inner().token);
-    }
+    let tokens = enable_auth(&proxy).await?;
     let root = [("token", tokens[0].as_str())];
     let ann = [("token", tokens[1].as_str())];
     let mut watches = Vec::new();
@@ -105,7 +88,7 @@ async fn watches_are_authorized_and_never_shared_across_tokens() -> Result<(), S
     wait_watchers(&cluster, 3).await;
 
     let revoke = AuthUserRevokeRoleRequest { name: "ann".into(), role: "ann".into() };
-    auth.user_revoke_role(with(&root, revoke)).await?;
+    proxy.client().auth.user_revoke_role(with(&root, revoke)).await?;
     for (metadata, reason) in [
         (&ann[..], "permission denied"),
         (&[], "user name is empty"),
@@ -123,13 +106,6 @@ async fn watches_are_authorized_and_never_shared_across_tokens() -> Result<(), S
         watch.expect_events([2]).await;
     }
     assert_eq!(proxy.metric("etcd_grpc_proxy_watchers_coalescing_total").await, Some(2.0));
-
-    // To resume, this client has to log in.
-    cluster.kill(0);
-    cluster.start(0);
-    let status = receive(&mut anonymous.responses).await.expect_err("the stream ends");
-    assert_eq!(status.code(), tonic::Code::Unavailable);
-    assert_eq!(status.message(), "etcdserver: user name is empty");
     Ok(())
 }
 
