@@ -166,6 +166,8 @@ fn caller(file: &str, line: u32) -> String {
         // Log filters know these files by their released names.
         "logging/lib.rs" => "src/logging.rs",
         "logging/spans.rs" => "src/spans.rs",
+        "profiler/mod.rs" => "profiles/sampler.rs",
+        "server/status.rs" => "grpc/status.rs",
         name => name,
     };
     format!("{name}:{line}")
@@ -208,6 +210,7 @@ mod tests {
             ("crates/config/src/security.rs", "config/security.rs:7"),
             ("crates/frontend/src/grpc/kv.rs", "grpc/kv.rs:7"),
             ("crates/server/src/access/jwt.rs", "access/jwt.rs:7"),
+            ("crates/server/src/status.rs", "grpc/status.rs:7"),
             ("crates/logging/src/spans.rs", "src/spans.rs:7"),
         ] {
             assert_eq!(caller(file, 7), expected);
