@@ -6,7 +6,7 @@ use crate::config::arguments;
 use crate::config::flags::{self, FLAGS, LegacyFlag};
 use clap::{Arg, Command};
 
-const REGENERATE: &str = "RUSD_REWRITE=1 cargo test --lib cli::reference";
+const REGENERATE: &str = "RUSD_REWRITE=1 cargo test --workspace --lib cli::reference";
 
 const MEMBER_FLAGS: &str = "
 ## Member flags

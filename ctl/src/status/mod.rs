@@ -209,10 +209,10 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     is_backup_failing null without scheduled backups
     continuous_backup null without one; oldest_restorable_revision,
                       oldest_restorable_age_secs, newest_restorable_revision,
-                      upload_age_secs (its age), verification_age_secs, is_broken,
-                      is_upload_failing, is_verification_failing, is_hold_exceeded,
-                      is_verification_blocked, is_verification_overdue,
-                      is_retention_failing
+                      upload_age_secs (its age), verification_age_secs,
+                      is_broken, is_upload_failing, is_verification_failing,
+                      is_hold_exceeded, is_verification_blocked,
+                      is_verification_overdue, is_retention_failing
     complaints[]
   findings[]
     name, members[], text
