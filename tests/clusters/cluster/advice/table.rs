@@ -255,9 +255,10 @@ const FACTS: &[&str] = &["the others are permanently removed", "was applied here
 /// corrections itself.
 const CRATES: [&str; 6] =
     ["src", "crates", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
-const OTHER_TEXTS: [&str; 5] = [
+const OTHER_TEXTS: [&str; 6] = [
     "src/cli",
     "crates/client",
+    "crates/health",
     "crates/config/src",
     "crates/doctor/src",
     "crates/frontend/src/metrics",
