@@ -189,6 +189,36 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
     });
 }
 
+/// Otherwise the retries of clients would fill its disk.
+#[test]
+fn a_leader_stops_appending_while_its_followers_disks_hang() {
+    with_world(Spec::new(3, 7).shim(), |world| async move {
+        if world.shims.is_empty() {
+            return;
+        }
+        let leader = world.wait_leader().await;
+        world.wait_writes(leader).await;
+        for follower in (0..3).filter(|member| *member != leader) {
+            world.shims[follower].stall();
+        }
+        let retrying = world.client(leader, Duration::from_millis(500));
+        eventually("the leader notices", || async {
+            assert!(retrying.put("other/early", "x").await.is_err());
+            world.cluster.log(leader).contains("commits have stalled").then_some(())
+        })
+        .await;
+        // The server's own timeout ends this put, so it is over before the disks recover.
+        let client = world.client(leader, Duration::from_secs(60));
+        client.put("other/late", "x").await.expect_err("nothing can be committed");
+        for shim in &world.shims {
+            shim.heal();
+        }
+        world.wait_writes(leader).await;
+        let late = eventually("a read", || async { client.get("other/late").await.ok() }).await;
+        assert_eq!(late, None);
+    });
+}
+
 /// Nothing is acknowledged while nothing can be durable, and everything goes on when the disks do.
 #[test]
 fn a_disk_that_hangs_holds_up_but_loses_nothing() {

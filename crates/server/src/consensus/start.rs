@@ -92,6 +92,7 @@ impl Consensus {
         let turnover = LeaderChange::new(leader.subscribe(), waiters.watch_applied_term());
         let consensus = Arc::new(Self {
             data: raft.data_metrics(),
+            commit_wait: parking_lot::Mutex::default(),
             raft,
             member_id: identity.member_id,
             waiters,

@@ -547,10 +547,10 @@ impl ProposerInner {
         Ok(self.write_locally(waiter, command).await)
     }
 
-    /// Whether this member is the leader and has a quorum. Without one it appends nothing, so the
-    /// proposal can go to the next leader. openraft would notice only much later.
+    /// Whether this member is the leader and has a quorum that commits. Otherwise it appends
+    /// nothing, so the proposal can go to the next leader. openraft would notice only much later.
     fn is_leader(&self) -> bool {
-        self.consensus.leader() == self.consensus.member_id()
+        self.consensus.leader() == self.consensus.member_id() && !self.consensus.is_commit_stalled()
     }
 
     async fn write_locally(
