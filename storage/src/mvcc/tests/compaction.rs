@@ -319,9 +319,11 @@ fn a_compaction_reads_only_what_changed() {
     }
     fixture.frames.reads();
     fixture.compact(fixture.revision);
-    fixture.work();
+    while fixture.store.compaction_hash(fixture.revision).is_none() {
+        fixture.store.compact_step().expect("storage");
+    }
     let reads = fixture.frames.reads();
-    assert!(reads <= 10, "{reads} frames read although nearly all of them are dead");
+    assert!(reads <= 10, "{reads} frames hashed although nearly all of them are dead");
 }
 
 #[test]
