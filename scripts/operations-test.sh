@@ -65,6 +65,19 @@ bootstrap() {
     run monitoring#metrics.1
 }
 
+grpc_proxy() {
+    local proxies=()
+    run_in_background 'proxy#.1'
+    proxies+=($!)
+    run_in_background proxy#several-proxies.1
+    proxies+=($!)
+    # The second proxy registers itself, and the first one serves its key.
+    eventually on admin "ETCDCTL_ENDPOINTS=http://127.0.0.1:23790 etcdctl get --prefix proxies/ | grep -F proxies/10.0.0.9:23790"
+    kill "${proxies[@]}"
+    wait "${proxies[@]}" || true
+    admin "etcdctl del --prefix proxies/"
+}
+
 enable_tls() {
     local step
     run tls#create-certificates.1
@@ -360,6 +373,7 @@ migrate() {
 }
 
 bootstrap
+grpc_proxy
 enable_tls
 run authentication#enable-authentication.1
 enable_continuous_backup
