@@ -5,6 +5,9 @@ import { after, test } from "node:test";
 import { open, signIn, start } from "./browser.js";
 import { cluster } from "./member.js";
 
+// The charts add a second status as soon as they have samples.
+const healthSummary = (page) => page.getByRole("status").first().innerText();
+
 const [members, browser] = await Promise.all([cluster(["alfa", "bravo", "charlie"]), start()]);
 after(() => browser.close());
 const [alfa, bravo, charlie] = members;
@@ -29,7 +32,7 @@ test("the overview shows the members, the leader and unreachable members", async
 	await heading(page, "Cluster healthy");
 	assert.equal(await table.getByText("up to date").count(), 3);
 	assert.equal(await table.getByText("leader").count(), 1);
-	assert.match(await page.getByRole("status").innerText(), /^Cluster healthy\n+3 members reachable\. Leader: (alfa|bravo|charlie)\.$/);
+	assert.match(await healthSummary(page), /^Cluster healthy\n+3 members reachable\. Leader: (alfa|bravo|charlie)\.$/);
 
 	await charlie.stop();
 	await heading(page, "charlie is unreachable");
@@ -37,7 +40,7 @@ test("the overview shows the members, the leader and unreachable members", async
 		.getByRole("row", { name: /^charlie/ })
 		.getByText("unreachable")
 		.waitFor();
-	assert.match(await page.getByRole("status").innerText(), /One more voter failure loses quorum\./);
+	assert.match(await healthSummary(page), /One more voter failure loses quorum\./);
 
 	await bravo.stop();
 	await heading(page, "Quorum lost: 1 of 3 voters reachable, 2 needed");
@@ -61,10 +64,7 @@ test("alarms show a remedy", async (t) => {
 	await alfa.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	const page = await open(t, browser, `${alfa.url}/ui`);
 	await heading(page, /^NOSPACE alarm on \w+: the cluster rejects writes$/);
-	assert.match(
-		await page.getByRole("status").innerText(),
-		/rusd ctl compaction \d+\nrusd ctl --endpoints=\S+ defrag\nrusd ctl alarm disarm/,
-	);
+	assert.match(await healthSummary(page), /rusd ctl compaction \d+\nrusd ctl --endpoints=\S+ defrag\nrusd ctl alarm disarm/);
 	await alfa.call("maintenance/alarm", { action: "DEACTIVATE", alarm: "NOSPACE", memberID: all[0].ID });
 	await heading(page, "Cluster healthy");
 });
