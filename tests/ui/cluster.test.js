@@ -6,6 +6,7 @@ import { open, signIn, start } from "./browser.js";
 import { cluster } from "./member.js";
 
 // The charts add a second status as soon as they have samples.
+/** @param {import("playwright-core").Page} page */
 const healthSummary = (page) => page.getByRole("status").first().innerText();
 
 const [members, browser] = await Promise.all([cluster(["alfa", "bravo", "charlie"]), start()]);

@@ -314,7 +314,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     /// Reads the entries to apply. openraft collects the whole range and also reads ahead, but
     /// after an absence the commands may not fit in memory. So only the chunk that is applied next
-    /// keeps them; [`DeferredReader`] reads the others again.
+    /// keeps them; `DeferredReader` reads the others again.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
