@@ -150,7 +150,7 @@ pub(crate) struct StopRequest {
     pub force: CancellationToken,
 }
 
-/// Whoever runs a member: the binary (`process.rs`) or a [`crate::Member`].
+/// The owner of a member: the binary (`process.rs`) or a [`crate::Member`].
 pub(crate) struct Owner<'a> {
     pub request: StopRequest,
     /// Whether the system has just chosen the peer port, so that no former peer can know it.
