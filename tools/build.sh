@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Builds the upstream etcd tools used by the tests, benchmarks and CI into tools/bin.
 #
-# Versions are pinned by tools/go.mod and the go.mod files in tools/benchmark, tools/former,
-# tools/alerts, tools/tests and tools/k8s. The load generator has its own module because it needs
-# older dependencies, and promtool because it has hundreds; so do the previous release's etcd and
-# etcdutl, and etcd's test suites. A binary is rebuilt only if its go.mod or go.sum changed or, for
+# Versions are pinned by tools/go.mod and the go.mod files in its subdirectories.
+# The load generator has its own module because it needs older dependencies, and promtool because
+# it has hundreds; so do the older releases of etcd (former-etcd is 3.6, oldest-etcd 3.5)
+# and etcd's test suites. A binary is rebuilt only if its go.mod or go.sum changed or, for
 # our own `bench`, `envelope` (both tools/bench) and `k8swalk` (tools/k8s), its sources. Arguments
-# select what to build: tools/build.sh etcdctl. Those three, the previous release, promtool,
+# select what to build: tools/build.sh etcdctl. Those three, the older releases, promtool,
 # etcd's test suites (e2e-tests common-tests) and the Kubernetes binaries (kube-apiserver
 # kube-controller-manager kubectl), which take minutes, are built only when named.
 set -euo pipefail
@@ -27,6 +27,7 @@ package() {
         etcdutl) echo "$here go.etcd.io/etcd/etcdutl/v3" ;;
         former-etcd) echo "$here/former go.etcd.io/etcd/server/v3" ;;
         former-etcdutl) echo "$here/former go.etcd.io/etcd/etcdutl/v3" ;;
+        oldest-etcd) echo "$here/oldest go.etcd.io/etcd/server/v3" ;;
         bbolt) echo "$here go.etcd.io/bbolt/cmd/bbolt" ;;
         grpcurl) echo "$here github.com/fullstorydev/grpcurl/cmd/grpcurl" ;;
         actionlint) echo "$here github.com/rhysd/actionlint/cmd/actionlint" ;;
