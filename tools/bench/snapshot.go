@@ -18,19 +18,21 @@ const snapshotTimeout = 10 * time.Minute
 
 // saveSnapshot saves the whole store as `etcdctl snapshot save` does. The file stays for the workloads that need it.
 func saveSnapshot(r *Round) (report.Sample, error) {
-	return r.withProbes(func() error {
-		ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
-		defer cancel()
-		file, err := os.Create(r.snapshot())
-		if err != nil {
-			return err
-		}
-		defer file.Close()
-		if _, err := r.copySnapshot(ctx, file); err != nil {
-			return err
-		}
-		return file.Sync()
-	})
+	return r.withProbes(r.writeSnapshot)
+}
+
+func (r *Round) writeSnapshot() error {
+	ctx, cancel := context.WithTimeout(r.ctx, snapshotTimeout)
+	defer cancel()
+	file, err := os.Create(r.snapshot())
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	if _, err := r.copySnapshot(ctx, file); err != nil {
+		return err
+	}
+	return file.Sync()
 }
 
 // copySnapshot streams a snapshot, and returns its size.

@@ -169,6 +169,7 @@ func targets() []Target {
 	own("lost_s", 5, "backup-loss")
 	all = append(all, Target{"backup-restore", "time_s", false, 1.5, OverPlain})
 	own("store_requests", 1.5, "backup-idle")
+	all = append(all, Target{"to-etcd", "time_s", false, 2, OverPlain}, Target{"to-etcd", "peak_mib", false, 1, OverPlain})
 	return all
 }
 
