@@ -367,6 +367,9 @@ const GET: Command = Command {
         int("min-mod-rev", "Minimum modification revision"),
         int("max-mod-rev", "Maximum modification revision"),
         Flag::bool("stream", "Stream the response in chunks"),
+        Flag::bool("decode", "Print Kubernetes objects as YAML"),
+        Flag::bool("show-secrets", "With --decode, show the contents of Secrets"),
+        Flag::bool("show-managed-fields", "With --decode, show managedFields"),
     ],
     run: Some(|call| Box::pin(keys::get(call))),
     ..DEFAULT_COMMAND

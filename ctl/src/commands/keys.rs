@@ -10,7 +10,7 @@ use crate::pb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse,
 };
-use crate::print::{Format, PrintKv, stderr_line};
+use crate::print::{Format, ObjectPrinter, PrintKv, stderr_line};
 use rusd_gocompat::{parse_int, quote};
 use std::io::Read;
 use std::time::Duration;
@@ -21,6 +21,7 @@ const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 pub async fn get(mut call: Invocation) -> Outcome {
     let request = range_request(&call.flags, &call.args)?;
     let (client, mut printer, deadline) = call.connect().await?;
+    let objects = ObjectPrinter::read(&call.flags, printer, BAD_ARGS)?;
     let response = if call.flags.bool("stream") {
         with_deadline(deadline, stream(&client, request))
             .await
@@ -37,7 +38,11 @@ pub async fn get(mut call: Invocation) -> Outcome {
         }
         printer.value_only = true;
     }
-    response.print(printer)
+    let Some(mut objects) = objects else { return response.print(printer) };
+    for kv in &response.kvs {
+        objects.print(kv);
+    }
+    Ok(())
 }
 
 /// Fetches a range in chunks, so that neither side has to hold it in a single message.

@@ -8,7 +8,7 @@ use crate::exit::{BAD_ARGS, Exit, INVALID_INPUT, Outcome, fail};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::{Compare, RequestOp, TxnRequest};
-use crate::print::{PrintKv, stderr_line, stdout};
+use crate::print::{DECODE_FLAGS, PrintKv, stderr_line, stdout};
 use rusd_gocompat::{parse_int, quote, scan_quoted};
 use std::io::BufRead;
 
@@ -81,6 +81,9 @@ fn operation(grammar: &'static Command, line: &[u8]) -> Outcome<Request> {
     match path.command().name() {
         // Do not read the value from stdin: the rest of it belongs to the transaction.
         "put" if args.len() == 1 && !flags.bool("ignore-value") => fail(BAD_ARGS, MISSING_VALUE),
+        "get" if DECODE_FLAGS.iter().any(|flag| flags.bool(flag)) => {
+            fail(BAD_ARGS, "--decode and its options are not supported in a txn")
+        }
         "get" => range_request(&flags, &args).map(Request::RequestRange),
         "put" => put_request(&flags, &args).map(Request::RequestPut),
         "del" => delete_request(&flags, &args).map(Request::RequestDeleteRange),

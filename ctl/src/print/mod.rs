@@ -11,10 +11,12 @@
 mod fields;
 pub mod json;
 mod keys;
+mod objects;
 mod table;
 
 pub use fields::{Fields, lease};
 pub use keys::{PrintKv, event_type, print_update};
+pub use objects::{DECODE_FLAGS, HEX_ROW_BYTES, ObjectPrinter, hex_row, is_text};
 pub use rusd_gocompat::iec_bytes;
 pub use table::table;
 

@@ -5,7 +5,7 @@ use crate::args::Flags;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::{KeyValue, RangeResponse, ResponseHeader};
-use crate::print::{Fields, Format, OutputBuffer, PrintKv as _, Printer, json};
+use crate::print::{Fields, Format, ObjectPrinter, OutputBuffer, PrintKv as _, Printer, json};
 use prost::Message;
 use std::error::Error;
 use std::path::PathBuf;
@@ -75,6 +75,12 @@ pub fn print(backup: Backup, flags: &Flags, printer: Printer) -> Outcome {
     }
     let limit =
         usize::try_from(flags.int("limit")).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    if let Some(mut objects) = ObjectPrinter::read(flags, printer, USAGE_ERROR)? {
+        for key in backup.keys.take(limit) {
+            objects.print(&key.or_else(|error| fail(FAILED, error))?.into());
+        }
+        return Ok(());
+    }
     let (mut keys, mut out) = (backup.keys, RangePrinter::begin(printer, backup.revision));
     while out.count < limit {
         let Some(backup_key) = keys.next() else { return out.end(false) };

@@ -9,12 +9,12 @@ use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::plan::Confirmation;
 use super::progress::Progress;
 use super::target::{self, RevisionTimes, times};
-use super::value_diff::{DiffOptions, is_text};
+use super::value_diff::DiffOptions;
 use crate::args::Flags;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::KeyValue;
-use crate::print::{Format, OutputBuffer, iec_bytes, json};
+use crate::print::{Format, OutputBuffer, iec_bytes, is_text, json};
 use rusd_gocompat::quote;
 use serde::Serialize;
 
@@ -222,7 +222,13 @@ impl DiffPrinter<'_> {
             was.as_ref().map_or(&b""[..], |was| &was.value[..]),
             is.as_ref().map_or(&b""[..], |is| &is.value[..]),
         );
-        let difference = if self.keys_only { Vec::new() } else { self.detail.difference(old, new) };
+        let difference = if self.keys_only {
+            Vec::new()
+        } else if self.is_json() {
+            self.detail.difference(old, new)
+        } else {
+            self.detail.describe(key, old, new)
+        };
         if self.is_json() {
             let (was, is) =
                 (was.as_ref().map(|was| self.side(was)), is.as_ref().map(|is| self.side(is)));

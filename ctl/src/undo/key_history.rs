@@ -7,14 +7,14 @@ use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::replay::{self, ReplayEnd};
 use super::target::{RevisionTimes, age, times};
-use super::value_diff::{DiffOptions, is_text};
+use super::value_diff::DiffOptions;
 use crate::args::Flags;
 use crate::client::COMPACTED;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue, WatchCreateRequest};
-use crate::print::{Format, OutputBuffer, iec_bytes, json, lease};
+use crate::print::{Format, OutputBuffer, iec_bytes, is_text, json, lease};
 use chrono::{DateTime, SecondsFormat, Utc};
 use rusd_gocompat::format_duration;
 use serde::Serialize;
@@ -258,7 +258,6 @@ impl HistoryPrinter {
 
     fn change_at(&mut self, kv: Option<&KeyValue>, revision: i64, when: Option<RevisionTime>) {
         let was = self.was.as_ref().map_or(&b""[..], |was| &was.value[..]);
-        let difference = kv.map(|kv| self.detail.difference(was, &kv.value)).unwrap_or_default();
         let shown = if self.out.format == Format::Json {
             let put = kv.map(|kv| PutJson {
                 version: kv.version,
@@ -266,7 +265,7 @@ impl HistoryPrinter {
                 lease: kv.lease,
                 bytes: kv.value.len(),
                 value: &kv.value,
-                difference,
+                difference: self.detail.difference(was, &kv.value),
             });
             let change = if kv.is_some() { "put" } else { "delete" };
             json::text(&ChangeJson { revision, when, change, is_first_known: self.is_gap, put })
@@ -276,7 +275,9 @@ impl HistoryPrinter {
                 RevisionTime::describe(when.as_ref()),
                 described(self.was.as_ref(), kv)
             );
-            difference.iter().for_each(|line| text += &format!("  {line}\n"));
+            for line in kv.iter().flat_map(|kv| self.detail.describe(&kv.key, was, &kv.value)) {
+                text += &format!("  {line}\n");
+            }
             text.into_bytes()
         };
         self.out.add(shown, true);

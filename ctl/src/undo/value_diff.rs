@@ -1,18 +1,18 @@
 //! Line diff of two values (Myers' algorithm), safe to print on a terminal: control
-//! characters are escaped, and binary values are shown as a hex dump.
+//! characters are escaped, and binary values are shown as a hex dump. Kubernetes objects are
+//! compared as YAML.
 
 use crate::args::Flags;
 use crate::exit::{Outcome, fail};
 use crate::native::USAGE_ERROR;
+use crate::print::{HEX_ROW_BYTES, hex_row, is_text};
 use rusd_gocompat::escape_unprintable;
+use rusd_kube::{View, is_secret};
 use similar::DiffTag;
 use similar::algorithms::{Capture, Replace, myers};
-use std::fmt::Write as _;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Bytes per line of a hex dump.
-const HEX_ROW_BYTES: usize = 16;
 /// The search takes quadratic time for unrelated values. After this long, the lines that it has not
 /// matched count as replaced.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
@@ -28,28 +28,65 @@ pub struct DiffOptions {
     max_lines: usize,
     /// Whether text is also shown as a hex dump.
     hex: bool,
+    secrets: bool,
 }
 
 impl DiffOptions {
     pub fn read(flags: &Flags) -> Outcome<Self> {
-        match usize::try_from(flags.int("lines")) {
-            Ok(0) => Ok(Self { max_lines: usize::MAX, hex: flags.bool("hex") }),
-            Ok(max_lines) => Ok(Self { max_lines, hex: flags.bool("hex") }),
-            Err(_) => fail(
+        let Ok(lines) = usize::try_from(flags.int("lines")) else {
+            return fail(
                 USAGE_ERROR,
                 "--lines must be the number of lines to show per diff, or 0 for all",
-            ),
+            );
+        };
+        let max_lines = if lines == 0 { usize::MAX } else { lines };
+        Ok(Self { max_lines, hex: flags.bool("hex"), secrets: flags.bool("show-secrets") })
+    }
+
+    /// Like [`Self::difference`], for people: it decodes Kubernetes objects, and hides Secrets even
+    /// with `--hex`.
+    pub fn describe(self, key: &[u8], was: &[u8], is: &[u8]) -> Vec<String> {
+        let is_hidden = !self.secrets && (is_secret(key, was) || is_secret(key, is));
+        if was == is || (self.hex && !is_hidden) {
+            return self.difference(was, is);
         }
+        let view = View { secrets: self.secrets, managed_fields: false };
+        let Some(texts) = view.compare(key, was, is) else { return self.difference(was, is) };
+        let [old, new] =
+            [&texts.old, &texts.new].map(|text| text.strip_suffix('\n').unwrap_or(text).as_bytes());
+        let mut shown = Self { hex: false, ..self }.changed_lines(old, new, true);
+        if shown.is_empty() {
+            shown.push("only managedFields or the encoding changed".into());
+        } else if is_hidden && shown.iter().any(|line| line.contains("(hidden")) {
+            shown.push("--show-secrets shows the hidden values".into());
+        }
+        if let Some(manager) = texts.manager {
+            shown.insert(0, format!("written by {}", excerpt(manager.as_bytes(), None)));
+        }
+        shown
     }
 
     /// Returns the removed lines, prefixed with `-`, and the added ones, prefixed with `+`. An
     /// absent value counts as empty.
     pub fn difference(self, was: &[u8], is: &[u8]) -> Vec<String> {
+        self.changed_lines(was, is, false)
+    }
+
+    /// In YAML, each change follows the unchanged lines under which it is nested.
+    fn changed_lines(self, was: &[u8], is: &[u8], is_yaml: bool) -> Vec<String> {
         let are_texts = !self.hex && is_text(was) && is_text(is);
         let pieces = if are_texts { lines } else { rows };
         let (old, new) = (pieces(was), pieces(is));
         let (mut shown, mut left) = (Vec::new(), 0);
+        let mut unchanged_from = 0;
+        let mut room = self.max_lines;
         for (removed, added) in hunks(&old, &new) {
+            if is_yaml && room > 0 {
+                let first = old[removed.clone()].first().or(new[added.clone()].first());
+                let above = old.get(unchanged_from..removed.start).unwrap_or_default();
+                shown.extend(first.into_iter().flat_map(|first| parents(above, first)));
+                unchanged_from = removed.end;
+            }
             let is_pair = are_texts && removed.len() == added.len();
             let sides = [
                 ("-", &old, removed.clone(), &new, added.start),
@@ -57,13 +94,14 @@ impl DiffOptions {
             ];
             for (sign, own, indexes, others, beside) in sides {
                 for (step, index) in indexes.enumerate() {
-                    if shown.len() >= self.max_lines {
+                    if room == 0 {
                         left += 1;
                         continue;
                     }
+                    room -= 1;
                     let line = match are_texts {
                         true => excerpt(own[index], is_pair.then(|| others[beside + step])),
-                        false => row(own[index], index * HEX_ROW_BYTES),
+                        false => hex_row(own[index], index * HEX_ROW_BYTES),
                     };
                     shown.push(format!("{sign} {line}"));
                 }
@@ -76,9 +114,23 @@ impl DiffOptions {
     }
 }
 
-/// Whether a value is UTF-8 without NUL bytes. It may contain other control characters.
-pub fn is_text(value: &[u8]) -> bool {
-    !value.contains(&0) && std::str::from_utf8(value).is_ok()
+/// Formats those of the YAML lines `above` under which `line` is nested.
+fn parents(above: &[&[u8]], line: &[u8]) -> Vec<String> {
+    // The dash of a list item is not indented further than the list's key.
+    let level = |line: &[u8]| match line.trim_ascii_start() {
+        [] => usize::MAX,
+        text => line.len() - text.len() + usize::from(text.starts_with(b"- ")),
+    };
+    let mut inner = level(line);
+    let mut found = Vec::new();
+    for line in above.iter().rev() {
+        if level(line) < inner {
+            inner = level(line);
+            found.push(format!("  {}", excerpt(line, None)));
+        }
+    }
+    found.reverse();
+    found
 }
 
 fn lines(value: &[u8]) -> Vec<&[u8]> {
@@ -126,27 +178,32 @@ fn excerpt(line: &[u8], other: Option<&[u8]>) -> String {
     format!("{before}{}{after}", escape_unprintable(&line[start..end]))
 }
 
-/// Formats a hex dump line: offset, bytes, ASCII.
-fn row(bytes: &[u8], index: usize) -> String {
-    let mut digits = String::new();
-    for byte in bytes {
-        let _ = write!(digits, " {byte:02x}");
-    }
-    let ascii = bytes
-        .iter()
-        .map(|byte| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' });
-    format!(
-        "{index:08x} {digits:width$}  |{}|",
-        ascii.collect::<String>(),
-        width = 3 * HEX_ROW_BYTES
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const DETAIL: DiffOptions = DiffOptions { max_lines: 20, hex: false };
+    const DETAIL: DiffOptions = DiffOptions { max_lines: 20, hex: false, secrets: false };
+
+    #[test]
+    fn objects_are_compared_as_yaml_and_secrets_are_hidden() {
+        let [old, new] = ["b2xk", "bmV3"].map(|pin| {
+            let metadata = format!(r#"{{"managedFields":[{{"manager":"helm","time":"{pin}"}}]}}"#);
+            let data = format!(r#"{{"a":"","pin":"{pin}"}}"#);
+            format!(r#"{{"apiVersion":"v1","kind":"Secret","metadata":{metadata},"data":{data}}}"#)
+        });
+        let describe = |hex, secrets| {
+            DiffOptions { hex, secrets, ..DETAIL }.describe(b"key", old.as_bytes(), new.as_bytes())
+        };
+        let shown = ["written by helm", "  data:", "-   pin: b2xk", "+   pin: bmV3"];
+        assert_eq!(describe(false, true), shown);
+        assert_eq!(
+            describe(false, false)[2..4],
+            ["-   pin: (hidden)", "+   pin: (hidden, changed)"]
+        );
+        assert_eq!(describe(true, false), describe(false, false));
+        assert!(describe(true, true)[0].starts_with("- 000000"));
+        assert_eq!(DETAIL.describe(b"/app/secrets/db/pin", b"1", b"2"), ["- 1", "+ 2"]);
+    }
 
     #[test]
     fn only_lines_that_differ_are_shown() {

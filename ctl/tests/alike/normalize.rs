@@ -71,6 +71,10 @@ pub fn without_descriptions(text: &str) -> String {
     for line in usage.lines() {
         is_example = line == "Examples:" || (is_example && !line.is_empty());
         let row = line.trim_start();
+        // `get --decode` and its options are rusd's own.
+        if row.contains("--decode") {
+            continue;
+        }
         if row.starts_with('-') {
             // A flag and its type, then padding and the description, perhaps with a default.
             let default = row.rfind("(default ").map_or("", |at| &row[at..]);
