@@ -16,16 +16,18 @@ mod source;
 mod unused;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 19] = [
+const PRODUCT: [&str; 21] = [
     "src",
     "crates/api/src",
     "crates/backup/src",
+    "crates/canary/src",
     "crates/client/src",
     "crates/config/src",
     "crates/doctor/src",
     "crates/frontend/src",
     "crates/health/src",
     "crates/identity/src",
+    "crates/kube/src",
     "crates/logging/src",
     "crates/server/src",
     "crates/sys/src",
