@@ -10,12 +10,14 @@ use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::{self, in_range};
 use rusd_storage::raft::OpenedStore;
-use rusd_storage::{KeyValue, Rejection, Revision, StorageError};
+use rusd_storage::{KeyValue, Record, Rejection, Revision, StorageError};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
 /// Number of key-value pairs read from a rusd store at a time.
 const PAGE_KEYS: i64 = 32;
+/// Amount of history read from a rusd store at a time.
+const SCAN_BYTES: usize = 1 << 20;
 
 /// Why the keys can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -64,17 +66,106 @@ pub struct FoundKeys {
 /// # Errors
 /// The data is unreadable or corrupt, or doesn't have this revision.
 pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundKeys, KeysError> {
-    match locate(path)? {
-        DataSource::File => {
-            check_file_type(path).map_err(InspectError::from)?;
-            let database = Database::open(path, Lock::Shared)?;
-            check_digest(path)?;
-            in_database(database, key, end, revision)
+    match Opened::open(path)? {
+        Opened::Database(database) => in_database(database, key, end, revision),
+        Opened::Store(opened) => in_store(*opened, key, end, revision),
+    }
+}
+
+enum Opened {
+    Database(Database),
+    Store(Box<OpenedStore>),
+}
+
+impl Opened {
+    fn open(path: &Path) -> Result<Self, KeysError> {
+        Ok(match locate(path)? {
+            DataSource::File => {
+                check_file_type(path).map_err(InspectError::from)?;
+                let database = Database::open(path, Lock::Shared)?;
+                check_digest(path)?;
+                Self::Database(database)
+            }
+            DataSource::Etcd(member) => {
+                Self::Database(Database::open(&member.join("snap/db"), Lock::Shared)?)
+            }
+            DataSource::Rusd(member) => Self::Store(Box::new(open_rusd(&member)?)),
+        })
+    }
+}
+
+/// The changes that a backup retains.
+pub struct RetainedHistory {
+    opened: Opened,
+    /// The oldest revision that can be read.
+    pub oldest: i64,
+    /// The newest one.
+    pub newest: i64,
+    /// Log entries that the member's next start may apply.
+    pub to_apply: u64,
+}
+
+impl RetainedHistory {
+    /// Opens what [`find`] accepts.
+    ///
+    /// # Errors
+    /// The data is unreadable or corrupt.
+    pub fn open(path: &Path) -> Result<Self, KeysError> {
+        let opened = Opened::open(path)?;
+        let (compacted, last, to_apply) = match &opened {
+            Opened::Database(database) => {
+                let compacted = contents::read(database)?.image.compact_revision;
+                let mut last = 0;
+                for record in contents::records_from(database, compacted.max(0))? {
+                    last = record?.revision.main;
+                }
+                (compacted, last, 0)
+            }
+            Opened::Store(opened) => {
+                let store = opened.state.store();
+                (store.compact_revision(), store.revision(), to_apply(opened))
+            }
+        };
+        let oldest = compacted.max(1);
+        Ok(Self { opened, oldest, newest: last.max(oldest), to_apply })
+    }
+
+    /// Passes the records up to the `requested` revision to `visit`, oldest first.
+    ///
+    /// # Errors
+    /// The data is corrupt, or doesn't have this revision.
+    pub fn scan(&self, requested: i64, visit: &mut dyn FnMut(Record)) -> Result<(), KeysError> {
+        if requested < self.oldest {
+            return Err(KeysError::Compacted { requested, oldest: self.oldest });
         }
-        DataSource::Etcd(member) => {
-            in_database(Database::open(&member.join("snap/db"), Lock::Shared)?, key, end, revision)
+        if requested > self.newest {
+            return Err(KeysError::Future { requested, newest: self.newest });
         }
-        DataSource::Rusd(member) => in_store(open_rusd(&member)?, key, end, revision),
+        let mut filter = |record: Record| {
+            if record.revision.main <= requested {
+                visit(record);
+            }
+        };
+        match &self.opened {
+            Opened::Database(database) => {
+                for record in contents::records(database)? {
+                    filter(record?);
+                }
+            }
+            Opened::Store(opened) => {
+                let store = opened.state.store();
+                let pin = store.pin();
+                let mut from = 1;
+                while from <= requested {
+                    let (records, next) = store.pinned_history(&pin, from, SCAN_BYTES)?;
+                    for record in records {
+                        filter(record);
+                    }
+                    from = next;
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::catalog::Window;
 use super::names::Object;
+use super::replay::{Point, Replay};
 use super::segment::{Link, SegmentHead, read_records};
 use super::{Archive, ArchiveError};
 use bytes::Bytes;
@@ -15,6 +16,24 @@ const REQUEST_COST_BYTES: u64 = 64 << 10;
 pub type TimedRecord = (Record, Option<i64>);
 
 impl Archive {
+    /// Passes the records of a base and all changes from there to a point to `visit`.
+    ///
+    /// # Errors
+    /// An object is unreadable or corrupt.
+    pub fn changes_until(
+        &self,
+        window: &Window,
+        base: &Object,
+        point: Point,
+        visit: &mut dyn FnMut(Record),
+    ) -> Result<(), ArchiveError> {
+        let replayed = Replay::new(self, window, base, point)?.run(&mut |record| {
+            visit(record);
+            Ok(())
+        });
+        replayed.map(drop)
+    }
+
     /// Passes the changes of keys after `revision` to `visit`, until it returns false.
     ///
     /// # Errors
