@@ -72,10 +72,17 @@ pub static UNDO: Command = Command {
         restores it without a lease. Keys now attached to another lease are skipped. So \
         are the keys of locks and elections, which are named after their lease.\n\n\
         Versions: a deleted key restarts at version 1. Every write gets a new revision, \
-        never the old one, so that watchers and Kubernetes notice it. In Kubernetes, \
-        restore owners together with their dependents.",
+        never the old one, so that watchers and Kubernetes notice it.\n\n\
+        Kubernetes: --namespace restores a deleted namespace, and --object one object with \
+        its dependents, by default from the moment before the deletion began. Only what was \
+        deleted is restored, and never events, leases, allocators or the data on a volume. \
+        Conflicts are named first; if one keeps an object out, the exit code is 1. The \
+        result is verified, and an interrupted run can be repeated.",
     examples: "rusd undo --prefix=/config/ --to-revision=1234\n\
-        rusd undo --prefix=/config/ --before=5m --dry-run",
+        rusd undo --prefix=/config/ --before=5m --dry-run\n\
+        rusd undo --namespace=shop\n\
+        rusd undo --namespace=shop --object=deployment/web\n\
+        rusd undo --namespace=shop --snapshot=backup.db --output=shop.yaml",
     flags: &[
         PREFIX,
         FROM_KEY,
@@ -91,6 +98,42 @@ pub static UNDO: Command = Command {
         SKIP_EXPIRED,
         YES,
         DRY_RUN,
+        LINES,
+        SHOW_SECRETS,
+        Flag::new(
+            "namespace",
+            FlagKind::Text,
+            "",
+            "Restore this Kubernetes namespace, or with --object, an object in it",
+        )
+        .short('n'),
+        Flag::new(
+            "object",
+            FlagKind::Text,
+            "",
+            "Restore this Kubernetes object and its dependents: RESOURCE[.GROUP]/NAME",
+        ),
+        Flag::new("etcd-prefix", FlagKind::Text, "/registry", "The API server's --etcd-prefix"),
+        Flag::new(
+            "snapshot",
+            FlagKind::Text,
+            "",
+            "Read the Kubernetes objects from this snapshot of rusd or etcd",
+        ),
+        Flag::new(
+            "output",
+            FlagKind::Text,
+            "",
+            "Write manifests for kubectl apply to this file, and change nothing",
+        ),
+        Flag::bool(
+            "controllers-stopped",
+            "kube-controller-manager is stopped: keep all UIDs, and revive terminating objects",
+        ),
+        Flag::bool(
+            "with-old-encryption",
+            "Also restore objects whose encryption key is no longer in use",
+        ),
         Flag::new(
             "to-time",
             FlagKind::Text,
@@ -133,12 +176,17 @@ pub static GET: Command = Command {
         SKIP_EXPIRED,
         YES,
         DRY_RUN,
+        LINES,
+        Flag::bool("decode", "Print Kubernetes objects as YAML"),
+        SHOW_SECRETS,
+        Flag::bool("show-managed-fields", "With --decode, show managedFields"),
     ],
     ..DEFAULT_COMMAND
 };
 
 const LINES: Flag =
     Flag::new("lines", FlagKind::Int, "20", "Maximum number of lines per diff; 0 for all");
+const SHOW_SECRETS: Flag = Flag::bool("show-secrets", "Show the contents of Kubernetes Secrets");
 
 pub static HISTORY: Command = Command {
     usage: "history KEY",
@@ -151,6 +199,7 @@ pub static HISTORY: Command = Command {
     flags: &[
         Flag::new("limit", FlagKind::Int, "0", "Maximum number of most recent changes to show"),
         LINES,
+        SHOW_SECRETS,
         BACKUP,
         TIMELINE,
         KEY_FILE,
@@ -181,6 +230,7 @@ pub static DIFF: Command = Command {
         Flag::new("to", FlagKind::Int, "0", "New revision (default: the latest)"),
         Flag::bool("keys-only", "Do not fetch or show values"),
         LINES,
+        SHOW_SECRETS,
         Flag::new("from-time", FlagKind::Text, "", "With --backup: the old state's time"),
         Flag::new("to-time", FlagKind::Text, "", "With --backup: the new state's time"),
         BACKUP,
@@ -238,7 +288,7 @@ impl KeyRange {
         }
     }
 
-    fn prefixed(prefix: &[u8]) -> Self {
+    pub fn prefixed(prefix: &[u8]) -> Self {
         match prefix {
             [] => Self {
                 key: UNBOUNDED_END.to_vec(),
@@ -285,7 +335,7 @@ impl KeyRange {
             (.., []) => fail(
                 USAGE_ERROR,
                 "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for \
-                 all keys",
+                 all keys. For Kubernetes, use `rusd undo --namespace=NAME`",
             ),
             (.., [key, ..]) if key.is_empty() => {
                 fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys")

@@ -23,18 +23,27 @@
 //! | `replay.rs` | history replay, also to resolve a transaction with a lost response |
 //! | `archive.rs` | `--backup=URL`: old states from a continuous backup |
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
+//! | `kubernetes/` | `--namespace` and `--object`: restores Kubernetes objects |
+//! | `past.rs`, `records.rs` | old Kubernetes objects from history, a backup or a snapshot |
+//! | `deletion.rs` | finds where an object's deletion began |
+//! | `offers.rs` | undo commands for recently deleted objects |
 
 mod archive;
 mod backup;
 mod cli;
 mod cluster;
+mod deletion;
 mod diff;
 mod key_history;
+mod kubernetes;
 mod limits;
+mod offers;
 mod pairs;
+mod past;
 mod plan;
 mod progress;
 mod recent;
+mod records;
 mod replay;
 mod show;
 mod spool;
@@ -48,6 +57,7 @@ pub use archive::{
 };
 pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
 pub use cli::ARCHIVE_FLAGS;
+pub use records::{OpenRecords, RecordSink, RecordSource, RecordsLocation};
 pub use spool::scratch_directory;
 
 use crate::Invocation;
@@ -62,9 +72,14 @@ use plan::{Confirmation, Plan, RestoreOptions, Source};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// `rusd undo`.
+/// `rusd undo`, restoring Kubernetes objects only from the cluster's own history.
 pub fn undo(open: OpenArchive) -> NativeCommand {
-    NativeCommand::new(&cli::UNDO, move |call| Box::pin(run_undo(call, open)))
+    undo_with_snapshots(open, |_, _| Err("this program cannot read objects from backups".into()))
+}
+
+/// `rusd undo`.
+pub fn undo_with_snapshots(open: OpenArchive, records: OpenRecords) -> NativeCommand {
+    NativeCommand::new(&cli::UNDO, move |call| Box::pin(run_undo(call, open, records)))
 }
 
 /// `rusd history`.
@@ -100,7 +115,10 @@ async fn run_diff(mut call: Invocation, open: OpenArchive) -> Outcome {
     diff::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn run_undo(mut call: Invocation, open: OpenArchive) -> Outcome {
+async fn run_undo(mut call: Invocation, open: OpenArchive, records: OpenRecords) -> Outcome {
+    if kubernetes::is_requested(&call.flags)? {
+        return kubernetes::run(call, records).await;
+    }
     let keys = KeyRange::read(&call.flags, &call.args)?;
     let options = RestoreOptions::read(&call.flags)?;
     let settings = call.settings().await?;
@@ -132,14 +150,18 @@ async fn get(mut call: Invocation, open: OpenBackup) -> Outcome {
     };
     let keys = KeyRange::read(&call.flags, rest)?;
     if call.flags.bool("put")
-        && let Some(flag) = ["limit", "keys-only", "print-value-only"]
-            .into_iter()
-            .find(|flag| call.flags.is_set(flag))
+        && let Some(flag) =
+            ["limit", "keys-only", "print-value-only", "decode", "show-managed-fields"]
+                .into_iter()
+                .find(|flag| call.flags.is_set(flag))
     {
         return fail(
             USAGE_ERROR,
             format!("--{flag} only affects printing and conflicts with --put"),
         );
+    }
+    if call.flags.is_set("lines") && !call.flags.bool("put") {
+        return fail(USAGE_ERROR, "--lines needs --put");
     }
     let query = BackupQuery {
         path: OsString::from_vec(file.clone()).into(),

@@ -8,11 +8,14 @@ use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
 use super::txn_size::TxnSize;
+use super::value_diff::DiffOptions;
 use crate::args::{Arg, Flags, text};
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::pb::event::EventType;
 use crate::pb::{Event, KeyValue};
+use rusd_kube::{Error, Key};
+use std::collections::HashMap;
 
 /// Maximum number of keys listed in the plan's output.
 const MAX_LISTED_KEYS: usize = 20;
@@ -24,6 +27,7 @@ pub struct RestoreOptions {
     /// Whether keys whose lease has expired are restored, without a lease.
     pub with_expired: bool,
     pub confirmation: Confirmation,
+    diff: DiffOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +51,8 @@ impl RestoreOptions {
         if with_expired && flags.bool("skip-expired") {
             return fail(USAGE_ERROR, "--with-expired and --skip-expired are mutually exclusive");
         }
-        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation })
+        let diff = DiffOptions::read(flags)?;
+        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation, diff })
     }
 }
 
@@ -102,6 +107,10 @@ pub struct Plan {
     pub transactions: u64,
     /// The first keys with their sizes; those left unchanged come last.
     pub first: Vec<(ChangeKind, Arg, u64)>,
+    /// For the Kubernetes objects among them: the kind, and what a revert changes.
+    pub details: HashMap<Arg, Vec<String>>,
+    /// Whether it writes or deletes any Kubernetes object.
+    pub covers_kubernetes: bool,
     pub changes: Spool,
 }
 
@@ -140,6 +149,8 @@ impl Plan {
             locks: 0,
             transactions: 0,
             first: Vec::new(),
+            details: HashMap::new(),
+            covers_kubernetes: false,
             changes: Spool::new(),
         };
         let mut planner = Planner {
@@ -179,6 +190,16 @@ impl Plan {
 fn is_lock(kv: &KeyValue) -> bool {
     let last = text(kv.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
     kv.lease != 0 && [16, 10].iter().any(|radix| i64::from_str_radix(&last, *radix) == Ok(kv.lease))
+}
+
+/// The kind of a Kubernetes object; `None` for any other key.
+fn kubernetes_kind(kv: &KeyValue) -> Option<String> {
+    let kind = match rusd_kube::metadata(&kv.value) {
+        Ok(head) => format!("{} ({})", head["kind"].as_str()?, head["apiVersion"].as_str()?),
+        Err(Error::Encrypted(_)) => "encrypted at rest".into(),
+        Err(_) => return None,
+    };
+    Key::infer(&kv.key, &kv.value).map(|_| rusd_gocompat::escape_unprintable(&kind))
 }
 
 /// Builds a plan.
@@ -266,7 +287,16 @@ impl Planner<'_> {
         let bytes = tally.add(&was);
         if self.plan.first.len() < MAX_LISTED_KEYS {
             self.plan.first.push((since, was.key.clone(), bytes));
+            if let Some(kind) = kubernetes_kind(&was) {
+                let diff = self.plan.options.diff;
+                let lines = is.iter().flat_map(|is| diff.describe(&was.key, &is.value, &was.value));
+                self.plan
+                    .details
+                    .insert(was.key.clone(), [kind].into_iter().chain(lines).collect());
+            }
         }
+        self.plan.covers_kubernetes =
+            self.plan.covers_kubernetes || kubernetes_kind(&was).is_some();
         let mod_revision = is.map_or(0, |is| is.mod_revision);
         self.change(
             EventType::Put,
@@ -288,6 +318,7 @@ impl Planner<'_> {
         if !is_deleted {
             return Ok(());
         }
+        self.plan.covers_kubernetes = self.plan.covers_kubernetes || kubernetes_kind(&is).is_some();
         self.change(
             EventType::Delete,
             KeyValue { key: is.key, mod_revision: is.mod_revision, ..KeyValue::default() },

@@ -1,12 +1,14 @@
 //! Progress output for long-running comparisons and restores.
 
-use crate::print::{Format, stdout};
+use crate::print::{Format, stderr, stdout};
 use rusd_gocompat::quote;
+use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often progress is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const BAR_WIDTH: usize = 30;
 
 /// Periodically prints a count of processed keys.
 pub struct Progress {
@@ -25,6 +27,40 @@ impl Progress {
         if self.printed_at.elapsed() > REPORT_INTERVAL {
             crate::print::stderr_line(format_args!("{} keys {} so far", self.count, self.verb));
             self.printed_at = Instant::now();
+        }
+    }
+}
+
+/// A progress bar on stderr. It is redrawn on a terminal; a log gets a line now and then.
+pub struct ProgressBar {
+    total: usize,
+    printed_at: Instant,
+    is_line_open: bool,
+}
+
+impl ProgressBar {
+    pub fn new(total: usize) -> Self {
+        Self { total: total.max(1), printed_at: Instant::now(), is_line_open: false }
+    }
+
+    pub fn set(&mut self, count: usize) {
+        let total = self.total;
+        let bar = "#".repeat(BAR_WIDTH * count / total);
+        let line = format!("[{bar:BAR_WIDTH$}] {:3}% {count}/{total}", 100 * count / total);
+        if std::io::stderr().is_terminal() {
+            stderr(format_args!("\r{line} "));
+            self.is_line_open = true;
+        } else if count == total || self.printed_at.elapsed() > REPORT_INTERVAL {
+            stderr(format_args!("{line}\n"));
+            self.printed_at = Instant::now();
+        }
+    }
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        if self.is_line_open {
+            stderr("\n");
         }
     }
 }

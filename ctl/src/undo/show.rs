@@ -13,6 +13,13 @@ use std::io::{IsTerminal, Write};
 /// Maximum length of the reply to the prompt.
 const MAX_INPUT_BYTES: u64 = 100;
 
+const KUBERNETES_WARNING: &str = "\
+Warning: these are Kubernetes' keys, and a plain undo writes them back as they were:
+  - Kubernetes marks an object before it deletes it. One that returns as Terminating vanishes again.
+  - A wide prefix also reverts other namespaces, and the allocators of node ports and cluster IPs.
+  - The garbage collector may delete dependents again, unless you stop kube-controller-manager.
+`rusd undo --namespace=NAME` avoids all this; add --object=RESOURCE/NAME for one object.";
+
 #[derive(Serialize)]
 struct PlanJson<'a> {
     from: &'a str,
@@ -77,6 +84,9 @@ pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
         lines(plan, keys, source, &mut text);
     }
     text.print();
+    if plan.covers_kubernetes {
+        crate::print::stderr_line(KUBERNETES_WARNING);
+    }
 }
 
 fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
@@ -109,6 +119,9 @@ fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
         for (since, key, size) in &plan.first {
             let size = if *size > 0 { format!(", {}", iec_bytes(*size)) } else { String::new() };
             text.line(format!("  {} {}{size}", label(*since), quote(key)));
+            for line in plan.details.get(key).into_iter().flatten() {
+                text.line(format!("      {line}"));
+            }
         }
         let more = plan.differing() - plan.first.len() as u64;
         if more > 0 {

@@ -53,13 +53,10 @@ pub async fn all(
     let Plan { changes, options, now: planned, transactions, .. } = plan;
     let total = changes.count;
     let mut writer = Writer {
-        cluster,
-        planned,
         with_expired: options.with_expired,
         is_atomic: transactions == 1,
-        done: WriteSummary::default(),
-        last_success_at: Instant::now(),
         format,
+        ..Writer::new(cluster, planned)
     };
     let (mut changes, mut txn_size, mut group) = (changes.read()?, TxnSize::default(), Vec::new());
     let mut progress = Progress::new("written");
@@ -94,7 +91,30 @@ pub async fn all(
     }
 }
 
-struct Writer<'a> {
+/// Reads the current state of keys, and waits out an election.
+pub async fn read_current(
+    cluster: &Cluster,
+    keys: &[&[u8]],
+) -> Result<Vec<Option<KeyValue>>, RpcError> {
+    read_until(cluster, keys, Instant::now() + RETRY_TIMEOUT).await
+}
+
+async fn read_until(
+    cluster: &Cluster,
+    keys: &[&[u8]],
+    deadline: Instant,
+) -> Result<Vec<Option<KeyValue>>, RpcError> {
+    loop {
+        match cluster.read(keys, 0).await {
+            Err(failure) if is_transient(&failure) && Instant::now() <= deadline => {
+                sleep(RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+pub struct Writer<'a> {
     cluster: &'a Cluster,
     /// The revision that the plan was computed against.
     planned: i64,
@@ -107,10 +127,27 @@ struct Writer<'a> {
     format: Format,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    pub fn new(cluster: &'a Cluster, planned: i64) -> Self {
+        Self {
+            cluster,
+            planned,
+            with_expired: false,
+            is_atomic: false,
+            done: WriteSummary::default(),
+            last_success_at: Instant::now(),
+            format: cluster.settings.printer.format,
+        }
+    }
+
+    /// How many changes were written or skipped.
+    pub fn processed(&self) -> usize {
+        (self.done.written + self.done.skipped) as usize
+    }
+
     /// Writes one transaction's changes, splitting them if the cluster's limits are lower than the
     /// defaults.
-    async fn write(&mut self, group: Vec<Event>) -> Result<(), RpcError> {
+    pub async fn write(&mut self, group: Vec<Event>) -> Result<(), RpcError> {
         self.last_success_at = Instant::now();
         // Whether a transaction without a response may have been applied, or may still be.
         let mut is_indeterminate = false;
@@ -186,19 +223,8 @@ impl Writer<'_> {
 
     /// Removes the changes that are already applied, and those whose key was modified concurrently.
     async fn recheck(&mut self, group: &mut Vec<Event>) -> Result<(), RpcError> {
-        let found = loop {
-            let keys: Vec<&[u8]> = group.iter().map(|change| &kv(change).key[..]).collect();
-            match self.cluster.read(&keys, 0).await {
-                Ok(found) => break found,
-                Err(failure)
-                    if !is_transient(&failure)
-                        || self.last_success_at.elapsed() > RETRY_TIMEOUT =>
-                {
-                    return Err(failure);
-                }
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-        };
+        let keys: Vec<&[u8]> = group.iter().map(|change| &kv(change).key[..]).collect();
+        let found = read_until(self.cluster, &keys, self.last_success_at + RETRY_TIMEOUT).await?;
         for (change, is) in std::mem::take(group).into_iter().zip(found) {
             let (wanted, now) = (kv(&change), is.as_ref().map_or(0, |is| is.mod_revision));
             if now == wanted.mod_revision {

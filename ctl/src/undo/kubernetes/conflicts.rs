@@ -1,0 +1,221 @@
+//! What an object needs from the rest of the cluster, which may have changed since: addresses, a
+//! definition, an encryption key, a volume, a node.
+
+use super::graph::Graph;
+use super::live;
+use super::object::{DEFINITIONS, Object, items, string};
+use super::request::Request;
+use crate::args::text;
+use crate::exit::Outcome;
+use crate::undo::cluster::Cluster;
+use rusd_kube::Key;
+use serde_json::Value;
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+/// The current state of whatever the selected objects need.
+#[derive(Default)]
+pub struct Surroundings {
+    prefix: String,
+    objects: live::Objects,
+    /// The holders of each cluster IP and node port.
+    holders: HashMap<String, Vec<String>>,
+    /// The versions of each custom resource; `None` if they are not known.
+    versions: HashMap<String, Option<Vec<Value>>>,
+    /// Encryption keys that seem to have been rotated out.
+    retired_keys: HashSet<String>,
+}
+
+impl Surroundings {
+    pub async fn read(
+        cluster: Option<&Cluster>,
+        graph: &Graph,
+        request: &Request,
+    ) -> Outcome<Self> {
+        let prefix = &request.prefix;
+        let selected = || graph.selected.iter().map(|index| &graph.objects[*index]);
+        let mut paths = BTreeSet::new();
+        for object in selected() {
+            paths.extend(object.namespace.as_ref().map(|name| format!("namespaces/{name}")));
+            if object.is_custom() {
+                paths.insert(format!("{DEFINITIONS}/{}", object.resource));
+            } else if object.is(&["persistentvolumeclaims"]) {
+                paths.insert(format!("persistentvolumes/{}", spec_field(object, "volumeName")));
+            } else if object.is(&["pods"]) && !object.is_derived() {
+                paths.insert(format!("minions/{}", spec_field(object, "nodeName")));
+            }
+        }
+        let keys = paths.iter().map(|path| format!("{prefix}{path}").into_bytes()).collect();
+        let objects = live::read(cluster, prefix, &keys).await?;
+        let mut found = Self { prefix: prefix.clone(), objects, ..Self::default() };
+        let definitions = format!("{prefix}{DEFINITIONS}/");
+        for object in selected().chain(found.objects.values()) {
+            if object.kv.key.starts_with(definitions.as_bytes()) && !object.is_terminating {
+                let versions = object.decode()["spec"]["versions"]
+                    .as_array()
+                    .map(|all| all.iter().map(|version| version["name"].clone()).collect());
+                found.versions.insert(object.name.clone(), versions);
+            }
+        }
+        if selected().any(|object| object.is(&["services"])) {
+            live::scan(cluster, &format!("{prefix}services/specs/"), |kv| {
+                if let Some(service) = Object::parse(prefix, kv) {
+                    for address in addresses(&service) {
+                        found.holders.entry(address).or_default().push(service.to_string());
+                    }
+                }
+                true
+            })
+            .await?;
+        }
+        if !request.with_old_encryption && request.output.is_none() {
+            found.retired_keys = retired_keys(cluster, graph, prefix).await?;
+        }
+        Ok(found)
+    }
+
+    fn get(&self, directory: &str, name: &str) -> Option<&Object> {
+        self.objects.get(format!("{}{directory}/{name}", self.prefix).as_bytes())
+    }
+
+    pub fn has_active_namespace(&self, object: &Object) -> bool {
+        object.namespace.as_ref().is_none_or(|name| {
+            self.get("namespaces", name).is_some_and(|namespace| !namespace.is_terminating)
+        })
+    }
+
+    /// Another Service that has one of this one's addresses.
+    pub fn holder(&self, service: &Object, address: &str) -> Option<&String> {
+        let own = service.to_string();
+        self.holders.get(address)?.iter().find(|holder| **holder != own)
+    }
+
+    /// Names each address of a Service that is taken.
+    pub fn taken_addresses(&self, object: &Object) -> Option<String> {
+        let describe = |address: &String| {
+            Some(format!("{address} is taken by {}", self.holder(object, address)?))
+        };
+        let taken: Vec<String> = addresses(object).iter().filter_map(describe).collect();
+        (!taken.is_empty()).then(|| taken.join(", and "))
+    }
+
+    /// Why the API server could not read the object. One such object fails every list of its kind.
+    pub fn unreadable(&self, object: &Object) -> Option<String> {
+        if let Some(key) = encryption_key(&object.kv.value)
+            && self.retired_keys.contains(&key)
+        {
+            return Some(format!(
+                "it is encrypted with {key}, which is no longer in use. If the API servers still \
+                 have that key, add --with-old-encryption"
+            ));
+        }
+        let name = &object.resource;
+        let version = object.api_version.split_once('/').map(|(_, version)| version);
+        match (self.versions.get(name), version) {
+            (None, _) if object.is_custom() => Some(format!(
+                "its CustomResourceDefinition {name} is missing. Install it, or restore it with \
+                 --object=crd/{name}"
+            )),
+            (Some(Some(known)), Some(version)) if !known.iter().any(|known| known == version) => {
+                Some(format!("its CustomResourceDefinition {name} lacks the version {version}"))
+            }
+            _ => None,
+        }
+    }
+
+    /// What has become of a claim's volume. The claim is restored in any case: without it, a
+    /// StatefulSet would start on a new, empty volume.
+    pub fn volume_problem(&self, claim: &Object) -> Option<String> {
+        let name = claim.is(&["persistentvolumeclaims"]).then(|| spec_field(claim, "volumeName"));
+        let name = name.filter(|name| !name.is_empty())?;
+        let volume = self.get("persistentvolumes", &name).filter(|volume| !volume.is_terminating);
+        let fields = volume.map(Object::decode).unwrap_or_default();
+        let holder = &fields["spec"]["claimRef"];
+        let policy = string(&fields["spec"]["persistentVolumeReclaimPolicy"]);
+        let fate = if volume.is_none() {
+            "was deleted. The claim stays unbound until a volume of that name is created".into()
+        } else if !["", &claim.uid[..]].contains(&string(&holder["uid"])) {
+            let namespace = string(&holder["namespace"]);
+            format!("is now bound to the claim {namespace}/{}", string(&holder["name"]))
+        } else if matches!(policy, "Delete" | "Recycle") {
+            format!(
+                "was released, and its reclaim policy {policy} may erase it at any moment. Change \
+                 the policy to Retain now"
+            )
+        } else {
+            "was released, but retained, and can be bound again".into()
+        };
+        Some(format!("its volume {name} {fate}"))
+    }
+
+    /// Says so if the node of a pod is gone, and no controller will replace the pod.
+    pub fn node_problem(&self, pod: &Object) -> Option<String> {
+        let name = (pod.is(&["pods"]) && !pod.is_derived()).then(|| spec_field(pod, "nodeName"))?;
+        (!name.is_empty() && self.get("minions", &name).is_none()).then(|| {
+            format!(
+                "its node {name} is missing, so Kubernetes will delete it again. A manifest from \
+                 --output is scheduled anew"
+            )
+        })
+    }
+}
+
+fn spec_field(object: &Object, name: &str) -> String {
+    string(&object.decode()["spec"][name]).into()
+}
+
+/// The cluster IPs and node ports of a Service.
+fn addresses(object: &Object) -> BTreeSet<String> {
+    if !object.is(&["services"]) {
+        return BTreeSet::new();
+    }
+    let spec = &object.decode()["spec"];
+    let ports = items(&spec["ports"]).iter().map(|port| &port["nodePort"]);
+    let single = [&spec["clusterIP"], &spec["healthCheckNodePort"]];
+    ports.chain(items(&spec["clusterIPs"])).chain(single).filter_map(address).collect()
+}
+
+/// Names the cluster IP or the node port in a field, if one is allocated.
+pub fn address(field: &Value) -> Option<String> {
+    match field {
+        Value::String(ip) if !matches!(&ip[..], "" | "None") => Some(format!("cluster IP {ip}")),
+        Value::Number(port) if *field != 0 => Some(format!("node port {port}")),
+        _ => None,
+    }
+}
+
+/// The provider and the key's name, such as `aescbc:v1:key1`.
+fn encryption_key(value: &[u8]) -> Option<String> {
+    let parts = value.strip_prefix(b"k8s:enc:")?.split(|byte| *byte == b':');
+    Some(parts.take(3).map(text).collect::<Vec<_>>().join(":"))
+}
+
+/// The keys that no object of the same kind uses now, while another key has been used since.
+async fn retired_keys(
+    cluster: Option<&Cluster>,
+    graph: &Graph,
+    prefix: &str,
+) -> Outcome<HashSet<String>> {
+    let mut by_directory: HashMap<&str, HashSet<String>> = HashMap::new();
+    for kv in graph.selected.iter().map(|index| &graph.objects[*index].kv) {
+        if let (Some(name), Some(key)) = (encryption_key(&kv.value), Key::parse(prefix, &kv.key)) {
+            by_directory.entry(key.directory).or_default().insert(name);
+        }
+    }
+    let mut retired = HashSet::new();
+    for (directory, used_then) in by_directory {
+        let mut unused = used_then.clone();
+        let mut is_rotated = false;
+        live::scan(cluster, &format!("{prefix}{directory}/"), |kv| {
+            if let Some(name) = encryption_key(&kv.value) {
+                is_rotated |= kv.mod_revision > graph.revision && !used_then.contains(&name);
+                unused.remove(&name);
+            }
+            !unused.is_empty()
+        })
+        .await?;
+        if is_rotated {
+            retired.extend(unused);
+        }
+    }
+    Ok(retired)
+}

@@ -1,0 +1,152 @@
+//! The objects as they were before the deletion, what each depends on, and which are selected.
+
+use super::object::{Object, OwnerReference, is_never_restored, plural};
+use super::request::Request;
+use crate::exit::{FAILED, Outcome, fail};
+use crate::native::USAGE_ERROR;
+use crate::undo::cli::KeyRange;
+use crate::undo::cluster::{Cluster, Pages};
+use crate::undo::past::Past;
+use rusd_kube::Key;
+use std::collections::{HashMap, HashSet};
+
+/// An object is identified by its index in `objects`.
+pub struct Graph {
+    pub revision: i64,
+    /// The objects of the namespace and the cluster-scoped ones, oldest first.
+    pub objects: Vec<Object>,
+    /// Each object's owners. The garbage collector deletes it when all are gone.
+    pub owners: Vec<Vec<usize>>,
+    /// What an object is deleted with, although it has no owner reference: the definition of a
+    /// custom resource, the Service of Endpoints, the ServiceAccount of a token.
+    pub parent: Vec<Option<usize>>,
+    /// The Namespace or the object that was asked for.
+    pub root: usize,
+    /// The root, its contents and their dependents, each after what it depends on.
+    pub selected: Vec<usize>,
+}
+
+impl Graph {
+    pub async fn read(
+        past: &Past,
+        cluster: Option<&Cluster>,
+        request: &Request,
+        root: &str,
+    ) -> Outcome<Self> {
+        let prefix = &request.prefix;
+        let namespace = request.namespace.as_deref();
+        // A cluster-scoped object can have dependents anywhere. Read only those that were deleted.
+        let mut survivors = HashSet::new();
+        if let (None, Some(cluster)) = (namespace, cluster) {
+            let keys = KeyRange::prefixed(prefix.as_bytes());
+            let mut pages = Pages::new(cluster, &keys, 0);
+            while pages.peek().await?.is_some() {
+                let old = pages.take().filter(|kv| kv.create_revision <= past.revision);
+                survivors.extend(old.map(|kv| kv.key));
+            }
+        }
+        let wanted = |bytes: &[u8]| match Key::parse(prefix, bytes) {
+            Some(key) if is_never_restored(&key) => false,
+            Some(Key { namespace: None, .. }) => true,
+            Some(_) if namespace.is_none() => !survivors.contains(bytes),
+            Some(key) => key.namespace == namespace,
+            None => false,
+        };
+        if !wanted(root.as_bytes()) {
+            return fail(USAGE_ERROR, "events, leases and allocators are never restored");
+        }
+        let records = past.read(cluster, prefix, namespace, &wanted).await?;
+        let mut objects: Vec<Object> = records
+            .into_iter()
+            .filter_map(|kv| Object::parse(prefix, kv))
+            .filter(|object| object.kv.lease == 0 && !object.is_leader_lease)
+            .collect();
+        objects.sort_by_key(|object| object.kv.create_revision);
+        let fault = match objects.iter().position(|object| object.kv.key == root.as_bytes()) {
+            Some(root) if !objects[root].is_terminating => {
+                let mut graph = Self::link(objects, root, past.revision);
+                graph.select(request.object.is_none());
+                return Ok(graph);
+            }
+            Some(root) => format!("{} was already Terminating", objects[root]),
+            None => format!("there is no object {root} to restore"),
+        };
+        fail(
+            FAILED,
+            format!(
+                "{fault} at {}. Without a revision or a time, undo finds the moment before the \
+                 deletion began",
+                past.described
+            ),
+        )
+    }
+
+    fn link(objects: Vec<Object>, root: usize, revision: i64) -> Self {
+        let mut by_uid = HashMap::new();
+        let mut by_name = HashMap::new();
+        for (index, object) in objects.iter().enumerate() {
+            if !object.uid.is_empty() {
+                by_uid.insert(&object.uid[..], index);
+            }
+            by_name.insert(
+                (&object.resource[..], object.namespace.as_deref(), &object.name[..]),
+                index,
+            );
+        }
+        let mut owners = Vec::new();
+        let mut parent = Vec::new();
+        for object in &objects {
+            let namespace = object.namespace.as_deref();
+            let owner = |reference: &OwnerReference| {
+                by_uid.get(&reference.uid[..]).copied().or_else(|| {
+                    let resource = plural(&reference.kind.to_lowercase());
+                    let named = by_name.get(&(&resource[..], namespace, &reference.name[..]));
+                    named.copied().filter(|index| objects[*index].is_encrypted())
+                })
+            };
+            owners.push(object.references.iter().filter_map(owner).collect());
+            let found = match &object.resource[..] {
+                "secrets" => by_uid.get(&object.account_uid[..]),
+                "endpoints" => by_name.get(&("services", namespace, &object.name[..])),
+                name => {
+                    by_name.get(&("customresourcedefinitions.apiextensions.k8s.io", None, name))
+                }
+            };
+            parent.push(found.copied());
+        }
+        Self { revision, objects, owners, parent, root, selected: Vec::new() }
+    }
+
+    /// An object's owners and its parent.
+    pub fn dependencies(&self, index: usize) -> impl Iterator<Item = usize> {
+        self.owners[index].iter().copied().chain(self.parent[index])
+    }
+
+    /// Sorts topologically, by the reverse postorder of a depth-first search. Owner references may
+    /// form cycles and long chains.
+    fn select(&mut self, is_whole_namespace: bool) {
+        let mut dependents = vec![Vec::new(); self.objects.len()];
+        let mut stack = vec![(self.root, false)];
+        for (index, object) in self.objects.iter().enumerate() {
+            for dependency in self.dependencies(index) {
+                dependents[dependency].push(index);
+            }
+            if is_whole_namespace && object.namespace.is_some() {
+                stack.push((index, false));
+            }
+        }
+        let mut seen = HashSet::new();
+        while let Some((index, is_finished)) = stack.pop() {
+            // Another namespace would return without its contents, a volume without its data.
+            let is_excluded =
+                index != self.root && self.objects[index].is(&["namespaces", "persistentvolumes"]);
+            if is_finished {
+                self.selected.push(index);
+            } else if !is_excluded && seen.insert(index) {
+                stack.push((index, true));
+                stack.extend(dependents[index].iter().map(|dependent| (*dependent, false)));
+            }
+        }
+        self.selected.reverse();
+    }
+}

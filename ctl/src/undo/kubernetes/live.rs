@@ -1,0 +1,52 @@
+//! Reads of the cluster's current state. Without a cluster, nothing exists.
+
+use super::object::Object;
+use crate::exit::Outcome;
+use crate::pb::{KeyValue, RangeRequest};
+use crate::undo::cli::KeyRange;
+use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS};
+use crate::undo::write::read_current;
+use std::collections::{BTreeSet, HashMap};
+
+/// Values per page of a scan. Each may have more than 1 MiB.
+const PAGE_VALUES: i64 = 200;
+
+/// Current objects, by key.
+pub type Objects = HashMap<Vec<u8>, Object>;
+
+/// Reads those of the objects that exist.
+pub async fn read(
+    cluster: Option<&Cluster>,
+    prefix: &str,
+    keys: &BTreeSet<Vec<u8>>,
+) -> Outcome<Objects> {
+    let mut found = Objects::new();
+    let Some(cluster) = cluster else { return Ok(found) };
+    let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+    for batch in keys.chunks(DEFAULT_MAX_TXN_OPS) {
+        for kv in read_current(cluster, batch).await?.into_iter().flatten() {
+            found.extend(Object::parse(prefix, kv).map(|object| (object.kv.key.clone(), object)));
+        }
+    }
+    Ok(found)
+}
+
+/// Passes the keys with a prefix to `visit`, until it returns false.
+pub async fn scan(
+    cluster: Option<&Cluster>,
+    prefix: &str,
+    mut visit: impl FnMut(KeyValue) -> bool,
+) -> Outcome {
+    let Some(cluster) = cluster else { return Ok(()) };
+    let KeyRange { key, end, .. } = KeyRange::prefixed(prefix.as_bytes());
+    let mut request =
+        RangeRequest { key, range_end: end, limit: PAGE_VALUES, ..RangeRequest::default() };
+    loop {
+        let page = cluster.client.range(request.clone(), cluster.settings.deadline()).await?;
+        let Some(last) = page.kvs.last() else { return Ok(()) };
+        request.key = [&last.key[..], &[0]].concat();
+        if !page.kvs.into_iter().all(&mut visit) || !page.more {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! A stored Kubernetes object: its metadata, and what is special about its kind.
+
+use crate::pb::KeyValue;
+use rusd_kube::{Encoding, Key};
+use serde_json::Value;
+use std::fmt;
+
+/// The directory of CustomResourceDefinitions.
+pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+/// The annotation that ties a token Secret to its ServiceAccount.
+pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+/// The annotation of a ConfigMap or Endpoints that serves as a leader lease.
+const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
+/// The kinds whose built-in controllers create dependents and replace those that are missing.
+const CONTROLLERS: &[&str] = &[
+    "CronJob",
+    "DaemonSet",
+    "Deployment",
+    "Endpoints",
+    "Job",
+    "Node",
+    "ReplicaSet",
+    "ReplicationController",
+    "Service",
+    "StatefulSet",
+];
+
+/// Of an encrypted or damaged object, only what its key says is known.
+pub struct Object {
+    pub kv: KeyValue,
+    /// The plural, followed by the group if the key has one: `pods`, `widgets.example.com`.
+    pub resource: String,
+    pub namespace: Option<String>,
+    pub name: String,
+    pub kind: String,
+    pub api_version: String,
+    pub uid: String,
+    pub references: Vec<OwnerReference>,
+    /// The ServiceAccount of a token Secret.
+    pub account_uid: String,
+    pub is_terminating: bool,
+    pub is_leader_lease: bool,
+}
+
+pub struct OwnerReference {
+    pub uid: String,
+    pub kind: String,
+    pub name: String,
+    pub is_controller: bool,
+}
+
+impl Object {
+    pub fn parse(prefix: &str, kv: KeyValue) -> Option<Self> {
+        let key = Key::parse(prefix, &kv.key)?;
+        let head = rusd_kube::metadata(&kv.value).unwrap_or_default();
+        let metadata = &head["metadata"];
+        let resource = match key.group {
+            "" => key.resource.to_owned(),
+            group => format!("{}.{group}", key.resource),
+        };
+        let kind = match (string(&head["kind"]), &resource[..]) {
+            ("", "secrets") => "Secret",
+            ("", "configmaps") => "ConfigMap",
+            ("", kind) | (kind, _) => kind,
+        };
+        let reference = |owner: &Value| OwnerReference {
+            uid: string(&owner["uid"]).into(),
+            kind: string(&owner["kind"]).into(),
+            name: string(&owner["name"]).into(),
+            is_controller: owner["controller"] == true,
+        };
+        Some(Self {
+            kind: kind.into(),
+            namespace: key.namespace.map(String::from),
+            name: key.name.into(),
+            api_version: string(&head["apiVersion"]).into(),
+            uid: string(&metadata["uid"]).into(),
+            references: items(&metadata["ownerReferences"]).iter().map(reference).collect(),
+            account_uid: string(&metadata["annotations"][ACCOUNT_UID]).into(),
+            is_terminating: !metadata["deletionTimestamp"].is_null(),
+            is_leader_lease: !metadata["annotations"][LEADER].is_null(),
+            resource,
+            kv,
+        })
+    }
+
+    /// All fields, or null.
+    pub fn decode(&self) -> Value {
+        rusd_kube::decode(&self.kv.value).unwrap_or_default()
+    }
+
+    pub fn is(&self, resources: &[&str]) -> bool {
+        resources.contains(&&self.resource[..])
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        rusd_kube::encoding(&self.kv.value) == Encoding::Encrypted
+    }
+
+    pub fn is_custom(&self) -> bool {
+        self.resource.split_once('.').is_some_and(|(_, group)| {
+            !matches!(group, "apiextensions.k8s.io" | "apiregistration.k8s.io")
+        })
+    }
+
+    pub fn is_controller(&self) -> bool {
+        CONTROLLERS.contains(&&self.kind[..])
+    }
+
+    pub fn refers_to(&self, uid: &str) -> bool {
+        self.references.iter().any(|owner| owner.uid == uid)
+    }
+
+    /// Whether a built-in controller has derived it from its owner.
+    pub fn is_derived(&self) -> bool {
+        let derives =
+            |owner: &OwnerReference| owner.is_controller && CONTROLLERS.contains(&&owner.kind[..]);
+        self.is(&["pods", "replicasets", "controllerrevisions", "endpointslices", "jobs"])
+            && self.references.iter().any(derives)
+    }
+
+    /// Whether its controller deletes and replaces it as a matter of routine.
+    pub fn is_replaceable(&self) -> bool {
+        self.is_derived() && !self.is(&["replicasets", "controllerrevisions"])
+    }
+
+    /// Whether Kubernetes creates an object of this name by itself.
+    pub fn is_automatic(&self) -> bool {
+        self.is_derived()
+            || matches!(
+                (&self.resource[..], &self.name[..]),
+                ("serviceaccounts", "default")
+                    | ("configmaps", "kube-root-ca.crt")
+                    | ("endpoints", _)
+            )
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(formatter, "{} {namespace}/{}", self.kind, self.name),
+            None => write!(formatter, "{} {}", self.kind, self.name),
+        }
+    }
+}
+
+/// Whether a key belongs to an event, a lease or an allocator.
+pub fn is_never_restored(key: &Key<'_>) -> bool {
+    let resources = ["events", "leases", "leasecandidates", "masterleases", "peerserverleases"];
+    key.group.is_empty()
+        && (resources.contains(&key.resource) || matches!(key.resource, "ranges" | "ipaddresses"))
+}
+
+/// The regular plural of a lower-case kind. A plural is returned unchanged.
+pub fn plural(name: &str) -> String {
+    match name.strip_suffix('y') {
+        Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{stem}ies"),
+        _ if name.ends_with("ss") => format!("{name}es"),
+        _ if name.ends_with('s') => name.into(),
+        _ => format!("{name}s"),
+    }
+}
+
+pub fn string(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}

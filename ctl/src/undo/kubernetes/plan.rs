@@ -1,0 +1,236 @@
+//! Decides what to do with each selected object, by comparing it with the cluster.
+
+use super::conflicts::Surroundings;
+use super::graph::Graph;
+use super::object::Object;
+use super::request::Request;
+use super::{live, uid};
+use crate::exit::Outcome;
+use crate::undo::cluster::Cluster;
+use serde::Serialize;
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Restore,
+    /// It was not deleted, or is restored already.
+    Exists,
+    /// Kubernetes replaces it, or it is of no use by itself.
+    Skip,
+    /// It cannot be restored, so the command fails in the end.
+    Blocked,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Conflict {
+    pub action: Action,
+    object: String,
+    reason: String,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}", self.object, self.reason)
+    }
+}
+
+pub struct Plan<'a> {
+    pub graph: &'a Graph,
+    pub request: &'a Request,
+    /// For each object of the graph; `None` if it is not selected.
+    pub actions: Vec<Option<Action>>,
+    pub conflicts: BTreeSet<Conflict>,
+    /// Objects of which the plan has said that Kubernetes may delete them again.
+    pub doomed: HashSet<usize>,
+    /// Whether a deleted object is encrypted, so that its owner references are unknown.
+    pub has_hidden_references: bool,
+    pub surroundings: Surroundings,
+    current: live::Objects,
+}
+
+impl<'a> Plan<'a> {
+    /// Computes the plan. Writes nothing.
+    pub async fn make(
+        cluster: Option<&Cluster>,
+        graph: &'a Graph,
+        request: &'a Request,
+    ) -> Outcome<Self> {
+        let objects = &graph.objects;
+        let encrypted = (0..objects.len()).filter(|index| objects[*index].is_encrypted());
+        let related =
+            graph.selected.iter().flat_map(|index| graph.dependencies(*index).chain([*index]));
+        let keys = related.chain(encrypted.clone()).map(|index| objects[index].kv.key.clone());
+        let mut plan = Self {
+            graph,
+            request,
+            actions: vec![None; objects.len()],
+            conflicts: BTreeSet::new(),
+            doomed: HashSet::new(),
+            has_hidden_references: false,
+            surroundings: Surroundings::read(cluster, graph, request).await?,
+            current: live::read(cluster, &request.prefix, &keys.collect()).await?,
+        };
+        // In a cycle of owners, one is decided before its owner.
+        for &index in &graph.selected {
+            plan.actions[index] = Some(Action::Restore);
+        }
+        for &index in &graph.selected {
+            plan.compare(index);
+            if plan.restores(index) && request.output.is_none() {
+                plan.check_dependencies(index);
+            }
+            if plan.restores(index) && cluster.is_some() {
+                plan.check_surroundings(index);
+            }
+        }
+        if request.object.is_none() && plan.actions[graph.root] == Some(Action::Blocked) {
+            for index in plan.with(Action::Restore).collect::<Vec<_>>() {
+                plan.actions[index] = Some(Action::Skip);
+            }
+        }
+        for index in encrypted {
+            if cluster.is_some() && plan.current(index).is_none() {
+                plan.note_encrypted(index);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The selected objects with this action, each after what it depends on.
+    pub fn with(&self, action: Action) -> impl Iterator<Item = usize> {
+        let selected = self.graph.selected.iter().copied();
+        selected.filter(move |index| self.actions[*index] == Some(action))
+    }
+
+    pub fn restores(&self, index: usize) -> bool {
+        self.actions[index] == Some(Action::Restore)
+    }
+
+    /// What is now stored under an object's key.
+    pub fn current(&self, index: usize) -> Option<&Object> {
+        self.current.get(&self.graph.objects[index].kv.key)
+    }
+
+    /// The object as it is now, unless another has taken its name.
+    pub fn same(&self, index: usize) -> Option<&Object> {
+        let old = &self.graph.objects[index];
+        self.current(index).filter(|now| {
+            if old.uid.is_empty() || now.uid.is_empty() {
+                old.kv.value == now.kv.value || old.kv.create_revision == now.kv.create_revision
+            } else {
+                uid::is_same_object(&old.uid, &now.uid)
+            }
+        })
+    }
+
+    /// Sets an object's action, and records the reason as a conflict.
+    pub fn decide(&mut self, index: usize, action: Action, reason: impl Into<String>) {
+        self.actions[index] = self.actions[index].and(Some(action));
+        let object = self.graph.objects[index].to_string();
+        self.conflicts.insert(Conflict { action, object, reason: reason.into() });
+    }
+
+    fn compare(&mut self, index: usize) {
+        let object = &self.graph.objects[index];
+        let is_minor = object.is_automatic() && index != self.graph.root;
+        let refusal = if is_minor { Action::Skip } else { Action::Blocked };
+        let is_same = self.same(index).is_some();
+        match self.current(index).map(|now| now.is_terminating) {
+            _ if object.is_terminating && is_minor => self.actions[index] = Some(Action::Skip),
+            _ if object.is_terminating => {
+                self.decide(index, Action::Skip, "it was already being deleted at that revision");
+            }
+            None => {}
+            Some(true) if is_same && self.request.controllers_stopped => {}
+            Some(true) if self.request.output.is_some() => {
+                self.decide(index, Action::Restore, "it is Terminating. Apply it once it is gone");
+            }
+            Some(true) => self.decide(index, refusal, "it is still Terminating"),
+            Some(false) if is_same => self.actions[index] = Some(Action::Exists),
+            Some(false) if object.is(&["namespaces"]) => {
+                let reason = "its name is taken by a new namespace, which receives the objects";
+                self.decide(index, Action::Skip, reason);
+            }
+            Some(false) => {
+                self.decide(index, refusal, "its name is taken by another object, which is kept");
+            }
+        }
+    }
+
+    fn check_dependencies(&mut self, index: usize) {
+        let graph = self.graph;
+        let object = &graph.objects[index];
+        let owners = &graph.owners[index];
+        let is_root = index == graph.root;
+        let has_namespace = self.surroundings.has_active_namespace(object);
+        if !has_namespace && self.request.object.is_some() {
+            let reason = "its namespace is deleted. Restore that, with --namespace alone";
+            return self.decide(index, Action::Blocked, reason);
+        }
+        let is_missing = |other: &usize| {
+            !self.restores(*other) && self.same(*other).is_none_or(|now| now.is_terminating)
+        };
+        let owner = owners.first().copied().filter(|_| owners.iter().all(is_missing));
+        // A definition that was installed again serves as well.
+        let parent = graph.parent[index].filter(|parent| !object.is_custom() && is_missing(parent));
+        // A controller that has updated the owner has also replaced what was missing.
+        let is_reconciled = |owner: &usize| {
+            !self.restores(*owner) && self.same(*owner).is_some_and(|now| now.kv.version > 1)
+        };
+        let is_replaced =
+            has_namespace && object.is_replaceable() && owners.iter().any(is_reconciled);
+        match owner.or(parent).map(|missing| &graph.objects[missing]) {
+            Some(missing) if is_root || !(object.is_automatic() || missing.is_terminating) => {
+                let reason = format!("its owner, {missing}, is deleted and is not restored");
+                self.decide(index, Action::Blocked, reason);
+            }
+            Some(_) => self.actions[index] = Some(Action::Skip),
+            None if is_replaced && !is_root => self.actions[index] = Some(Action::Skip),
+            None => {
+                if let (Some(owner), []) = (object.references.first(), &owners[..]) {
+                    let reason = format!(
+                        "its owner, {} {}, was not found. Without it, the garbage collector deletes \
+                         the object again",
+                        owner.kind, owner.name
+                    );
+                    self.doomed.insert(index);
+                    self.decide(
+                        index,
+                        if is_root { Action::Blocked } else { Action::Restore },
+                        reason,
+                    );
+                }
+            }
+        }
+    }
+
+    fn check_surroundings(&mut self, index: usize) {
+        let object = &self.graph.objects[index];
+        let writes = self.request.output.is_none();
+        if let Some(reason) = self.surroundings.unreadable(object) {
+            self.decide(index, Action::Blocked, reason);
+        } else if let Some(taken) = self.surroundings.taken_addresses(object) {
+            let action = if writes { Action::Blocked } else { Action::Restore };
+            self.decide(index, action, format!("{taken}. A manifest from --output gets a new one"));
+        } else if let Some(reason) = self.surroundings.volume_problem(object) {
+            self.decide(index, Action::Restore, reason);
+        } else if writes && let Some(reason) = self.surroundings.node_problem(object) {
+            self.doomed.insert(index);
+            self.decide(index, Action::Restore, reason);
+        }
+    }
+
+    fn note_encrypted(&mut self, index: usize) {
+        self.has_hidden_references = true;
+        if self.actions[index].is_none() {
+            let Object { resource, name, .. } = &self.graph.objects[index];
+            let reason = format!(
+                "it was deleted too, but is encrypted, so its owner is unknown. If it belongs here, \
+                 restore it afterwards with --object={resource}/{name}"
+            );
+            self.decide(index, Action::Skip, reason);
+        }
+    }
+}

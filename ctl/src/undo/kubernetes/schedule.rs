@@ -1,0 +1,273 @@
+//! The write order and the UIDs that let restored objects survive running controllers.
+//!
+//! **The garbage collector** deletes an object whose owners are absent. It asks the API server,
+//! but first a cache of the UIDs that it has seen deleted. So an owner gets a new UID, which cannot
+//! be in that cache, and is written no later than its dependents, so that it never gets there.
+//!
+//! Some owners must keep their UID, because something that cannot be rewritten may refer to it: a
+//! volume, a token, a load balancer, an encrypted value. Their dependents are *exposed*: they are
+//! safe as long as the collector does not examine them. It has two reasons to do so:
+//!
+//! | reason | defence |
+//! |---|---|
+//! | the object is still queued from the deletion | it gets a new UID itself, if it can |
+//! | the collector sees one of its dependents before it | these are written after a pause |
+//!
+//! Where that leaves a race, the plan says so.
+//!
+//! **Other controllers** create what they miss: pods, empty claims, default accounts. The API
+//! server refuses that while the Namespace is absent, so it is written last. In a namespace that
+//! exists, claims precede workloads, and an owner shares a transaction with its dependents.
+//!
+//! **The namespace controller** reads the Namespace again before each pass, and leaves an active
+//! one alone. A pass in progress cannot be stopped, so a terminating one is refused.
+
+use super::object::Object;
+use super::plan::{Action, Plan};
+use super::uid;
+use crate::exit::{FAILED, Outcome, fail};
+use crate::pb::{Event, KeyValue};
+use std::collections::{HashMap, HashSet};
+
+/// The remedy whenever running controllers are in the way.
+pub const STOP: &str =
+    "stop kube-controller-manager on every control plane node, and add --controllers-stopped";
+
+/// Resources whose UID is recorded in volumes, tokens or the infrastructure.
+const FIXED_UID: &[&str] = &[
+    "ingresses",
+    "namespaces",
+    "nodes",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "serviceaccounts",
+    "services",
+    "volumesnapshots.snapshot.storage.k8s.io",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    Readable,
+    /// After everything that might own them.
+    Encrypted,
+    Namespace,
+}
+
+/// An object's place in the write order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// A pause separates two waves.
+    pub wave: (Stage, usize),
+    /// The rank and the index of the topmost owner.
+    pub family: (u8, usize),
+    depth: usize,
+    rank: u8,
+}
+
+pub struct Schedule<'a> {
+    plan: &'a Plan<'a>,
+    /// The objects to restore, and those that were not collected yet and need an owner's new UID.
+    pub steps: Vec<(Position, usize)>,
+    /// What the operator should know before confirming.
+    pub notes: Vec<String>,
+    /// New UIDs by old UID, also those from an earlier run.
+    renewed: HashMap<&'a [u8], String>,
+}
+
+impl<'a> Schedule<'a> {
+    pub fn make(plan: &'a Plan<'a>) -> Self {
+        let mut schedule =
+            Self { plan, steps: Vec::new(), notes: Vec::new(), renewed: HashMap::new() };
+        for (index, object) in plan.graph.objects.iter().enumerate() {
+            if let Some(now) = plan.same(index)
+                && now.uid != object.uid
+                && uid::is_same_object(&object.uid, &now.uid)
+            {
+                schedule.renewed.insert(object.uid.as_bytes(), now.uid.clone());
+            }
+        }
+        if plan.request.controllers_stopped {
+            schedule.order();
+            return schedule;
+        }
+        schedule.renew_uids();
+        if schedule.order() {
+            schedule.notes.push(format!(
+                "Some owners keep their UIDs, because encrypted values or other data may refer to \
+                 them.\nA garbage collector that lags behind can delete their dependents again. \
+                 The result is checked;\nto rule it out, {STOP}."
+            ));
+        }
+        schedule
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Fails if the objects would not survive running controllers.
+    pub fn check(&self) -> Outcome {
+        let plan = self.plan;
+        let objects = &plan.graph.objects;
+        if plan.request.controllers_stopped {
+            return Ok(());
+        }
+        let is_opaque = |index: &usize| {
+            objects[*index].is_encrypted() && !objects[*index].is(&["secrets", "configmaps"])
+        };
+        let awaits_collection = |index: &usize| {
+            let is_lost = |owner: &usize| plan.restores(*owner) && !self.is_renewed(*owner);
+            let owners = &plan.graph.owners[*index];
+            !objects[*index].is_replaceable()
+                && owners.iter().all(is_lost)
+                && owners.iter().any(|owner| self.still_refers(*index, *owner))
+        };
+        let root = plan.current(plan.graph.root).filter(|root| root.is_terminating);
+        let doomed = plan.with(Action::Exists).find(awaits_collection).map(|index| &objects[index]);
+        let fault = if let Some(object) = root.or(doomed) {
+            format!("Kubernetes is still deleting {object}. Wait until it is gone, or")
+        } else if let Some(index) = plan.with(Action::Restore).find(is_opaque) {
+            let resource = &objects[index].resource;
+            format!("{resource} are encrypted, so their owners and conflicts are unknown. First")
+        } else {
+            return Ok(());
+        };
+        fail(FAILED, format!("{fault} {STOP}"))
+    }
+
+    /// The write for one of the steps.
+    pub fn change(&self, index: usize) -> Event {
+        let current = self.plan.current(index);
+        let kept = current.filter(|_| !self.plan.restores(index));
+        let source = &kept.unwrap_or(&self.plan.graph.objects[index]).kv;
+        let kv = KeyValue {
+            key: source.key.clone(),
+            value: uid::replace(&source.value, &self.renewed),
+            mod_revision: current.map_or(0, |now| now.kv.mod_revision),
+            ..KeyValue::default()
+        };
+        Event { kv: Some(kv), ..Event::default() }
+    }
+
+    fn is_renewed(&self, index: usize) -> bool {
+        self.renewed.contains_key(self.plan.graph.objects[index].uid.as_bytes())
+    }
+
+    /// Whether an object exists, with a reference to its owner's old UID.
+    fn still_refers(&self, index: usize, owner: usize) -> bool {
+        let owner = &self.plan.graph.objects[owner];
+        self.plan.same(index).is_some_and(|now| {
+            now.refers_to(&owner.uid)
+                || (owner.is_encrypted() && now.references.iter().any(|to| to.name == owner.name))
+        })
+    }
+
+    /// Whether an object has an owner whose UID the collector may have cached as absent.
+    fn is_exposed(&self, index: usize) -> bool {
+        let graph = self.plan.graph;
+        graph.owners[index].iter().any(|owner| {
+            let created = self.plan.current(*owner).map(|now| now.kv.create_revision);
+            created != Some(graph.objects[*owner].kv.create_revision) && !self.is_renewed(*owner)
+        })
+    }
+
+    fn renew_uids(&mut self) {
+        let plan = self.plan;
+        let graph = plan.graph;
+        let mut owners = HashSet::new();
+        let mut pinned = HashSet::new();
+        for &index in &graph.selected {
+            // Orphans do not count: they are adopted by labels, which may hold the old UID.
+            let counts =
+                |owner: &usize| plan.same(index).is_none() || self.still_refers(index, *owner);
+            owners.extend(graph.owners[index].iter().copied().filter(counts));
+            pinned.extend(pinned_uids(&graph.objects[index]));
+        }
+        let mut count = 0;
+        for index in plan.with(Action::Restore) {
+            let object = &graph.objects[index];
+            let old = object.uid.as_bytes();
+            let must_keep = object.is(FIXED_UID)
+                || !uid::is_regular(old)
+                || pinned.contains(old)
+                || (plan.has_hidden_references && !object.is_derived());
+            if !must_keep && (owners.contains(&index) || self.is_exposed(index)) {
+                self.renewed.insert(old, uid::renew(&object.uid));
+                count += 1;
+            }
+        }
+        if count > 0 {
+            self.notes.push(format!(
+                "New UIDs: {count}, because the garbage collector remembers deleted owners. \
+                 References are updated."
+            ));
+        }
+    }
+
+    /// Fills in the steps. Returns whether a race with the collector remains.
+    fn order(&mut self) -> bool {
+        let plan = self.plan;
+        let graph = plan.graph;
+        let mut positions: HashMap<usize, Position> = HashMap::new();
+        let mut has_race = false;
+        for &index in &graph.selected {
+            let object = &graph.objects[index];
+            let is_stale =
+                |owner: &usize| self.is_renewed(*owner) && self.still_refers(index, *owner);
+            let is_relinked = plan.actions[index] == Some(Action::Exists)
+                && graph.owners[index].iter().any(is_stale);
+            if !plan.restores(index) && !is_relinked {
+                continue;
+            }
+            let stage = match object {
+                _ if object.is(&["namespaces"]) => Stage::Namespace,
+                _ if object.is_encrypted() => Stage::Encrypted,
+                _ => Stage::Readable,
+            };
+            let rank = rank(object);
+            let after = |dependency: usize| {
+                let mut position = *positions.get(&dependency)?;
+                position.wave.1 += usize::from(self.is_exposed(dependency));
+                Some(Position { depth: position.depth + 1, rank, ..position })
+            };
+            let position = graph.dependencies(index).filter_map(after).max();
+            let position = position
+                .filter(|position| position.wave.0 >= stage)
+                .unwrap_or(Position { wave: (stage, 0), family: (rank, index), depth: 0, rank });
+            has_race |= position.wave.1 > 0
+                || object.is_encrypted()
+                || (self.is_exposed(index) && !self.is_renewed(index));
+            positions.insert(index, position);
+            self.steps.push((position, index));
+        }
+        self.steps.sort_unstable();
+        has_race
+    }
+}
+
+/// What others use comes before what a controller acts on.
+fn rank(object: &Object) -> u8 {
+    match object {
+        _ if object.is(FIXED_UID) => 0,
+        _ if object.is_custom() => 3,
+        _ if object.is_controller() || object.is(&["pods"]) => 2,
+        _ => 1,
+    }
+}
+
+/// The UIDs in an object's name, or in the data of a ConfigMap or Secret. Neither may change.
+fn pinned_uids(object: &Object) -> Vec<&[u8]> {
+    let mut counts: HashMap<&[u8], usize> = HashMap::new();
+    if object.is(&["configmaps", "secrets"]) {
+        for (_, found) in uid::find(&object.kv.value) {
+            *counts.entry(found).or_default() += 1;
+        }
+        for (_, found) in uid::find(object.decode()["metadata"].to_string().as_bytes()) {
+            if let Some(count) = counts.get_mut(found) {
+                *count = count.saturating_sub(1);
+            }
+        }
+        counts.retain(|_, count| *count > 0);
+    }
+    counts.into_keys().chain(uid::find(&object.kv.key).map(|(_, found)| found)).collect()
+}
