@@ -4,7 +4,7 @@
 use super::print_stderr;
 use crate::backup::continuous::catalog::{Catalog, Window};
 use crate::backup::continuous::history::TimedRecord;
-use crate::backup::continuous::names::Timeline;
+use crate::backup::continuous::names::{Object, Timeline};
 use crate::backup::continuous::recover::{Point, Recovered};
 use crate::backup::continuous::target::{Resolved, Target};
 use crate::backup::continuous::time::{describe_time, format_time, parse_time};
@@ -136,13 +136,25 @@ impl Reader {
         point: Point,
         scratch: &Path,
     ) -> Result<Recovered, ArchiveError> {
+        // Each object is read up to twice.
+        self.with_intact_base(window, point, 2, |base| {
+            self.archive.recover(window, base, point, scratch)
+        })
+    }
+
+    /// Runs `work`, which reads from a base to a point in `passes`, with the newest intact base.
+    pub fn with_intact_base<T>(
+        &self,
+        window: &Window,
+        point: Point,
+        passes: u64,
+        mut work: impl FnMut(&Object) -> Result<T, ArchiveError>,
+    ) -> Result<T, ArchiveError> {
         let mut base = window.base_for(point);
         loop {
             let links = window.segments_for(base, point);
             let bytes = base.bytes + links.iter().map(|link| link.segment.bytes).sum::<u64>();
-            // Each object is read up to twice.
-            match self.downloading(2 * bytes, || self.archive.recover(window, base, point, scratch))
-            {
+            match self.downloading(passes * bytes, || work(base)) {
                 Err(error) if let Some(older) = window.fallback(base, &error) => {
                     // If the whole store is down, each base would use up its retries in vain.
                     if !error.is_permanent() && self.archive.timelines().is_err() {
@@ -168,7 +180,7 @@ impl Reader {
     }
 
     /// The windows of the chosen or the latest timeline. There is at least one.
-    fn windows(&self) -> Result<Vec<Window>, ArchiveError> {
+    pub fn windows(&self) -> Result<Vec<Window>, ArchiveError> {
         let mut catalogs = self.archive.catalogs()?;
         let latest = self.archive.resolve_in(&catalogs, self.timeline, Target::Latest)?;
         if self.timeline.is_none() && catalogs.len() > 1 {
@@ -274,18 +286,13 @@ struct KeyReader {
 
 impl undo::Archive for KeyReader {
     fn keys(&self, at: &ArchiveTarget, key: &[u8], end: &[u8]) -> Result<Backup, ArchiveFailure> {
-        let target = match at {
-            ArchiveTarget::Latest => Target::Latest,
-            ArchiveTarget::Revision(revision) => Target::Revision(*revision),
-            ArchiveTarget::Time(text) => time_target(text)?,
-        };
+        let target = target(at)?;
         let Self { reader, scratch } = self;
         let recover = || {
             let Resolved { window, point, .. } = reader.resolve(target)?;
             reader.recover(&window, point, scratch)
         };
-        let found =
-            std::thread::scope(|scope| joined(scope.spawn(recover)))?.keys(key, end, scratch)?;
+        let found = on_thread(recover)?.keys(key, end, scratch)?;
         let keys = found.keys.map(|kv| Ok(backup_key(kv?)));
         Ok(Backup { revision: found.revision, keys: Box::new(keys) })
     }
@@ -305,6 +312,19 @@ impl undo::Archive for KeyReader {
             joined(reading)
         })
     }
+}
+
+pub fn target(at: &ArchiveTarget) -> Result<Target, ArchiveFailure> {
+    Ok(match at {
+        ArchiveTarget::Latest => Target::Latest,
+        ArchiveTarget::Revision(revision) => Target::Revision(*revision),
+        ArchiveTarget::Time(text) => time_target(text)?,
+    })
+}
+
+/// Runs a call of the archive outside the caller's runtime.
+pub fn on_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| joined(scope.spawn(work)))
 }
 
 fn joined<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {

@@ -1,7 +1,7 @@
 //! The commands that `rusd-ctl` declares, parses and runs. clap gets a description of them, only
 //! for help and completion.
 
-use super::{archive, print_stderr};
+use super::{archive, print_stderr, records};
 use crate::doctor::RunningMember;
 use clap::{Arg, ArgAction, Command, value_parser};
 use rusd_ctl::native::{self, Flag, FlagKind, GLOBAL, NativeCommand};
@@ -18,11 +18,12 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
         status::command(local_connection),
         top::top(),
         limits::limit(),
-        undo::undo(archive::open),
+        undo::undo_with_snapshots(archive::open, records::open),
         undo::history(archive::open),
         undo::diff(archive::open),
         members::add(),
         members::replace(),
+        super::to_etcd::command(),
     ]
     .into_iter()
 }

@@ -2,6 +2,7 @@
 //! `etcdutl` where it has the same command, and `etcdctl get`.
 
 use super::archive::backup_key;
+use super::records::warn_of_unapplied_entries;
 use super::{log_without_flags, native, print, print_stderr};
 use crate::backup::inspect::{InspectError, Inspected, inspect};
 use crate::backup::keys;
@@ -236,14 +237,6 @@ fn run_check(path: &Path) -> Result<ExitCode, InspectError> {
 }
 
 /// A member's log may end with entries that aren't committed yet.
-fn warn_of_unapplied_entries(to_apply: u64) {
-    if to_apply > 0 {
-        print_stderr(&format!(
-            "The log has {to_apply} more entries, which the member may apply at its next start.\n"
-        ));
-    }
-}
-
 fn run_status(file: &Path, matches: &ArgMatches) -> Result<ExitCode, Box<dyn Error>> {
     let depth = matches.get_one::<u8>("prefixes").map(|depth| usize::from(*depth));
     let Inspected { status, to_apply } = inspect(file, depth, false)?;

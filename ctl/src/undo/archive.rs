@@ -72,6 +72,11 @@ pub type OpenArchive = fn(&ArchiveOptions) -> Result<Box<dyn Archive>, ArchiveFa
 
 /// Opens the backup that the flags name, if any.
 pub fn open(flags: &Flags, open: OpenArchive) -> Outcome<Option<Box<dyn Archive>>> {
+    options(flags)?.as_ref().map(open).transpose().or_else(|error| fail(USAGE_ERROR, error))
+}
+
+/// Reads the `--backup*` flags; `None` without `--backup`.
+pub fn options(flags: &Flags) -> Outcome<Option<ArchiveOptions>> {
     if !flags.is_set("backup") {
         let needs_backup = |name: &&str| {
             name.starts_with("backup-") || matches!(*name, "timeline" | "to-time" | "from-time")
@@ -81,15 +86,14 @@ pub fn open(flags: &Flags, open: OpenArchive) -> Outcome<Option<Box<dyn Archive>
             None => Ok(None),
         };
     }
-    let options = ArchiveOptions {
+    Ok(Some(ArchiveOptions {
         url: flags.text("backup"),
         timeline: flags.text("timeline"),
         key_file: flags.text("backup-key-file"),
         credentials_file: flags.text("backup-credentials-file"),
         plaintext: flags.bool("backup-plaintext"),
         instance_role: flags.bool("backup-instance-role"),
-    };
-    open(&options).map(Some).or_else(|error| fail(USAGE_ERROR, error))
+    }))
 }
 
 /// Reads a target from the first of these flags, a revision, or the second, a time, or `--before`

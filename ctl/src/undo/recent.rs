@@ -2,6 +2,7 @@
 
 use super::cli::KeyRange;
 use super::cluster::Cluster;
+use super::offers::{Cause, DeletedObjects, trace};
 use super::replay::{self, ReplayEnd};
 use super::target::{age, times};
 use crate::args::Arg;
@@ -24,18 +25,27 @@ struct Deletion {
     first: Arg,
 }
 
+impl Deletion {
+    /// The revision that undoes it. For a Kubernetes object that is the one before its mark.
+    async fn before(&self, cluster: &Cluster) -> Outcome<i64> {
+        let cause = trace(cluster, &self.first, self.revision).await?;
+        Ok(cause.and_then(|cause| cause.before).unwrap_or(self.revision - 1))
+    }
+}
+
 /// The most recent deletions, and a summary of the others.
 #[derive(Default)]
 struct Deletions {
     /// Newest last.
     listed: VecDeque<Deletion>,
-    /// The number of earlier ones, and the revision of the first.
-    earlier: Option<(u64, i64)>,
+    /// The number of earlier ones, and the first.
+    earlier: Option<(u64, Deletion)>,
+    objects: DeletedObjects,
 }
 
 /// Prints the list, then fails, because nothing was restored.
 pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
-    let (Deletions { listed: deletions, earlier }, oldest) = find(cluster, keys).await?;
+    let (Deletions { listed: deletions, earlier, objects }, oldest) = find(cluster, keys).await?;
     let mut text = OutputBuffer::default();
     if oldest > 1 {
         text.line(format!("History before revision {oldest} is compacted; only backups have it."));
@@ -50,19 +60,31 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     }
     let times = times(cluster).await;
     text.line(format!("Recent deletions of {}:", keys.described));
-    for Deletion { revision, count, first } in deletions.iter().rev() {
-        let ago = age(&times, *revision)
-            .map(|ago| format!(", about {} ago", format_duration(ago)))
-            .unwrap_or_default();
+    let ago = |lead: &str, revision| {
+        let age = age(&times, revision).map(format_duration);
+        age.map(|age| format!("{lead} about {age} ago")).unwrap_or_default()
+    };
+    let mut earliest = i64::MAX;
+    for deletion in deletions.iter().rev() {
+        let Deletion { revision, count, first } = deletion;
+        let before = deletion.before(cluster).await?;
+        earliest = earliest.min(before);
+        let ago = ago(",", *revision);
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-        text.line(format!(
-            "  --to-revision={} restores {}{others}{ago}",
-            revision - 1,
-            quote(first)
-        ));
+        text.line(format!("  --to-revision={before} restores {}{others}{ago}", quote(first)));
     }
+    let causes = objects.causes(cluster).await?;
     if let Some((count, first)) = earlier {
-        text.line(format!("  --to-revision={} also undoes the {count} earlier ones", first - 1));
+        earliest = causes.iter().filter_map(|cause| cause.before).fold(earliest, i64::min);
+        let before = first.before(cluster).await?.min(earliest);
+        text.line(format!("  --to-revision={before} also undoes the {count} earlier ones"));
+    }
+    if !causes.is_empty() {
+        text.line("For Kubernetes, use one of these instead. They restore only what was deleted:");
+    }
+    for Cause { before, command } in causes {
+        let ago = before.map(|before| ago("   #", before + 1)).unwrap_or_default();
+        text.line(format!("  {}{ago}", command.unwrap_or_default()));
     }
     text.print();
     Err(Exit::Error(
@@ -83,9 +105,8 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        match replay::read(cluster, request, newest, |event| add(&mut deletions, event, oldest))
-            .await
-        {
+        let on_event = |event: &Event| add(&mut deletions, keys, event, oldest);
+        match replay::read(cluster, request, newest, on_event).await {
             ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
             // The next watch delivers the retained events again.
             ReplayEnd::Compacted(revision) if revision > oldest => {
@@ -98,9 +119,11 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
     }
 }
 
-fn add(Deletions { listed: deletions, earlier }: &mut Deletions, event: &Event, oldest: i64) {
+fn add(found: &mut Deletions, keys: &KeyRange, event: &Event, oldest: i64) {
+    let Deletions { listed: deletions, earlier, objects } = found;
     // The state before the oldest revision is gone.
     let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > oldest) else { return };
+    objects.add(&keys.key, &kv.key, kv.mod_revision);
     match deletions.back_mut().filter(|last| last.revision == kv.mod_revision) {
         Some(last) => last.count += 1,
         None => deletions.push_back(Deletion {
@@ -112,6 +135,6 @@ fn add(Deletions { listed: deletions, earlier }: &mut Deletions, event: &Event, 
     if deletions.len() > MAX_LISTED
         && let Some(dropped) = deletions.pop_front()
     {
-        earlier.get_or_insert((0, dropped.revision)).0 += 1;
+        earlier.get_or_insert((0, dropped)).0 += 1;
     }
 }

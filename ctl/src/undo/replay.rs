@@ -34,6 +34,17 @@ pub async fn read(
     cluster: &Cluster,
     request: WatchCreateRequest,
     newest: i64,
+    on_event: impl FnMut(&Event),
+) -> ReplayEnd {
+    read_with_timeout(cluster, request, newest, IDLE_TIMEOUT, on_event).await
+}
+
+/// Like [`read`], with another idle timeout.
+pub async fn read_with_timeout(
+    cluster: &Cluster,
+    request: WatchCreateRequest,
+    newest: i64,
+    idle_timeout: Duration,
     mut on_event: impl FnMut(&Event),
 ) -> ReplayEnd {
     if request.start_revision > newest {
@@ -42,7 +53,7 @@ pub async fn read(
     let watcher = Watcher::new(&cluster.client, false);
     let (mut watching, mut last_event_at, mut confirmations) =
         (watcher.watch(request).await, Instant::now(), 0);
-    while last_event_at.elapsed() < IDLE_TIMEOUT.max(cluster.settings.command_timeout) {
+    while last_event_at.elapsed() < idle_timeout.max(cluster.settings.command_timeout) {
         let update = match timeout(PROGRESS_REQUEST_DELAY, watching.next()).await {
             Ok(Some(update)) => update,
             Ok(None) => return ReplayEnd::Canceled("the history watch was closed".into()),
