@@ -15,6 +15,7 @@
 //! | 4 | put | 4 | 1 | kept: it is the key's state at 4 |
 //! | 5 | put | 4 | 2 | kept: it is newer |
 
+mod browse;
 mod builder;
 mod check;
 mod compact;

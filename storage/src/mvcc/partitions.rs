@@ -64,7 +64,24 @@ impl Store {
         length: &dyn Fn(&[u8]) -> usize,
         max_parts: usize,
     ) -> Option<Vec<KeyPartition>> {
-        let (mut parts, mut from) = (Vec::new(), prefix.to_vec());
+        let mut parts = Vec::new();
+        self.visit_parts(prefix, prefix, length, &mut |part| {
+            parts.push(part);
+            parts.len() <= max_parts
+        });
+        (parts.len() <= max_parts).then_some(parts)
+    }
+
+    /// Like [`Self::parts`], from the key `from` on, until `visit` returns false. It must be quick,
+    /// because it blocks writers.
+    pub fn visit_parts(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        length: &dyn Fn(&[u8]) -> usize,
+        visit: &mut dyn FnMut(KeyPartition) -> bool,
+    ) {
+        let mut from = from.max(prefix).to_vec();
         loop {
             let index = self.index.read();
             let mut below = index.tree.sum_below(&from);
@@ -76,19 +93,16 @@ impl Store {
                     .map(|entry| entry.key())
                     .filter(|key| key.starts_with(prefix))
                 else {
-                    return Some(parts);
+                    return;
                 };
-                if parts.len() == max_parts {
-                    return None;
-                }
                 let name = key[..length(key).clamp(prefix.len(), key.len())].to_vec();
                 let is_key = name.len() == key.len();
                 let next = if is_key { Some(successor(key)) } else { prefix_end(&name) };
                 let upto = next
                     .as_ref()
                     .map_or_else(|| index.tree.sum(), |next| index.tree.sum_below(next));
-                parts.push(KeyPartition { name, is_key, sum: upto - below });
-                let Some(next) = next else { return Some(parts) };
+                let wants_more = visit(KeyPartition { name, is_key, sum: upto - below });
+                let Some(next) = next.filter(|_| wants_more) else { return };
                 (from, below) = (next, upto);
             }
         }

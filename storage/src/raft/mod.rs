@@ -16,7 +16,7 @@ pub mod types;
 
 pub use divergence::{LeaderLogClaim, can_share_log};
 pub use import::{Import, ImportEnd};
-pub use inspect::inspect;
+pub use inspect::{Preview, inspect, inspect_with};
 pub use log_store::{LogStore, VoteCell};
 pub use responder::{ProposalLoss, ProposalLossSink, Responder};
 pub use single_member::{SingleMemberTracker, Voters};
@@ -24,7 +24,7 @@ pub use state_machine::{StateMachine, run_blocking};
 
 use crate::apply::{State, StateRecovery};
 use crate::cluster::IMPORTS_BEGIN;
-use crate::command::{ApplyResult, TokenChange};
+use crate::command::{ApplyResult, Proposal, TokenChange};
 use crate::engine::{self, Completion, Engine, RecoveryEvent, VerifiedStore};
 use crate::error::StorageError;
 use crate::statelog::{Recovery, StateLog};
@@ -53,6 +53,21 @@ pub trait ResultSink: Send + Sync + 'static {
     fn installed(&self, applied: LogPosition) {
         self.advanced(applied);
     }
+}
+
+/// Interprets a log that etcd writes. What an entry means there depends on the state before it, so
+/// it is translated when it is applied.
+pub trait Translator: Send + Sync + 'static {
+    /// Returns what to apply for the committed entry at `position`; `None` for nothing.
+    ///
+    /// # Errors
+    /// The member must stop before this entry.
+    fn translate(
+        &self,
+        state: &State,
+        position: LogPosition,
+        command: bytes::Bytes,
+    ) -> Result<Option<Proposal>, StorageError>;
 }
 
 /// How the replicated state is opened.

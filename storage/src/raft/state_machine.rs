@@ -8,11 +8,11 @@ use super::types::{
     Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
     membership_from_state, membership_to_state, position,
 };
-use super::{ResultSink, damaged, durable};
+use super::{ResultSink, Translator, damaged, durable};
 use crate::apply::State;
 use crate::command::operation::Operation;
 use crate::command::proposal::Command;
-use crate::command::{DeltaTxn, Proposal, TokenChange, Txn};
+use crate::command::{ApplyResult, DeltaTxn, Proposal, TokenChange, Txn};
 use crate::engine::Engine;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
@@ -63,6 +63,7 @@ pub struct StateMachine {
     interruptions: Arc<AtomicU64>,
     sole: Arc<SingleMemberTracker>,
     assist: GcAssist,
+    translator: Option<Arc<dyn Translator>>,
 }
 
 impl StateMachine {
@@ -80,7 +81,13 @@ impl StateMachine {
             interruptions: Arc::default(),
             sole,
             assist: GcAssist::default(),
+            translator: None,
         }
+    }
+
+    /// For a log whose commands are not proposals of rusd.
+    pub fn with_translator(self, translator: Arc<dyn Translator>) -> Self {
+        Self { translator: Some(translator), ..self }
     }
 
     /// See [`super::Options::quota_bytes`].
@@ -137,11 +144,34 @@ impl StateMachine {
     }
 
     fn apply_payload(&self, at: LogPosition, payload: Payload) -> Result<(), StorageError> {
-        let proposal = match payload.command {
-            None => None,
-            Some(command) => Some(Proposal::decode(command.into_bytes()).map_err(|error| {
-                StorageError::UnknownCommand { index: at.index, detail: error.to_string() }
-            })?),
+        if let Some((proposal, result)) = self.evaluate(at, payload)? {
+            if result.is_ok()
+                && let Some(change) = proposal.command.as_ref().and_then(TokenChange::of)
+            {
+                self.sink.token_changed(at, change);
+            }
+            self.sink.applied(proposal.origin, proposal.sequence, at, result);
+        }
+        Ok(())
+    }
+
+    /// Applies a payload, and returns its proposal with the result unless it is a no-op.
+    #[inline]
+    pub(super) fn evaluate(
+        &self,
+        at: LogPosition,
+        payload: Payload,
+    ) -> Result<Option<(Proposal, ApplyResult)>, StorageError> {
+        let proposal = match (payload.command, &self.translator) {
+            (None, _) => None,
+            (Some(command), Some(translator)) => {
+                translator.translate(&self.state, at, command.into_bytes())?
+            }
+            (Some(command), None) => {
+                Some(Proposal::decode(command.into_bytes()).map_err(|error| {
+                    StorageError::UnknownCommand { index: at.index, detail: error.to_string() }
+                })?)
+            }
         };
         // A proposal is valid only in the term that it names. In another term it was meant for
         // another leader and is a no-op; its proposer has had no response.
@@ -158,15 +188,7 @@ impl StateMachine {
             self.state.apply(at, proposal.as_ref(), membership)
         };
         let result = if may_block { run_blocking(apply)? } else { apply()? };
-        if let (Some(proposal), Some(result)) = (proposal, result) {
-            if result.is_ok()
-                && let Some(change) = proposal.command.as_ref().and_then(TokenChange::of)
-            {
-                self.sink.token_changed(at, change);
-            }
-            self.sink.applied(proposal.origin, proposal.sequence, at, result);
-        }
-        Ok(())
+        Ok(proposal.zip(result))
     }
 
     /// Expands and verifies the value deltas of the entry at `at`.

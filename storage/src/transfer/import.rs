@@ -62,7 +62,7 @@ impl Import {
     ///
     /// # Errors
     /// An I/O error.
-    pub(crate) fn finish(
+    pub fn finish(
         mut self,
         position: LogPosition,
         image: Image,
