@@ -9,10 +9,14 @@ import { cluster, fill } from "./store.js";
 const [[member], browser] = await Promise.all([members(["alfa"]), start()]);
 after(() => browser.close());
 await fill(member.call.bind(member), cluster());
+await member.delete("/registry/namespaces/payments");
+await member.delete("/registry/minions/node-1");
 const VIEWS = [
 	"cluster",
 	"prefixes",
 	"keys?prefix=/registry/pods/",
+	"deletions",
+	"key?name=/registry/minions/node-1",
 	"clients",
 	"key?name=/registry/example.com/backups/shop/nightly",
 	"key?name=/none",
@@ -56,7 +60,7 @@ test("everything can be reached by keyboard", async (t) => {
 		.waitFor();
 	await reach("/registry/example.com/backups/shop/nightly");
 	await page.keyboard.press("Enter");
-	await page.getByText('"schedule": "0 3 * * *"').waitFor();
+	await page.getByText("schedule: 0 3 * * *").waitFor();
 	await page.goBack();
 	await page
 		.getByRole("status")
@@ -91,8 +95,9 @@ for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
  */
 async function settled(page, view) {
 	const title =
-		{ cluster: "Cluster healthy", prefixes: "All keys", keys: "Keys", clients: "Clients of alfa" }[view.split("?")[0]] ??
-		view.split("=")[1];
+		{ cluster: "Cluster healthy", prefixes: "All keys", keys: "Keys", deletions: "Recent deletions", clients: "Clients of alfa" }[
+			view.split("?")[0]
+		] ?? view.split("=")[1];
 	await page.getByRole("heading", { name: title, exact: true }).waitFor();
 	await page.locator("body:not([aria-busy])").waitFor();
 }

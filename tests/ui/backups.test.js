@@ -25,6 +25,8 @@ test("it shows the progress of the backup, and its faults", async (t) => {
 	await fact("Uploaded revision", new RegExp(`^${header.revision}$`));
 	await fact("Restorable from", /^revision \d+, \d+ s ago$/);
 	await fact("Restorable to", new RegExp(`^revision ${header.revision}, \\d+ s ago$`));
+	await fact("Destination", new RegExp(`^file://${bucket}/backups$`));
+	await fact("Restorable window", /\d\d:\d\d:\d\d to .*\d\d:\d\d:\d\d \(\d+ s\)$/);
 	await fact("Last verification", /^\d+ s ago$/);
 	await fact("Not uploaded yet", /^0 B$/);
 	await page.getByText("Scheduled backups are off.").waitFor();
@@ -51,4 +53,16 @@ test("it shows the progress of the backup, and its faults", async (t) => {
 		await member.put("greeting", "again");
 		return !(await page.getByText("Uploads are failing.").count());
 	});
+});
+
+test("it lists the scheduled backups", async (t) => {
+	const directory = join(home, "scheduled");
+	const [bravo] = await cluster(["bravo"], `--rusd-backup-dir=${directory}`);
+	t.after(() => bravo.stop());
+	const page = await open(t, browser, `${bravo.url}/ui#backups`);
+	await page
+		.getByRole("table", { name: "Restorable backups" })
+		.getByText(/^rusd-.*-r1\.db$/)
+		.waitFor();
+	await page.getByText(directory).waitFor();
 });

@@ -95,6 +95,39 @@ test("metrics can be read at any sample, and as a table", async (t) => {
 	);
 });
 
+test("the charts of a member that has just started span their width", async (t) => {
+	await alfa.stop();
+	await alfa.start();
+	const page = await open(t, browser, `${alfa.url}/ui`);
+	await page.getByRole("heading", { name: /^Last \d+ s on alfa$/ }).waitFor();
+	const memory = page.getByRole("figure").filter({ hasText: "Memory" });
+	assert.match((await memory.locator("path.one").getAttribute("d")) ?? "", /^M-?0\.\d .*L360\.0 [\d.]+$/);
+	await memory
+		.getByText(/^\d\d:\d\d:\d\d$/)
+		.first()
+		.waitFor();
+});
+
+test("a canary's verdict is shown beside etcd's members", async (t) => {
+	const page = await open(t, browser, `${alfa.url}/ui`);
+	const canary = {
+		is_stopped: true,
+		summary: "7 revisions applied.",
+		etcd_member: "etcd follower e1",
+		figures: [{ name: "CPU", canary: "1%", etcd: "2%" }],
+		note: "The load differs.",
+	};
+	const etcd = { id: "1", name: "e1", is_etcd: true, answers: true, version: "3.6.1", client_urls: ["http://e1"] };
+	const json = { canary, members: [etcd, { id: "2", name: "trial", answers: true, applied_index: "500" }] };
+	await page.route("**/v3/rusd/overview", (route) => route.fulfill({ json }));
+	await page.reload();
+	const card = page.locator("section", { has: page.getByRole("heading", { name: /^Canary ?stopped$/ }) });
+	assert.match(await card.innerText(), /7 revisions applied\..*etcd follower e1\s+CPU\s+1%\s+2%\s+The load differs\./s);
+	const row = page.getByRole("row", { name: /^e1/ });
+	assert.deepEqual(await row.getByRole("cell").allInnerTexts(), ["e1", "reachable", "", "etcd 3.6.1", "http://e1"]);
+	assert.equal(await row.getByRole("link").count(), 0, "etcd has no web UI");
+});
+
 test("signing in without a quorum says why it fails", async (t) => {
 	await alfa.call("auth/user/add", { name: "root", password: "r" });
 	await alfa.call("auth/user/grant", { user: "root", role: "root" });

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { open, signIn, start } from "./browser.js";
 import { cluster as members } from "./member.js";
+import { configMap, object, secret } from "./objects.js";
 import { cluster, fill } from "./store.js";
 
 const KEYS = Number(process.env.KEYS ?? 20_000);
@@ -39,6 +40,7 @@ async function visitAll(t, page) {
 				.first(),
 		],
 		["Keys", page.getByRole("list", { name: "Search results" }).getByRole("listitem").first()],
+		["Deletions", page.getByRole("heading", { name: "Recent deletions" })],
 		["Clients", page.getByRole("table", { name: "Clients" })],
 		["Cluster", page.getByRole("table", { name: "Members", exact: true })],
 	]) {
@@ -97,6 +99,8 @@ test("markup in keys and values is text", async (t) => {
 	await page.getByRole("region", { name: "Value contents" }).getByText(MARKUP).waitFor();
 	await page.getByRole("region", { name: /^Diff/ }).waitFor();
 	await page.getByRole("link", { name: "/markup/" }).click();
+	await link.waitFor();
+	await page.goto(`${member.url}/ui#prefixes?prefix=/markup/`);
 	await page.getByRole("table").getByRole("link", { name: MARKUP }).waitFor();
 	await page.getByRole("link", { name: "Clients" }).click();
 	await page.getByRole("heading", { name: "Clients of alfa" }).waitFor();
@@ -108,9 +112,12 @@ test("Kubernetes objects are decoded, and secrets are hidden until revealed", as
 	await page.getByRole("list", { name: "Search results" }).getByRole("link").first().click();
 	const text = page.getByRole("region", { name: "Value contents" });
 	await text.waitFor();
-	const begin = /^apiVersion: v1\nkind: Pod\nmetadata:\n {2}name: checkout-\w+-\w+\n {2}namespace: shop\n/;
+	const begin = /^apiVersion: v1\nkind: Pod\nmetadata:\n( {2}.*\n)+ {2}name: checkout-\w+-\w+\n {2}namespace: shop\n/;
 	assert.match(await text.innerText(), begin);
-	assert.match(await text.innerText(), /\n {2}containers:\n {4}- name: checkout\n {6}image: registry\.example\.com\/checkout:2\.\d\.1\n/);
+	assert.match(
+		await text.innerText(),
+		/\n {2}containers:\n {2}- env:\n {4}- name: LOG_LEVEL\n {6}value: info\n {4}image: registry\.example\.com\/checkout:2\.\d\.1\n/,
+	);
 
 	await page.goto(`${member.url}/ui#keys?prefix=/registry/secrets/shop/`);
 	await page.getByRole("list", { name: "Search results" }).getByRole("link").first().click();
@@ -134,6 +141,100 @@ test("a key's history shows diffs, back to the last compaction", async (t) => {
 	await page.reload();
 	await page.getByText("Earlier revisions have been compacted.").waitFor();
 	assert.equal(await changes.count(), 1);
+});
+
+test("folders lead to keys, a page at a time", async (t) => {
+	const page = await open(t, browser, `${member.url}/ui#keys`);
+	const rows = page.getByRole("listitem");
+	for (const name of ["/registry/", "pods/", "shop/"]) await rows.getByRole("link", { name, exact: true }).click();
+	await page.getByRole("status").getByText("120 keys").waitFor();
+	assert.equal(await rows.getByText("Pod", { exact: true }).count(), 100);
+	await page.getByRole("link", { name: "Next page" }).click();
+	await page.getByRole("link", { name: "First page" }).waitFor();
+	assert.equal(await rows.count(), 20);
+	await page.getByRole("link", { name: "pods/", exact: true }).click();
+	await rows.filter({ hasText: "payments/" }).getByText("60 keys").waitFor();
+});
+
+test("any two versions can be compared, across a deletion and with their times", async (t) => {
+	const name = "/config/mode";
+	const revisions = [];
+	for (let at = 0; at < 12; at += 1)
+		revisions.push((await (at === 9 ? member.delete(name) : member.put(name, `mode ${at}`))).header.revision);
+	const page = await open(t, browser, `${member.url}/ui#key?name=${name}`);
+	await page.getByText("Key deleted.").waitFor();
+	await page.getByLabel("From revision").selectOption(revisions[1]);
+	await page.getByLabel("To revision").selectOption(revisions[10]);
+	await page
+		.getByRole("heading", { name: /^Revision .* (about|by) .*\d\d:\d\d:\d\d, \d+ s ago$/ })
+		.first()
+		.waitFor();
+	await page.getByRole("button", { name: "Compare" }).click();
+	assert.equal(await page.getByRole("region", { name: "Comparison" }).innerText(), "- mode 1\n+ mode 10");
+
+	await call("kv/compaction", { revision: revisions[8] });
+	await page.getByRole("button", { name: "Load earlier revisions" }).click();
+	await page.getByText("Earlier revisions have been compacted.").waitFor();
+	assert.equal(await page.getByRole("listitem").count(), 4);
+});
+
+test("a diff omits managedFields and names the manager", async (t) => {
+	const name = "/registry/example.com/widgets/shop/w";
+	for (const [size, manager] of ["helm", "kubectl-edit"].entries()) {
+		const managedFields = [{ manager, operation: "Update", fieldsV1: { "f:spec": { "f:size": {} } } }];
+		const metadata = { name: "w", namespace: "shop", managedFields };
+		await member.put(name, JSON.stringify({ apiVersion: "example.com/v1", kind: "Widget", metadata, spec: { size } }));
+	}
+	const page = await open(t, browser, `${member.url}/ui#key?name=${name}`);
+	await page.getByText("1 line added, 1 removed · changed by kubectl-edit").waitFor();
+	assert.equal(await page.getByText("f:size").count(), 0);
+	await page.getByLabel("Show managedFields").check();
+	await page.getByRole("region", { name: "Value contents" }).getByText("f:size").waitFor();
+	await page.getByText("1 line added, 1 removed · changed by kubectl-edit").waitFor();
+});
+
+test("a Secret under any key is hidden in previews, matches and diffs", async (t) => {
+	const padding = "x".repeat(300);
+	const values = ["hunter1", "hunter2"];
+	for (const token of values) await member.put("/copies/one", secret("shop", "db", { padding, token }));
+	await member.put(
+		"/copies/two",
+		JSON.stringify({ data: { token: "hunter3", padding }, apiVersion: "v1", kind: "Secret", metadata: {} }),
+	);
+	const page = await open(t, browser, `${member.url}/ui`);
+	const staysHidden = async (/** @type {string} */ view, /** @type {string} */ ready) => {
+		await page.goto(`${member.url}/ui#${view}`);
+		await page.getByText(ready).waitFor();
+		assert.doesNotMatch(await page.content(), new RegExp(`hunter|${btoa("hunter")}`), view);
+	};
+	await staysHidden("keys?prefix=/copies/", "2 keys,");
+	await staysHidden("keys?prefix=/copies/&value=token", "2 found");
+	await staysHidden("key?name=/copies/one", "(hidden, changed)");
+	await member.delete("/copies/one");
+	await page.reload();
+	await staysHidden("key?name=/copies/one", "(hidden, changed)");
+	await page.getByRole("button", { name: "Reveal" }).click();
+	for (const token of values) await page.getByRole("region", { name: /^Diff/ }).getByText(btoa(token)).waitFor();
+});
+
+test("unknown, damaged, encrypted and long objects are shown", async (t) => {
+	const unknown = object("example.com/v1", "Thing", [
+		[1, [[1, "x"]]],
+		[7, 5],
+	]);
+	/** @type {[Buffer | string, string][]} */
+	const cases = [
+		[unknown, "unknown field 7: 5"],
+		[unknown.subarray(0, 30), "000000 6b 38 73 00"],
+		["k8s:enc:aescbc:v1:key1:abc", "encrypted by Kubernetes (aescbc:v1:key1)"],
+		[configMap("shop", "long", { text: "line\n".repeat(150_000) }), "Show all 150,0"],
+	];
+	const page = await open(t, browser, `${member.url}/ui`);
+	for (const [at, [value, text]] of cases.entries()) {
+		await member.put(`/odd/${at}`, value);
+		await page.goto(`${member.url}/ui#key?name=/odd/${at}`);
+		await page.getByText(text).waitFor();
+	}
 });
 
 test("binary keys and values are displayed and linked", async (t) => {

@@ -1,10 +1,11 @@
 // Starts members for a test, and stops them when it exits.
 
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
+import { promisify } from "node:util";
 import { serve } from "./serve.js";
 
 const BINARY = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
@@ -106,6 +107,17 @@ export class Member {
 	put(key, value) {
 		const [name, text] = [key, value].map((bytes) => Buffer.from(bytes).toString("base64"));
 		return this.call("kv/put", { key: name, value: text });
+	}
+
+	/** @param {string} key */
+	delete(key) {
+		return this.call("kv/deleterange", { key: Buffer.from(key).toString("base64") });
+	}
+
+	/** Runs a shell command in which `rusd` talks to this member. @param {string} command */
+	run(command) {
+		const env = { ...process.env, BINARY, ETCDCTL_ENDPOINTS: this.client };
+		return promisify(execFile)("bash", ["-c", `rusd() { "$BINARY" "$@"; }; ${command}`], { env });
 	}
 
 	/** @param {string} what @param {() => Promise<boolean>} holds */

@@ -21,7 +21,7 @@ function varint(value) {
 }
 
 /** @param {Field[]} fields @returns {Buffer} */
-export function message(fields) {
+function message(fields) {
 	const parts = fields.flatMap(([number, value]) => {
 		if (typeof value === "number" || typeof value === "bigint") {
 			return [varint((number << 3) | VARINT), varint(value)];

@@ -11,6 +11,7 @@ const base64 = (/** @type {string} */ text) => Buffer.from(text).toString("base6
 
 for (let id = 1; id <= 30; id += 1) await member.call("lease/grant", { ID: id, TTL: 3600 });
 for (const lease of [26, 2, 11]) await member.call("kv/put", { key: base64(`<b>job/${lease.toString(16)}`), lease });
+await member.call("election/campaign", { name: base64("scheduler"), lease: 12, value: base64("<i>host-7") });
 await member.call("rusd/limits/set", { limits: [{ kind: "SIZE", prefix: base64("/shop/"), most: 2048 }] });
 await member.call("auth/role/add", { name: "shop" });
 await member.call("auth/role/grant", { name: "shop", perm: { key: base64("/shop/"), range_end: base64("/shop0") } });
@@ -28,7 +29,7 @@ test("root sees leases, locks, users, limits and failing backups", async (t) => 
 		await table.waitFor();
 		return table.locator("td").allInnerTexts();
 	};
-	assert.deepEqual(await cells("Locks"), ["<b>job", "<b>job/1a", "<b>job/2\n<b>job/b"]);
+	assert.deepEqual(await cells("Locks"), ["<b>job", "<b>job/1a", "<b>job/2\n<b>job/b", "scheduler", "<i>host-7\nscheduler/c", ""]);
 	assert.equal((await cells("Leases")).length, 25 * 4);
 	await page.getByRole("link", { name: "Next" }).click();
 	await page.getByText("Page 2 of 2.").waitFor();
@@ -45,7 +46,7 @@ test("root sees leases, locks, users, limits and failing backups", async (t) => 
 });
 
 test("other users are denied", async (t) => {
-	for (const view of ["leases", "users", "limits"]) {
+	for (const view of ["deletions", "leases", "users", "limits"]) {
 		const page = await open(t, browser, `${member.url}/ui#${view}`);
 		await signIn(page, "clerk", "secret");
 		await page.getByText("Permission denied.").waitFor();

@@ -1,17 +1,17 @@
 // Takes docs/ui.png from a real three-member cluster under a small Kubernetes-like load.
-// The plots cover an hour, so the load runs that long unless MINUTES is set: `make screenshot`.
+// The load runs for five minutes unless MINUTES is set: `make screenshot`.
 
 import { setTimeout as wait } from "node:timers/promises";
 import { start } from "./browser.js";
 import { cluster as members } from "./member.js";
 import { cluster, fill } from "./store.js";
 
-const MINUTES = Number(process.env.MINUTES || 60);
+const MINUTES = Number(process.env.MINUTES || 5);
 const CLIENTS = 4;
 const READS_PER_WRITE = 3;
 const THINK_MILLIS = 100;
 
-const [member] = await members(["alfa", "bravo", "charlie"], "--auto-compaction-retention=5m");
+const [member] = await members(["alfa", "bravo", "charlie"], "--auto-compaction-retention=1m");
 const objects = [...cluster()];
 await fill(member.call.bind(member), objects);
 
@@ -28,7 +28,7 @@ async function client() {
 await Promise.all(Array.from({ length: CLIENTS }, client));
 
 const browser = await start();
-const page = await browser.newPage({ viewport: { width: 1280, height: 760 } });
+const page = await browser.newPage({ viewport: { width: 1280, height: 796 } });
 await page.goto(`${member.url}/ui`, { waitUntil: "networkidle" });
 await page.getByText("charlie").first().waitFor();
 // Test machines have few fonts.

@@ -5,7 +5,6 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync }
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { configMap, message, object, pod } from "./objects.js";
 
 // Node needs a package.json to load the files as modules, and the UI directory has none.
 const dir = mkdtempSync(join(tmpdir(), "rusd-ui-"));
@@ -23,6 +22,10 @@ const { layout } = await import(join(dir, "layout.js"));
 const { squarify } = await import(join(dir, "treemap.js"));
 /** @type {typeof import("../../crates/frontend/src/http/ui/groups.js")} */
 const { grouped, part, spread } = await import(join(dir, "groups.js"));
+/** @type {typeof import("../../crates/frontend/src/http/ui/times.js")} */
+const { timeOf } = await import(join(dir, "times.js"));
+/** @type {typeof import("../../crates/frontend/src/http/ui/plot.js")} */
+const { ticks } = await import(join(dir, "plot.js"));
 
 const SEED = Number(process.env.SEED ?? Date.now() % 1e6);
 let state = SEED;
@@ -76,20 +79,27 @@ test("JSON is pretty-printed losslessly", () => {
 	assert.deepEqual(layout(Uint8Array.of(0x41, 0xff)).lines, [`000000  41 ff${" ".repeat(42)}  A·`]);
 });
 
-test("Kubernetes objects of known and unknown kinds are decoded", () => {
-	const text = (/** @type {Buffer} */ value) => layout(new Uint8Array(value)).lines.join("\n");
-	assert.match(text(pod("shop", "web-1-2", "web", "web:1", "node-1")), /\n {2}nodeName: node-1\n/);
-	assert.match(text(configMap("shop", "web", { "a.yaml": "b: 1\nc: 2\n" })), /\ndata:\n {2}a\.yaml: \|\n {4}b: 1\n {4}c: 2$/);
-	// An unknown kind shows field numbers instead of names.
-	const unknown = object("example.com/v1", "Thing", [
-		[1, [[1, "x"]]],
-		[7, [[3, 5]]],
-		[9, Buffer.from([0xff, 0xfe])],
+test("a revision's time is no more precise than the samples", () => {
+	const at = (/** @type {number} */ seconds) => new Date(2020, 0, 2, 3, 0, seconds).getTime();
+	const samples = [
+		{ time: at(0), revision: 5 },
+		{ time: at(5), revision: 8 },
+		{ time: at(600), revision: 9 },
+	];
+	assert.deepEqual(
+		[5, 6, 8, 9, 10].map((revision) => timeOf(samples, revision).text),
+		["before Jan 2 03:00:00", "about Jan 2 03:00:05", "about Jan 2 03:00:05", "by Jan 2 03:10:00", "after Jan 2 03:10:00"],
+	);
+	assert.equal(timeOf([], 1).text, "time unknown");
+});
+
+test("the time axis has round times at their true places", () => {
+	const taken = new Date(2020, 0, 2, 3, 0, 52).getTime();
+	assert.deepEqual(ticks({ ages: [32_000, 2000], span: 40_000, step: 10_000, taken, leaderless: [] }), [
+		{ share: 0.125, text: "03:00:15" },
+		{ share: 0.5, text: "03:00:30" },
+		{ share: 0.875, text: "03:00:45" },
 	]);
-	assert.equal(text(unknown), "apiVersion: example.com/v1\nkind: Thing\nmetadata:\n  name: x\nfield 7:\n  field 3: 5\nfield 9: ff fe");
-	// A truncated object is not decoded.
-	assert.equal(layout(new Uint8Array(unknown.subarray(0, 30))).kind, "binary");
-	assert.ok(message([[1, "x"]]).equals(Buffer.from([0x0a, 1, 0x78])));
 });
 
 test("tile area is proportional to size", () => {
@@ -121,10 +131,4 @@ test("the page preloads all its modules", () => {
 			.filter((name) => /\.(js|css)$/.test(name))
 			.sort(),
 	);
-});
-
-test("long and unusual objects are formatted", () => {
-	const long = layout(configMap("default", "long", { text: "line\n".repeat(150_000) })).lines;
-	assert.deepEqual([long.length, long.at(-1)], [20_001, "... truncated, see the hex view"]);
-	assert.equal(layout(object("v1", "constructor", [[1, "x"]])).lines[1], "kind: constructor");
 });

@@ -73,6 +73,10 @@ impl HttpRequest {
         self
     }
 
+    pub fn with_body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+
     fn request(&self, port: u16) -> http::Request<Full<Bytes>> {
         let mut request = http::Request::builder().method(self.method).uri(&self.path);
         if !self.headers.iter().any(|(name, _)| *name == "host") {

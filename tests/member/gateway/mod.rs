@@ -14,6 +14,7 @@
 //! | `random_permissions` | random requests of a user whose permissions change |
 //! | `web_ui` | access to the web UI at `/ui` |
 //! | `ui_api` | the web UI's endpoints that etcd lacks |
+//! | `ui_queries` | folders, versions, deletions and decoding, with their permissions |
 //! | `large` | values of 1.5 MB, a LIST of 20,000 keys, oversized requests |
 
 mod access;
@@ -25,5 +26,6 @@ mod random_permissions;
 mod sockets;
 mod streams;
 mod ui_api;
+mod ui_queries;
 mod users;
 mod web_ui;

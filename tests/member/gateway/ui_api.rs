@@ -22,7 +22,7 @@ use tonic::{Code, Request, Status, Streaming};
 /// Maximum number of concurrent searches on a member.
 const SEARCHES: usize = 8;
 
-async fn fill(client: &Client, keys: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) {
+pub async fn fill(client: &Client, keys: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) {
     let puts: Vec<RequestOp> = keys
         .map(|(key, value)| {
             let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };

@@ -1,14 +1,15 @@
 //! The web UI at `/ui`: its static assets, which are embedded in the binary, and access control.
 //!
-//! The UI fetches all data from the JSON gateway as the signed-in user, so the assets hold no
-//! secrets. But without TLS or authentication the gateway is open to everyone, and a UI advertises
-//! that to people who have never heard of etcd. Hence `--rusd-ui=auto`.
+//! The UI fetches all data from the JSON gateway and `ui_queries` as the signed-in user, so the
+//! assets hold no secrets. But without TLS or authentication the gateway is open to everyone, and a
+//! UI advertises that to people who have never heard of etcd. Hence `--rusd-ui=auto`.
 //!
 //! The Content Security Policy forbids external resources and inline scripts, so markup in a key
 //! cannot cause XSS.
 
 use super::serve::ConnInfo;
-use super::{gzip, plain_text};
+use super::{gzip, plain_text, ui_queries};
+use crate::grpc::Api;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -40,17 +41,18 @@ const FILES: &[(&str, &str)] = files![
     "bytes.js",
     "clients.js",
     "cluster.js",
+    "compare.js",
     "components.js",
+    "deletions.js",
     "diff.js",
     "dom.js",
     "edit.js",
+    "folder.js",
     "format.js",
     "groups.js",
     "history.js",
     "key.js",
     "keys.js",
-    "kinds.js",
-    "kubernetes.js",
     "layout.js",
     "leases.js",
     "limits.js",
@@ -59,13 +61,14 @@ const FILES: &[(&str, &str)] = files![
     "plot.js",
     "prefixes.js",
     "preview.js",
-    "protobuf.js",
     "recent.js",
     "route.js",
+    "search.js",
     "session.js",
     "signin.js",
     "state.js",
     "text.js",
+    "times.js",
     "treemap.js",
     "users.js",
 ];
@@ -97,7 +100,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
 const FORWARDING_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
 /// Serves the web UI, unless it is disabled.
-pub fn router(server: Arc<Server>) -> Router {
+pub fn router(api: Api) -> Router {
+    let server = api.server.clone();
     if server.config.ui.access == UiAccess::Off {
         return Router::new();
     }
@@ -111,6 +115,7 @@ pub fn router(server: Arc<Server>) -> Router {
     // Asset URLs are relative to `/ui`, so that a reverse proxy may add a path prefix.
     routes
         .route("/ui/", get(|| async { Redirect::temporary("../ui") }))
+        .merge(ui_queries::router(api))
         .layer(from_fn_with_state(server, check_access))
 }
 

@@ -16,19 +16,39 @@ use tokio::time::{MissedTickBehavior, interval_at};
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour of samples.
 const MAX_SAMPLES: usize = 360;
+/// The first minute is also sampled at this interval, so that a new member's charts are not empty.
+pub(crate) const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
+const STARTUP_SAMPLES: usize = 60;
 
 /// The read-only KV methods.
 const READS: [&str; 2] = ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"];
 /// The client proposals that write keys.
 const WRITES: [CommandKind; 3] = [CommandKind::Put, CommandKind::DeleteRange, CommandKind::Txn];
 
-/// The samples, newest last, each with its end time.
+/// A member's samples.
 #[derive(Debug, Default)]
-pub struct RecentSamples(Mutex<VecDeque<(Instant, Sample)>>);
+pub struct RecentSamples {
+    hour: Series,
+    startup: Series,
+}
 
 impl RecentSamples {
-    /// Returns all samples, newest last.
+    /// Returns the samples of the last hour, newest last.
     pub fn samples(&self) -> Vec<Sample> {
+        self.hour.samples()
+    }
+
+    pub(crate) fn startup_samples(&self) -> Vec<Sample> {
+        self.startup.samples()
+    }
+}
+
+/// Samples, newest last, each with its end time.
+#[derive(Debug, Default)]
+struct Series(Mutex<VecDeque<(Instant, Sample)>>);
+
+impl Series {
+    fn samples(&self) -> Vec<Sample> {
         let ago = |at: &Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.lock().iter().map(|(at, sample)| Sample { ago_millis: ago(at), ..*sample }).collect()
     }
@@ -44,11 +64,26 @@ impl RecentSamples {
 
 /// Takes samples for as long as it is polled.
 pub async fn run_sampler(metrics: &Metrics, server: &Server, hub: &Hub) {
+    let RecentSamples { hour, startup } = &metrics.recent;
+    tokio::join!(
+        sample(metrics, server, hub, hour, SAMPLE_INTERVAL, usize::MAX),
+        sample(metrics, server, hub, startup, STARTUP_INTERVAL, STARTUP_SAMPLES),
+    );
+}
+
+async fn sample(
+    metrics: &Metrics,
+    server: &Server,
+    hub: &Hub,
+    series: &Series,
+    interval: Duration,
+    count: usize,
+) {
     let mut before = Totals::now(metrics, server);
-    let mut ticks = interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
+    let mut ticks = interval_at(tokio::time::Instant::now() + interval, interval);
     // Don't catch up after a suspend: there is no data for the gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    for _ in 0..count {
         ticks.tick().await;
         let now = Totals::now(metrics, server);
         let sizes = server.state.sizes();
@@ -61,7 +96,7 @@ pub async fn run_sampler(metrics: &Metrics, server: &Server, hub: &Hub) {
             had_leader: server.consensus.status().leader != 0,
             ..Sample::default()
         };
-        metrics.recent.add(Instant::now(), now.since(&before, state));
+        series.add(Instant::now(), now.since(&before, state));
         before = now;
     }
 }
@@ -190,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_oldest_samples_are_evicted() {
-        let (recent, now) = (RecentSamples::default(), Instant::now());
+        let (recent, now) = (Series::default(), Instant::now());
         (0..1000).for_each(|reads| recent.add(now, Sample { reads, ..Sample::default() }));
         let reads: Vec<u64> = recent.samples().iter().map(|sample| sample.reads).collect();
         assert_eq!(reads, (1000 - MAX_SAMPLES as u64..1000).collect::<Vec<_>>());

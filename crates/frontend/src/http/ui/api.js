@@ -1,5 +1,6 @@
 // @ts-check
-// API client: calls the member that served the web UI through its JSON gateway.
+// API client: calls the member that served the web UI through its JSON gateway, and the
+// UI's own queries.
 
 import { token } from "./session.js";
 
@@ -40,7 +41,20 @@ export class UnreachableError extends Error {}
  * @param {object} [request] @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
-export async function rpc(path, request = {}, signal) {
+export function rpc(path, request = {}, signal) {
+	return post(`v3/${path}`, request, signal);
+}
+
+/**
+ * Makes one of the UI's own queries (`ui_queries/mod.rs`).
+ * @param {string} name @param {object} [request] @param {AbortSignal} [signal]
+ */
+export function query(name, request = {}, signal) {
+	return post(`ui/api/${name}`, request, signal);
+}
+
+/** @param {string} path @param {object} request @param {AbortSignal} [signal] @returns {Promise<any>} */
+async function post(path, request, signal) {
 	const limits = [AbortSignal.timeout(REQUEST_TIMEOUT_MILLIS), ...(signal ? [signal] : [])];
 	const response = await send(path, request, AbortSignal.any(limits), signal);
 	const body = await guard(response.text(), signal);
@@ -53,7 +67,7 @@ export async function rpc(path, request = {}, signal) {
  * @returns {AsyncGenerator<any>}
  */
 export async function* stream(path, request, signal) {
-	const response = await send(path, request, signal, signal);
+	const response = await send(`v3/${path}`, request, signal, signal);
 	if (!response.ok || !response.body) parseResponse(response, await guard(response.text(), signal));
 	const reader = /** @type {ReadableStream<Bytes>} */ (response.body).getReader();
 	const decoder = new TextDecoder();
@@ -80,9 +94,9 @@ export async function metrics(prefix) {
 	return new Map(lines.map((line) => [line.slice(0, line.lastIndexOf(" ")), Number(line.slice(line.lastIndexOf(" ")))]));
 }
 
-/** Fetches a JSON file that the member serves under `ui/`. @param {string} name */
-export async function file(name) {
-	const response = await guard(fetch(new URL(`ui/${name}`, document.baseURI)));
+/** Fetches a JSON page that needs no credentials. @param {string} path */
+export async function get(path) {
+	const response = await guard(fetch(new URL(path, document.baseURI), { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MILLIS) }));
 	return guard(response.json());
 }
 
@@ -92,7 +106,7 @@ export async function file(name) {
  */
 function send(path, request, limit, signal) {
 	// Relative to the page, so that a reverse proxy may add a path prefix.
-	const address = new URL(`v3/${path}`, document.baseURI);
+	const address = new URL(path, document.baseURI);
 	const headers = { "Content-Type": "application/json", ...(token() && { Authorization: token() }) };
 	return guard(fetch(address, { method: "POST", headers, body: JSON.stringify(request), signal: limit }), signal);
 }

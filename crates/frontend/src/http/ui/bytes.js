@@ -135,3 +135,27 @@ export function same(one, other) {
 export function startsWith(bytes, begin) {
 	return bytes.length >= begin.length && begin.every((byte, at) => bytes[at] === byte);
 }
+
+/** The length of a key up to and including its last slash. @param {Bytes} key */
+export function parentLength(key) {
+	return key.lastIndexOf(0x2f) + 1;
+}
+
+/**
+ * Quotes one word for a shell. Returns null for a NUL byte, which no argument can hold.
+ * @param {Bytes | string} word
+ */
+export function shellWord(word) {
+	const bytes = typeof word === "string" ? fromText(word) : word;
+	if (bytes.includes(0)) return null;
+	const plain = /^[\w./:,@%+-]+$/;
+	const text = toText(bytes);
+	if (text !== null && plain.test(text)) return text;
+	if (text === escapeBytes(bytes)) return `'${text.replaceAll("'", "'\\''")}'`;
+	// Without quotes inside, this is still one harmless word in a shell that lacks the form.
+	const escapes = [...bytes].map((byte) => {
+		const character = String.fromCharCode(byte);
+		return plain.test(character) ? character : `\\${byte.toString(8).padStart(3, "0")}`;
+	});
+	return `$'${escapes.join("")}'`;
+}

@@ -20,11 +20,11 @@ export function cluster(page) {
 	return {
 		title: "Cluster",
 		async load() {
-			const isOld = !recent || Date.now() - recent.taken > recents.STEP_MILLIS;
-			const [first, second] = await Promise.all([rpc("rusd/overview"), isOld && rpc("rusd/recent")]);
+			const isOld = !recent || Date.now() - recent.times.taken > recent.times.step;
+			const [first, second] = await Promise.all([rpc("rusd/overview"), isOld && recents.load()]);
 			overview = first;
 			// Freeze the plots while the user inspects a sample.
-			if (second && chosen === null) recent = recents.recent(second);
+			if (second && chosen === null) recent = second;
 		},
 		draw: () => [
 			overview &&
@@ -39,8 +39,9 @@ export function cluster(page) {
 					),
 					figures(overview, recent),
 				),
+			overview?.canary && verdict(overview.canary),
 			overview && section("Members", members(overview)),
-			recent && h("section", { class: "panel" }, recents.draw(`Last hour on ${page.about.name}`, recent, chosen, choose)),
+			recent && h("section", { class: "panel" }, recents.draw(page.about.name, recent, chosen, choose)),
 		],
 	};
 
@@ -59,6 +60,22 @@ function health({ findings, members = [], leader_id }) {
 	const summary =
 		members.length === 1 ? "Single-member cluster." : `${count(members.length)} members reachable. Leader: ${name(leader)}.`;
 	return [h("div", { class: "finding good" }, heading("Cluster healthy"), h("p", {}, summary))];
+}
+
+/** How a canary compares with the etcd that it follows. @param {CanaryVerdict} canary */
+function verdict({ is_stopped, summary, etcd_member, figures = [], note }) {
+	/** @type {Column<CanaryFigure>[]} */
+	const columns = [
+		{ name: "Resource", cell: (figure) => figure.name },
+		{ name: "rusd (this canary)", isShort: true, cell: (figure) => figure.canary },
+		{ name: etcd_member || "etcd", isShort: true, cell: (figure) => figure.etcd },
+	];
+	return section(
+		["Canary", is_stopped && h("span", { class: "badge gone" }, "stopped")],
+		h("p", {}, summary),
+		figures.length > 0 && table("Canary and etcd", columns, figures, { id: (figure) => figure.name }),
+		note && quiet(note),
+	);
 }
 
 /** The most urgent finding is the page heading. @param {Finding} finding @param {number} at */
@@ -100,10 +117,15 @@ function members(overview) {
 		{
 			name: quota ? `DB size (quota ${size(quota)})` : "DB size",
 			isShort: true,
-			cell: (member) => member.answers && [h("span", { class: "bar" }, ...bars(member, largest)), size(number(member.db_size))],
+			cell: (member) =>
+				member.answers && !member.is_etcd && [h("span", { class: "bar" }, ...bars(member, largest)), size(number(member.db_size))],
 		},
-		{ name: "Version", isWide: true, cell: (member) => member.version },
-		{ name: "Client URLs", isWide: true, cell: (member) => (member.client_urls ?? []).flatMap(address) },
+		{ name: "Version", isWide: true, cell: (member) => [member.is_etcd && "etcd ", member.version] },
+		{
+			name: "Client URLs",
+			isWide: true,
+			cell: (member) => (member.is_etcd ? member.client_urls?.join(" ") : member.client_urls?.flatMap(address)),
+		},
 	];
 	return table("Members", columns, all, { id: (member) => member.id });
 }
@@ -124,8 +146,11 @@ function bars(member, largest) {
 }
 
 /** @param {Member} member @param {Overview} overview */
-function state(member, { members = [], findings = [] }) {
+function state(member, { members = [], findings = [], canary }) {
 	if (!member.answers) return h("span", { class: "state bad" }, "unreachable");
+	if (canary?.is_stopped && !member.is_etcd) return h("span", { class: "state bad" }, "stopped");
+	// etcd's members report no log position to compare with.
+	if (canary) return h("span", { class: "state" }, "reachable");
 	const behind = Math.max(...members.map((other) => number(other.applied_index))) - number(member.applied_index);
 	const tone = findings.some((one) => one.name === "member_lags" && one.members?.includes(name(member))) ? "warn" : "";
 	// Under write load a small lag is normal.

@@ -29,7 +29,7 @@ export function button(text, onclick, props) {
 
 /**
  * Values with their labels above them.
- * @param {([string, string] | false | 0 | undefined)[]} rows
+ * @param {([string, Child | Child[]] | false | 0 | null | undefined)[]} rows
  */
 export function facts(rows) {
 	const pairs = rows.flatMap((row) => (row ? [h("div", {}, h("dt", {}, row[0]), h("dd", {}, row[1]))] : []));
@@ -74,16 +74,36 @@ export function note(tone, ...children) {
  * @param {Bytes} name @param {string} [view] the link target
  */
 export function path(name, view = "prefixes") {
+	return [
+		h("p", { class: "up" }, h("a", { href: link(view) }, "All keys")),
+		h("h1", { id: "title", class: "path", tabindex: -1 }, crumbs(name, view)),
+	];
+}
+
+/** @param {Bytes} name @param {string} view the link target */
+export function crumbs(name, view) {
 	const ends = [...name.keys()].filter((at) => name[at] === SLASH && at > 0 && at < name.length - 1);
-	const parts = [0, ...ends.map((at) => at + 1)].map((begin, at, all) => {
+	return [0, ...ends.map((at) => at + 1)].map((begin, at, all) => {
 		const end = all[at + 1] ?? name.length;
 		const text = [escapeBytes(name.subarray(begin, end)), h("wbr")];
 		return end === name.length ? h("span", {}, text) : h("a", { href: link(view, { prefix: name.subarray(0, end) }) }, text);
 	});
-	return [
-		h("p", { class: "up" }, h("a", { href: link(view) }, "All keys")),
-		h("h1", { id: "title", class: "path", tabindex: -1 }, parts),
-	];
+}
+
+/** A shell command. Browsers have a clipboard only with TLS or on localhost. @param {string} text */
+export function command(text) {
+	const copy = async (/** @type {any} */ { target }) => {
+		target.textContent = await navigator.clipboard.writeText(text).then(
+			() => "Copied",
+			() => "Not copied",
+		);
+	};
+	return h(
+		"div",
+		{ class: "command" },
+		h("code", {}, text),
+		navigator.clipboard && h("button", { type: "button", onclick: copy }, "Copy"),
+	);
 }
 
 /**

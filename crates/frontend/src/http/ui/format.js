@@ -3,6 +3,8 @@
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const timeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const day = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /**
@@ -56,7 +58,13 @@ export function duration(millis) {
 
 /** @param {Date} date */
 export function clock(date) {
-	return date.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+	return timeOfDay.format(date);
+}
+
+/** The local time, with the date unless it is today. @param {number} millis since 1970 */
+export function dateTime(millis) {
+	const date = new Date(millis);
+	return date.toDateString() === new Date().toDateString() ? clock(date) : `${day.format(date)} ${clock(date)}`;
 }
 
 /** @param {number} amount @param {string} one @param {string} [many] */

@@ -1,118 +1,187 @@
 // @ts-check
-// Revision history of a key, with diffs: from the newest revision back to its creation or to the
-// last compaction.
+// Revision history of a key, back to the last compaction and across deletions: each change with its
+// time and its diff, and a diff of any two versions.
 
-import { RpcError } from "./api.js";
-import { same } from "./bytes.js";
-import { button, quiet, section } from "./components.js";
-import { diff } from "./diff.js";
+import { query, RpcError } from "./api.js";
+import { toBase64 } from "./bytes.js";
+import { compare, drawDiff } from "./compare.js";
+import { button, note, quiet, section, submitted } from "./components.js";
 import { h } from "./dom.js";
-import { count, plural, size } from "./format.js";
+import { count, size } from "./format.js";
 import { link } from "./route.js";
 import { readKey } from "./state.js";
+import { revisionTimes, timeOf, when } from "./times.js";
 
-/** Number of revisions loaded at a time. */
+/** Number of diffs loaded at a time. */
 const STEP = 5;
-/** Longer diffs are truncated. */
-const LINES_MAX = 400;
 
-/** @param {Page} page @param {Bytes} name */
-export function history(page, name) {
-	/** The newest first. @type {State[]} */
-	let states = [];
-	/** Why there are no older revisions. */
-	let end = "";
-	let isLoading = false;
-	/**
-	 * Cache of the last rendered diffs, keyed by the older lines.
-	 * @type {Map<string[], { now: string[], changes: Change[] }>}
-	 */
-	let known = new Map();
+/**
+ * A change of the key. `bytes` and `state` are null for a deletion.
+ * @typedef {{ revision: number, bytes: number | null, state?: State | null, comparison?: Comparison }} Version
+ */
 
-	return { begin, draw };
+/**
+ * @param {Page} page @param {Bytes} name @param {number} newest later changes get no entry
+ * @param {Display} display @param {() => void} reveal
+ */
+export function history(page, name, newest, display, reveal) {
+	/** The newest first. @type {Version[]} */
+	let versions = [];
+	let hasMore = true;
+	let compacted = 0;
+	/** @type {RevisionTime[]} */
+	let times = [];
+	let shown = STEP;
+	/** The versions that the user compares. @type {{ from: Version, to: Version, comparison?: Comparison } | null} */
+	let pair = null;
+	/** Loads run one after the other, so that the last one sees the final display settings. */
+	let queue = Promise.resolve();
+	let pending = 0;
 
-	/** @param {State | null} newest */
-	function begin(newest) {
-		states = newest ? [newest] : [];
-		end = "";
-		if (newest) earlier();
+	return { load, draw, redo: () => enqueue(redo), versions: () => versions, when: (/** @type {number} */ at) => when(times, at) };
+
+	async function load() {
+		times = await revisionTimes();
+		if (versions.length || !hasMore) return;
+		await listMore();
+		enqueue(loadDiffs);
 	}
 
-	async function earlier() {
-		isLoading = true;
+	async function listMore() {
+		const before = versions.at(-1)?.revision;
+		const response = await query("versions", { key: toBase64(name), before: before && Math.min(before, newest + 1) });
+		// Two polls may overlap.
+		if (before === versions.at(-1)?.revision) versions = [...versions, ...response.versions];
+		hasMore = response.more;
+		compacted = response.compacted;
+	}
+
+	/** @param {() => Promise<void>} work */
+	function enqueue(work) {
+		pending += 1;
 		page.redraw();
-		try {
-			for (let step = 0; step < STEP && !end; step += 1) {
-				const last = /** @type {State} */ (states.at(-1));
-				const before = last.version !== "1" && (await readKey(name, String(BigInt(last.mod) - 1n)));
-				if (before) states.push(before);
-				else end = "Key created.";
-			}
-		} catch (error) {
-			if (error instanceof RpcError && error.isCompacted) end = "Earlier revisions have been compacted.";
-			else page.fail(error);
+		queue = queue
+			.then(work)
+			.catch(relist)
+			.catch(page.fail)
+			.then(() => {
+				pending -= 1;
+				page.redraw();
+			});
+	}
+
+	/** Lists the versions again if a compaction has removed some. @param {unknown} error */
+	async function relist(error) {
+		if (!(error instanceof RpcError && error.isCompacted)) throw error;
+		versions = [];
+		pair = null;
+		await listMore();
+		await loadDiffs();
+	}
+
+	function entries() {
+		return versions.filter(({ revision }) => revision <= newest);
+	}
+
+	/** The oldest version can be read only from the compact revision on. @param {Version} version */
+	function readableAt({ revision }) {
+		return String(Math.max(revision, compacted));
+	}
+
+	/** @param {Version} version */
+	async function read(version) {
+		version.state ??= version.bytes === null ? null : await readKey(name, readableAt(version));
+		return version.state;
+	}
+
+	async function loadDiffs() {
+		if (hasMore && entries().length <= shown) await listMore();
+		const all = entries();
+		for (const [at, version] of all.slice(0, shown).entries()) {
+			const now = await read(version);
+			const old = now && all[at + 1] && (await read(all[at + 1]));
+			if (old) version.comparison ??= await compare(name, old, now, display);
+			page.redraw();
 		}
-		isLoading = false;
-		page.redraw();
+		if (pair) pair.comparison ??= await compare(name, await read(pair.from), await read(pair.to), display);
 	}
 
-	/** @param {(value: Bytes) => Layout} read */
-	function draw(read) {
-		const old = known;
-		known = new Map();
-		const changes = states.map((state, at) => change(state, states[at + 1], read, old));
-		const more = !end && button(isLoading ? "Loading …" : "Load earlier revisions", earlier, { disabled: isLoading });
-		return section("History", h("ol", { class: "history" }, changes), more);
+	function redo() {
+		for (const compared of [...versions, pair]) delete compared?.comparison;
+		return loadDiffs();
 	}
 
-	/**
-	 * @param {State} state @param {State | undefined} before @param {(value: Bytes) => Layout} read
-	 * @param {typeof known} old
-	 */
-	function change(state, before, read, old) {
-		const changes = before ? compared(read(before.value).lines, read(state.value).lines, old) : [];
-		const amount = (/** @type {string} */ wanted) => changes.filter(({ sign }) => sign === wanted).length;
-		const summary = changes.length
-			? `${plural(amount("+"), "line")} added, ${count(amount("-"))} removed`
-			: before && explainEmptyDiff(state, before, read);
-		const label = `Diff at revision ${state.mod}`;
-		return h(
-			"li",
-			{ key: state.mod },
-			h("h3", {}, h("a", { href: link("key", { name, revision: state.mod }) }, `Revision ${count(Number(state.mod))}`)),
-			quiet(`Version ${count(Number(state.version))} · ${size(state.value.length)} · `, summary ?? (end || "…")),
-			changes.length > 0 &&
-				h("pre", { class: "difference", tabindex: 0, role: "region", "aria-label": label }, changes.slice(0, LINES_MAX).map(line)),
-			changes.length > LINES_MAX && quiet(`${count(changes.length - LINES_MAX)} more lines`),
+	/** @param {boolean} offersReveal whether the page has no other button for it */
+	function draw(offersReveal) {
+		const all = entries();
+		const earlier = () => {
+			shown += STEP;
+			enqueue(loadDiffs);
+		};
+		const isComplete = !hasMore && shown >= all.length;
+		const isHidden = [...versions, pair].some((compared) => compared?.comparison?.isHidden);
+		return section(
+			"History",
+			isHidden && offersReveal && note("plain", "Secret values hidden. ", button("Reveal", reveal)),
+			versions.length > 1 && picker(),
+			h("ol", { class: "history" }, all.slice(0, shown).map(entry)),
+			!isComplete && button(pending ? "Loading …" : "Load earlier revisions", earlier, { disabled: pending > 0 }),
+			isComplete && !pending && all.at(-1)?.state?.version !== "1" && quiet("Earlier revisions have been compacted."),
 		);
 	}
 
-	/**
-	 * Returns the diff, from the cache if possible.
-	 * @param {string[]} before @param {string[]} now @param {typeof known} old
-	 */
-	function compared(before, now, old) {
-		const found = old.get(before);
-		const changes = found?.now === now ? found.changes : diff(before, now);
-		known.set(before, { now, changes });
-		return changes;
+	function picker() {
+		const submit = submitted((field) => {
+			const [from, to] = ["from", "to"].map((side) => versions.find(({ revision }) => String(revision) === field(side)));
+			pair = from && to ? { from, to } : null;
+			enqueue(loadDiffs);
+		});
+		const texts = versions.map(
+			({ revision, bytes }) => `${count(revision)} · ${bytes === null ? "deleted " : ""}${timeOf(times, revision).text}`,
+		);
+		const select = (/** @type {string} */ label, /** @type {string} */ side, /** @type {number} */ chosen) => {
+			const options = versions.map(({ revision }, at) =>
+				h("option", { key: revision, value: String(revision), selected: at === chosen }, texts[at]),
+			);
+			return h("label", {}, label, h("select", { name: side }, options));
+		};
+		return h(
+			"div",
+			{ key: "picker", class: "compare" },
+			h(
+				"form",
+				{ onsubmit: submit },
+				select("From revision", "from", 1),
+				select("To revision", "to", 0),
+				h("button", { type: "submit" }, "Compare"),
+			),
+			hasMore &&
+				quiet(
+					`${count(versions.length)} revisions are listed. `,
+					button("List more", () => enqueue(listMore)),
+				),
+			pair && quiet(`From ${count(pair.from.revision)} to ${count(pair.to.revision)}: ${pair.comparison?.summary ?? "…"}`),
+			drawDiff(pair?.comparison, "Comparison"),
+		);
 	}
-}
 
-/**
- * Explains an empty diff.
- * @param {State} state @param {State} before @param {(value: Bytes) => Layout} read
- */
-function explainEmptyDiff(state, before, read) {
-	const { isSecret, lines } = read(state.value);
-	if (isSecret && !lines.length) return "secret: diff hidden until the value is revealed";
-	if (!same(state.value, before.value)) return "differs only in bytes not shown here";
-	return state.lease === before.lease ? "rewritten with the same value" : "same value, different lease";
-}
-
-/** @param {Change} change */
-function line({ sign, text }) {
-	if (sign === "~") return h("span", { class: "quiet" }, "⋯");
-	const tag = sign === "+" ? "ins" : sign === "-" ? "del" : "span";
-	return h(tag, {}, `${sign} ${text}`);
+	/** @param {Version} version */
+	function entry(version) {
+		const { revision, bytes, state, comparison } = version;
+		const title = `Revision ${count(revision)}`;
+		const details = [
+			state && `Version ${count(Number(state.version))}`,
+			bytes === null ? "Key deleted." : size(bytes),
+			state?.version === "1" ? "Key created." : comparison?.summary,
+			comparison?.manager && `changed by ${comparison.manager}`,
+		];
+		const anchor = bytes === null ? title : h("a", { href: link("key", { name, revision: readableAt(version) }) }, title);
+		return h(
+			"li",
+			{ key: revision },
+			h("h3", {}, anchor, " ", when(times, revision)),
+			quiet(details.filter(Boolean).join(" · ")),
+			drawDiff(comparison, `Diff at revision ${revision}`),
+		);
+	}
 }

@@ -1,8 +1,8 @@
 // @ts-check
 // Value formatting: detects a value's format and pretty-prints it as lines for display and diffs.
+// Kubernetes objects are decoded by the member.
 
 import { hex, toText } from "./bytes.js";
-import { encryption, object } from "./kubernetes.js";
 
 /** Deeper JSON is shown as is, because the indentation would outweigh the content. */
 const DEPTH_MAX = 100;
@@ -13,9 +13,14 @@ const BYTES_MAX = 64 * 1024;
 /** The value in its detected format. */
 export const layout = memoize(detect);
 /** The value as plain text. */
-export const plain = memoize(written);
+const plain = memoize(written);
 /** A hex dump with an ASCII column. */
-export const bytes = memoize(dumped);
+const bytes = memoize(dumped);
+
+/** @param {Bytes} value @param {Display["mode"]} mode */
+export function inMode(value, mode) {
+	return { Formatted: layout, Text: plain, Hex: bytes }[mode](value);
+}
 
 /**
  * Memoizes a formatter, because the page re-renders often.
@@ -33,25 +38,18 @@ function memoize(make) {
 
 /** @param {Bytes} value @returns {Layout} */
 function detect(value) {
-	const thing = object(value);
-	if (thing) {
-		const kind = `Kubernetes ${thing.kind}, ${thing.version}`;
-		return { kind, lines: thing.lines, isSecret: thing.kind === "Secret", isFormatted: true };
-	}
-	const cipher = encryption(value);
-	if (cipher) return { ...bytes(value), kind: `encrypted by Kubernetes (${cipher})` };
 	const text = toText(value);
 	// Any other control character means binary data.
 	if (text === null || /[^\P{Cc}\n\r\t]/u.test(text)) return bytes(value);
 	const inner = json(text);
-	if (inner) return { kind: "JSON", lines: inner, isSecret: isSecret(inner), isFormatted: true };
-	return { kind: isYaml(text) ? "YAML" : "text", lines: split(text), isSecret: false, isFormatted: false };
+	if (inner) return { kind: "JSON", lines: inner, isFormatted: true };
+	return { kind: isYaml(text) ? "YAML" : "text", lines: split(text), isFormatted: false };
 }
 
 /** @param {Bytes} value @returns {Layout} */
 function written(value) {
 	const text = toText(value);
-	return text === null ? bytes(value) : { kind: "text", lines: split(text), isSecret: false, isFormatted: false };
+	return text === null ? bytes(value) : { kind: "text", lines: split(text), isFormatted: false };
 }
 
 /** @param {Bytes} value @returns {Layout} */
@@ -67,11 +65,11 @@ function dumped(value) {
 		lines.push(`${at.toString(16).padStart(6, "0")}  ${numbers}  ${characters}`);
 	}
 	if (value.length > BYTES_MAX) lines.push(`... ${value.length - BYTES_MAX} more bytes`);
-	return { kind: "binary", lines, isSecret: false, isFormatted: false };
+	return { kind: "binary", lines, isFormatted: false };
 }
 
 /** @param {string} text */
-function split(text) {
+export function split(text) {
 	return text.replace(/\r?\n$/, "").split(/\r?\n/);
 }
 
@@ -112,14 +110,6 @@ function json(text) {
 		}
 	}
 	return [...lines, line];
-}
-
-/**
- * Whether this is a Kubernetes Secret, which may also be stored as JSON.
- * @param {string[]} lines
- */
-function isSecret(lines) {
-	return lines.some((line) => /^ {2}"kind": "Secret",?$/.test(line));
 }
 
 /** @param {string} text */

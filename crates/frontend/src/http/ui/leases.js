@@ -6,6 +6,7 @@ import { escapeBytes, fromBase64, fromText, same, toBase64 } from "./bytes.js";
 import { heading, pager, quiet, section, table } from "./components.js";
 import { h } from "./dom.js";
 import { count, duration, number } from "./format.js";
+import { addPreviews, summary } from "./preview.js";
 import { link } from "./route.js";
 
 /** Leases per page. Each costs a request per poll. */
@@ -14,7 +15,7 @@ const PAGE_SIZE = 25;
 const SHOWN = 10;
 
 /** @typedef {{ id: string, ttl: number, granted: number, keys: Bytes[] }} Lease */
-/** @typedef {{ name: Bytes, contenders: Bytes[], total: number }} Lock */
+/** @typedef {{ name: Bytes, contenders: Bytes[], total: number, leader: string }} Lock */
 
 /** @param {Page} _page @param {Params} params @returns {View} */
 export function leases(_page, params) {
@@ -45,7 +46,9 @@ export function leases(_page, params) {
 			data &&
 				section(
 					"Locks and elections",
-					quiet(`Up to ${PAGE_SIZE} in which the leases above take part. The oldest key holds the lock, or is the leader.`),
+					quiet(
+						`Up to ${PAGE_SIZE} in which the leases above take part. The oldest key holds the lock, or is the leader, and the others wait in order.`,
+					),
 					data.locks.length ? table("Locks", LOCKS, data.locks, { id: (lock) => toBase64(lock.name) }) : quiet("No locks."),
 				),
 		],
@@ -69,7 +72,12 @@ async function readLock(name) {
 	const [key, range_end] = ["/", "0"].map((last) => btoa(atob(toBase64(name)) + last));
 	const order = { sort_target: "CREATE", sort_order: "ASCEND" };
 	const response = await rpc("kv/range", { key, range_end, limit: SHOWN, keys_only: true, serializable: true, ...order });
-	return { name, total: number(response.count), contenders: (response.kvs ?? []).map((/** @type {any} */ kv) => fromBase64(kv.key)) };
+	/** @type {Bytes[]} */
+	const contenders = (response.kvs ?? []).map((/** @type {any} */ kv) => fromBase64(kv.key));
+	// A candidate's value is the name under which it campaigns. A lock has none.
+	const holder = contenders.slice(0, 1).map((key) => ({ key, bytes: 0 }));
+	await addPreviews(holder);
+	return { name, total: number(response.count), contenders, leader: holder.map(summary).join("") };
 }
 
 /** @param {Bytes[]} keys @param {number} total @returns {Child[]} */
@@ -91,6 +99,9 @@ const LEASES = [
 /** @type {Column<Lock>[]} */
 const LOCKS = [
 	{ name: "Name", cell: (lock) => h("span", { class: "name" }, escapeBytes(lock.name)) },
-	{ name: "Holder", cell: (lock) => keyLinks(lock.contenders.slice(0, 1), 1) },
-	{ name: "Waiters, in order", cell: (lock) => keyLinks(lock.contenders.slice(1), lock.total - 1) },
+	{
+		name: "Leader or holder",
+		cell: (lock) => [lock.leader && h("strong", {}, lock.leader), ...keyLinks(lock.contenders.slice(0, 1), 1)],
+	},
+	{ name: "Waiters", cell: (lock) => keyLinks(lock.contenders.slice(1), lock.total - 1) },
 ];

@@ -1,11 +1,12 @@
 // @ts-check
 // Entry point of the web UI: routing, polling and error handling.
 
-import { file, RpcError, UnreachableError } from "./api.js";
+import { get, RpcError, UnreachableError } from "./api.js";
 import { backups } from "./backups.js";
 import { clients } from "./clients.js";
 import { cluster } from "./cluster.js";
 import { button, note } from "./components.js";
+import { deletions } from "./deletions.js";
 import { draw, h } from "./dom.js";
 import { clock } from "./format.js";
 import { key } from "./key.js";
@@ -19,11 +20,12 @@ import { grants, signIn } from "./signin.js";
 import { users } from "./users.js";
 
 /** @type {Record<string, (page: Page, params: Params) => View>} */
-const VIEWS = { cluster, prefixes, keys, key, clients, leases, users, limits, backups };
+const VIEWS = { cluster, prefixes, keys, key, deletions, clients, leases, users, limits, backups };
 const TABS = {
 	cluster: "Cluster",
 	prefixes: "Prefixes",
 	keys: "Keys",
+	deletions: "Deletions",
 	clients: "Clients",
 	leases: "Leases",
 	users: "Users",
@@ -159,7 +161,7 @@ async function loadView(view) {
 
 /** Loads the member's name and version, even if other requests fail. */
 async function loadAbout() {
-	page.about = await file("about.json");
+	page.about = await get("ui/about.json");
 	redraw();
 }
 

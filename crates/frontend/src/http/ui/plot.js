@@ -2,12 +2,15 @@
 // Time-series plots of the last hour. They share a time axis and a cursor.
 
 import { h } from "./dom.js";
-import { size } from "./format.js";
+import { clock, size } from "./format.js";
 
 const WIDTH = 360;
 const HEIGHT = 64;
 /** The line breaks where samples are more than this many steps apart: the member was paused. */
 const GAP_STEPS = 3;
+/** Round distances between the labels of the time axis. */
+const TICK_SECONDS = [1, 2, 3, 4, 6, 10, 15, 20, 30, 45, 60, 90, 120, 180, 240, 360, 600, 900, 1200, 1800];
+const MAX_TICKS = 4;
 
 /**
  * @param {Plot} plot @param {Times} times @param {number | null} chosen the selected sample
@@ -16,6 +19,7 @@ const GAP_STEPS = 3;
 export function figure(plot, times, chosen, choose) {
 	const at = chosen ?? times.ages.length - 1;
 	const most = top(plot);
+	const marks = ticks(times);
 	const legend = plot.lines.filter(isVisible).map(({ name, tone, values }) => {
 		const value = values[at];
 		const text = value === null || value === undefined ? "no data" : plot.format(value);
@@ -36,6 +40,7 @@ export function figure(plot, times, chosen, choose) {
 		},
 		h("path", { class: "lost", d: lost(times) }),
 		h("path", { class: "base", d: `M0 ${HEIGHT - 0.5}H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}` }),
+		h("path", { class: "base", d: marks.map(({ share }) => `M${(share * WIDTH).toFixed(1)} 0V${HEIGHT}`).join("") }),
 		h("path", { class: "below", d: path(times, plot.lines[0].values, most, true) }),
 		plot.lines
 			.filter(isVisible)
@@ -53,7 +58,24 @@ export function figure(plot, times, chosen, choose) {
 			h("div", { class: "quiet" }, legend),
 		),
 		drawing,
+		h(
+			"div",
+			{ class: "axis" },
+			marks.map(({ share, text }) => h("span", { style: { "--at": `${100 * share}%` } }, text)),
+		),
 	);
+}
+
+/** Round clock times within the plots, each with its share of the width. @param {Times} times */
+export function ticks({ ages, span, taken }) {
+	const begin = taken - ages[ages.length - 1] - span;
+	// Leave room for the labels at the edges, which are shifted inwards.
+	const least = span / 1000 / (MAX_TICKS - 0.75);
+	const step = 1000 * (TICK_SECONDS.find((seconds) => seconds >= least) ?? 3600 * Math.ceil(least / 3600));
+	const times = Array.from({ length: MAX_TICKS }, (_, at) => (Math.ceil(begin / step) + at) * step);
+	return times
+		.map((time) => ({ share: (time - begin) / span, text: clock(new Date(time)).slice(0, step % 60_000 ? 8 : 5) }))
+		.filter(({ share }) => share <= 1);
 }
 
 /** Hides the failure series while it is all zeros. @param {Line} line */
@@ -81,8 +103,8 @@ function top({ lines, format }) {
 }
 
 /** @param {Times} times @param {number} at */
-function x(times, at) {
-	return WIDTH * (1 - times.ages[at] / times.span);
+function x({ ages, span }, at) {
+	return WIDTH * (1 - (ages[at] - ages[ages.length - 1]) / span);
 }
 
 /**
@@ -99,26 +121,26 @@ function path(times, values, most, isArea) {
 		const point = `${x(times, at).toFixed(1)} ${y.toFixed(1)}`;
 		const goesOn = at > 0 && values[at - 1] !== null && !isGap(times, at);
 		if (goesOn) pieces.at(-1)?.push(point);
-		else pieces.push([point]);
+		// A sample covers the step before it.
+		else pieces.push([`${(x(times, at) - (WIDTH * times.step) / times.span).toFixed(1)} ${y.toFixed(1)}`, point]);
 	});
 	const foot = (/** @type {string} */ point) => `${point.split(" ")[0]} ${HEIGHT}`;
 	return pieces
 		.map((points) => {
-			// A single point needs a length to be visible.
-			if (!isArea) return `M${points.join("L")}${points.length === 1 ? "h.8" : ""}`;
+			if (!isArea) return `M${points.join("L")}`;
 			return `M${foot(points[0])}L${points.join("L")}L${foot(points[points.length - 1])}z`;
 		})
 		.join("");
 }
 
 /** @param {Times} times @param {number} at */
-function isGap({ ages, span }, at) {
-	return at > 0 && ages[at - 1] - ages[at] > (GAP_STEPS * span) / WIDTH;
+function isGap({ ages, step }, at) {
+	return at > 0 && ages[at - 1] - ages[at] > GAP_STEPS * step;
 }
 
 /** Shades the periods without a leader. @param {Times} times */
 function lost(times) {
-	const width = WIDTH / (times.ages.length || 1);
+	const width = (WIDTH * times.step) / times.span;
 	const parts = times.leaderless.map((is, at) =>
 		is ? `M${(x(times, at) - width).toFixed(1)} 0h${width.toFixed(1)}V${HEIGHT}h-${width.toFixed(1)}z` : "",
 	);
@@ -128,7 +150,7 @@ function lost(times) {
 /** @param {PointerEvent} event @param {Times} times */
 function nearest(event, { ages, span }) {
 	const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
-	const ago = span * (1 - (event.clientX - box.left) / box.width);
+	const ago = ages[ages.length - 1] + span * (1 - (event.clientX - box.left) / box.width);
 	let best = 0;
 	ages.forEach((other, at) => {
 		if (Math.abs(other - ago) < Math.abs(ages[best] - ago)) best = at;

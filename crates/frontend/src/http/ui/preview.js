@@ -1,22 +1,50 @@
 // @ts-check
-// One-line value previews for the key list.
+// The list of keys and folders, with a one-line preview of each value.
 
+import { query } from "./api.js";
+import { escapeBytes, fromBase64, toBase64 } from "./bytes.js";
 import { h } from "./dom.js";
-import { encryption, kindOf } from "./kubernetes.js";
+import { count, size } from "./format.js";
 
 const lenient = new TextDecoder();
 
 /**
- * Previews the printable part of a value's first bytes, or of the bytes around a search match.
- * @param {Bytes} bytes @param {string} key @param {boolean} isSearched
+ * Asks the member what the values of these rows are. It answers for as many as it can afford.
+ * @param {KeyRow[]} rows @param {AbortSignal} [signal]
  */
-export function preview(bytes, key, isSearched) {
-	const kind = kindOf(bytes);
-	if (kind === "Secret" || key.includes("/secrets/")) return "Secret";
+export async function addPreviews(rows, signal) {
+	for (let at = 0; at < rows.length; ) {
+		const { previews } = await query("previews", { keys: rows.slice(at).map((row) => toBase64(row.key)) }, signal);
+		for (const preview of previews) {
+			rows[at].preview = preview;
+			at += 1;
+		}
+	}
+}
+
+/** @param {KeyRow} row @param {VNode} anchor @param {string} [part] the text that was searched for */
+export function keyRow(row, anchor, part = "") {
+	const { key, bytes, preview } = row;
+	return h(
+		"li",
+		{ key: escapeBytes(key) },
+		anchor,
+		h("span", { class: "value" }, marked(summary(row), part, 0)),
+		h("span", { class: "number quiet" }, size(bytes)),
+		h("span", { class: "number quiet" }, preview && `${preview.has_lease ? "leased, " : ""}revision ${count(preview.revision)}`),
+	);
+}
+
+/** Shows nothing of a value until it is known to be no Secret. @param {KeyRow} row */
+export function summary({ key, match, preview }) {
+	if (!preview) return "";
+	if (preview.encryption) return "encrypted by Kubernetes";
+	if (preview.is_secret || escapeBytes(key).includes("/secrets/")) return "Secret";
+	// The preview vouches only for its own revision.
+	const excerpt = match?.revision === preview.revision && match.excerpt;
 	// The object's name is already in the key.
-	if (kind && !isSearched) return kind;
-	if (encryption(bytes)) return "encrypted by Kubernetes";
-	const text = lenient.decode(bytes).replace(/^k8s\0/, "");
+	if (preview.kind && !excerpt) return preview.holder ? `${preview.kind}, held by ${preview.holder}` : preview.kind;
+	const text = lenient.decode(excerpt || fromBase64(preview.begin)).replace(/^k8s\0/, "");
 	return text.replace(/[\p{C}\ufffd\s]+/gu, " ").trim();
 }
 

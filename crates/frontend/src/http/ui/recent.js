@@ -1,19 +1,28 @@
 // @ts-check
 // The member's metrics for the last hour, as plots and as a table.
 
+import { query, rpc } from "./api.js";
 import { quiet, table } from "./components.js";
 import { h } from "./dom.js";
 import { brief, clock, duration, latency, number, rate, size } from "./format.js";
 import { figure } from "./plot.js";
 
 /** The member's sampling interval. */
-export const STEP_MILLIS = 10_000;
-const HOUR = 3_600_000;
+const STEP_MILLIS = 10_000;
+const MINUTE = 60_000;
+const HOUR = 60 * MINUTE;
 /** Time span of one table row. */
 const ROW_MILLIS = 300_000;
 
+/** Fetches the samples. In its first minute a member also has one for every second. */
+export async function load() {
+	const response = await rpc("rusd/recent");
+	const isNew = (response.samples?.length ?? 0) * STEP_MILLIS < MINUTE;
+	return recent(isNew ? await query("startup") : response);
+}
+
 /** @param {any} response a RecentResponse @returns {Recent} */
-export function recent(response) {
+function recent(response) {
 	const step = number(response.step_millis) || STEP_MILLIS;
 	/** @type {any[]} */
 	const samples = response.samples ?? [];
@@ -45,22 +54,26 @@ export function recent(response) {
 		plot("CPU", (value) => `${brief(value)}%`, ["", each("cpu_micros", perSecond / 10_000)]),
 		plot("Watchers", brief, ["", each("watchers")]),
 	];
-	const times = { ages: each("ago_millis"), span: HOUR, leaderless: samples.map((sample) => !sample.had_leader) };
-	return { plots, times, taken: Date.now(), keys: number(samples.at(-1)?.keys) };
+	const ages = each("ago_millis");
+	// The plots span the time for which there are samples.
+	const span = ages.length ? ages[0] - ages[ages.length - 1] + step : 0;
+	const times = { ages, span, step, taken: Date.now(), leaderless: samples.map((sample) => !sample.had_leader) };
+	return { plots, times, keys: number(samples.at(-1)?.keys) };
 }
 
 /**
- * @param {string} title @param {Recent} recent
+ * @param {string} member @param {Recent} recent
  * @param {number | null} chosen the selected sample
  * @param {(chosen: number | null) => void} choose
  */
-export function draw(title, recent, chosen, choose) {
-	const { plots, times, taken } = recent;
+export function draw(member, recent, chosen, choose) {
+	const { plots, times } = recent;
+	const title = `Last ${times.span && Math.abs(times.span - HOUR) > MINUTE ? duration(times.span) : "hour"} on ${member}`;
 	const last = times.ages.length - 1;
 	if (last < 0)
 		return [h("h2", {}, title), quiet("No data yet: the member has just started. The first sample arrives in a few seconds.")];
 	const at = chosen ?? last;
-	const label = chosen === null ? "now" : `${clock(new Date(taken - times.ages[at]))}, ${duration(times.ages[at])} ago`;
+	const label = chosen === null ? "now" : `${clock(new Date(times.taken - times.ages[at]))}, ${duration(times.ages[at])} ago`;
 	const slid = (/** @type {any} */ event) => choose(Number(event.target.value) === last ? null : Number(event.target.value));
 	const slider = h("input", {
 		type: "range",
@@ -83,10 +96,10 @@ export function draw(title, recent, chosen, choose) {
 }
 
 /** Five-minute averages. @param {Recent} recent */
-function asTable({ plots, times, taken }) {
+function asTable({ plots, times }) {
 	const rows = Array.from({ length: HOUR / ROW_MILLIS }, (_, row) => {
 		const places = [...times.ages.keys()].filter((at) => Math.floor(times.ages[at] / ROW_MILLIS) === row);
-		return { until: taken - row * ROW_MILLIS, places };
+		return { until: times.taken - row * ROW_MILLIS, places };
 	}).filter(({ places }) => places.length);
 	/** @type {Column<typeof rows[0]>[]} */
 	const columns = plots.flatMap(({ title, format, lines }) =>

@@ -7,7 +7,7 @@ import { count } from "./format.js";
 
 /** Further lines are shown on request, because they are slow to render. */
 const LINES_MAX = 2000;
-/** `name: value` in YAML, JSON and decoded protobuf. */
+/** `name: value` in YAML and JSON. */
 const NAMED = /^(\s*(?:- )*)("(?:[^"\\]|\\.)*"|[^\s:"][^:"]{0,200}):(?=\s|$)(.*)$/s;
 
 /** The text that the user has expanded. @type {string[] | null} */

@@ -54,8 +54,8 @@ type Order = { by: string; isBackward: boolean };
 type Line = { name: string; tone: string; values: (number | null)[] };
 type Plot = { title: string; format(value: number): string; lines: Line[] };
 /** In milliseconds, the oldest first. */
-type Times = { ages: number[]; span: number; leaderless: boolean[] };
-type Recent = { plots: Plot[]; times: Times; taken: number; keys: number };
+type Times = { ages: number[]; span: number; step: number; taken: number; leaderless: boolean[] };
+type Recent = { plots: Plot[]; times: Times; keys: number };
 
 // Prefixes (groups.js, map.js, treemap.js)
 
@@ -77,15 +77,35 @@ interface Layout {
 	/** A description of the detected format. */
 	kind: string;
 	lines: string[];
-	/** Whether it is hidden until the user reveals it. */
-	isSecret: boolean;
 	/** Whether the lines differ from the raw text. */
 	isFormatted: boolean;
 }
 /** `~` stands for elided lines. */
 type Change = { sign: " " | "+" | "-" | "~"; text: string };
-/** A field of a protobuf message. */
-type Field = { number: number; value: bigint | Bytes };
+type Comparison = { changes: Change[]; summary: string; isHidden: boolean; manager?: string };
+/** How the user wants to see values. */
+type Display = { mode: "Formatted" | "Text" | "Hex"; isRevealed: boolean; hasManagedFields: boolean };
+/** A revision that was current at a time, in milliseconds since 1970. */
+type RevisionTime = { time: number; revision: number };
+
+// Lists of keys (folder.js, search.js, preview.js)
+
+/** What the member's decoder says about a value. */
+type Described = { is_secret: boolean; kind?: string; api_version?: string; encryption?: string; holder?: string };
+interface KeyRow {
+	key: Bytes;
+	bytes: number;
+	/** Where a search has matched the value. */
+	match?: { excerpt: Bytes; revision: number };
+	/** Null if the key is gone. */
+	preview?: (Described & { revision: number; created: number; is_terminating?: boolean; has_lease: boolean; begin?: string }) | null;
+}
+interface KeyList {
+	load(): Promise<void>;
+	draw(ifEmpty: Child): Child;
+	stop(): void;
+	isRunning?(): boolean;
+}
 
 // Responses of `rusd.inspect.Inspect`. The gateway encodes 64-bit integers as strings and omits
 // empty fields.
@@ -99,7 +119,16 @@ interface Overview {
 	revision?: string;
 	findings?: Finding[];
 	notes?: string[];
+	canary?: CanaryVerdict;
 }
+interface CanaryVerdict {
+	is_stopped?: boolean;
+	summary?: string;
+	etcd_member?: string;
+	figures?: CanaryFigure[];
+	note?: string;
+}
+type CanaryFigure = { name: string; canary?: string; etcd?: string };
 interface Finding {
 	name: string;
 	members?: string[];
@@ -112,6 +141,7 @@ interface Member {
 	name?: string;
 	client_urls?: string[];
 	is_learner?: boolean;
+	is_etcd?: boolean;
 	answers?: boolean;
 	version?: string;
 	applied_index?: string;
