@@ -64,6 +64,7 @@ impl View {
     }
 
     fn text(self, mut object: Value, is_hidden: bool, before: &Value) -> Result<String, Error> {
+        add_implied(&mut object);
         if !self.managed_fields
             && let Some(metadata) = object["metadata"].as_object_mut()
         {
@@ -76,6 +77,31 @@ impl View {
             }
         }
         yaml::limited(&object, MAX_YAML_BYTES).ok_or(Error::TooComplex)
+    }
+}
+
+/// Adds the fields that the API server does not store, but fills in on each read.
+fn add_implied(object: &mut Value) {
+    let add = |parent: Option<&mut Value>, name: &str, value: Value| {
+        if let Some(Value::Object(fields)) = parent {
+            fields.entry(name).or_insert(value);
+        }
+    };
+    match ["apiVersion", "kind"].map(|name| object[name].as_str().unwrap_or_default()) {
+        ["v1", "PersistentVolumeClaim"] => add(object.get_mut("status"), "phase", "Pending".into()),
+        ["batch/v1", "Job"] => {
+            if let Some(labels) = object.pointer("/spec/template/metadata/labels").cloned() {
+                add(object.get_mut("metadata"), "labels", labels);
+            }
+        }
+        ["apps/v1", "StatefulSet"] => {
+            let claims = object.pointer_mut("/spec/volumeClaimTemplates");
+            for claim in claims.and_then(Value::as_array_mut).into_iter().flatten() {
+                add(Some(claim), "apiVersion", "v1".into());
+                add(Some(claim), "kind", "PersistentVolumeClaim".into());
+            }
+        }
+        _ => {}
     }
 }
 
