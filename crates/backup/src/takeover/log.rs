@@ -1,7 +1,8 @@
 //! Reads from etcd's WAL what its database lacks: the member's identity, its durable vote and
 //! commit index, and the unapplied entries.
 
-use super::requests::{self, ApplyRules, RequestError};
+use super::requests::RequestError;
+use super::rules::ApplyRules;
 use crate::contents::{Contents, MemberJson};
 use crate::import::Entry;
 use prost::Message;
@@ -121,7 +122,7 @@ pub fn kept(
     for entry in log.entries(first).take((applied.index + 1 - first) as usize) {
         let entry = entry?;
         let at = LogPosition { term: entry.term, index: entry.index };
-        match command(entry, rules) {
+        match command(entry, &mut rules.for_the_past()) {
             Ok(command) if floor != applied => kept.push((at, command)),
             _ => {
                 kept.clear();
@@ -137,7 +138,7 @@ pub fn kept(
 pub fn entries(
     log: &Log,
     applied: LogPosition,
-    rules: ApplyRules,
+    mut rules: ApplyRules,
 ) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
     let (from, indexes) = (applied.index + 1, log.indexes());
     if indexes.start > from && !indexes.is_empty() {
@@ -146,19 +147,19 @@ pub fn entries(
     Ok(log.entries(from).map(move |entry| {
         let entry = entry?;
         let at = LogPosition { term: entry.term, index: entry.index };
-        Ok((at, command(entry, rules)?))
+        Ok((at, command(entry, &mut rules)?))
     }))
 }
 
 fn command(
     entry: rusd_etcdfiles::wal::Entry,
-    rules: ApplyRules,
+    rules: &mut ApplyRules,
 ) -> Result<Option<EncodedProposal>, LogError> {
     let index = entry.index;
     if entry.kind != EntryKind::Normal as i32 {
         return Err(LogError::MembersChange(index));
     }
-    requests::command(entry.data, rules).map_err(|error| LogError::Request { index, error })
+    rules.convert(entry.data).map_err(|error| LogError::Request { index, error })
 }
 
 /// Corrects the database's members by the membership replayed from the log. etcd 3.5.1 to 3.5.19

@@ -17,14 +17,17 @@
 //! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
 
 mod failed_start;
+pub mod follow;
 mod log;
-mod requests;
+pub(crate) mod requests;
+mod rules;
 
 use super::contents::{self, Contents, ContentsError};
 use super::fingerprint;
 use super::import::{self, AddError, Entry, NullSink};
+use super::to_etcd::{self, StartRefusal};
 pub use log::LogError;
-use requests::ApplyRules;
+use rules::ApplyRules;
 use rusd_config::text::os_error_text;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{self, Log, WalError};
@@ -63,6 +66,8 @@ pub enum TakeOverError {
     Store(#[from] StorageError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Converted(#[from] StartRefusal),
     #[error("{action} {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Io { action: &'static str, path: PathBuf, error: io::Error },
     #[error("another rusd is taking over {}, or has done so and still runs", .0.display())]
@@ -218,6 +223,7 @@ impl TakeOver {
     /// The disk fails, or another process holds the lock.
     pub fn begin(&self) -> Result<(), TakeOverError> {
         self.claim()?;
+        to_etcd::check_start(&self.data_dir, self.wal_dir.as_deref())?;
         self.finish_renames()?;
         failed_start::clear(&self.member(), &self.wal())
     }
@@ -358,10 +364,7 @@ impl TakeOver {
             .map(|member| member.id)
             .collect();
         let committed = log::committed(&log, applied, voters == [stored.member_id])?;
-        let rules = ApplyRules {
-            ttl_min_secs: self.ttl_min_secs,
-            same_apply_rules: contents.storage_version.starts_with("3.7."),
-        };
+        let rules = ApplyRules::new(&contents, revision, self.ttl_min_secs);
         let (floor, kept) = log::kept(&log, applied, rules)?;
         let (at, hard_state) = (import::position(applied), log.state());
         let end = ImportEnd {

@@ -14,12 +14,13 @@ use rusd_api::{self as pb, ValidationError, etcdserverpb as etcd};
 use rusd_storage::command::lease_checkpoint::Item;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{
-    self, EncodedProposal, EntryPayloadKind, InvalidProposal, LeaseGrant, LeaseRevoke, Proposal,
-    PublishMember, SetClusterVersion, SetDowngrade,
+    self, InvalidProposal, LeaseGrant, LeaseRevoke, Proposal, PublishMember, SetClusterVersion,
+    SetDowngrade,
 };
 
 /// Why an entry can't be imported. Skipping it would make this member's state diverge.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
 pub enum RequestError {
     #[error("it can't be decoded")]
     Undecodable,
@@ -57,11 +58,13 @@ impl From<ValidationError> for RequestError {
 
 /// The user who sent the request.
 #[derive(Clone, PartialEq, Message)]
-struct Header {
+pub(crate) struct Header {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
     #[prost(string, tag = "2")]
-    user: String,
+    pub user: String,
     #[prost(uint64, tag = "3")]
-    auth_revision: u64,
+    pub auth_revision: u64,
 }
 
 /// A request of the v2 API.
@@ -69,91 +72,82 @@ struct Header {
 struct V2Request {
     #[prost(string, tag = "2")]
     method: String,
-    #[prost(string, tag = "3")]
-    path: String,
-    #[prost(string, tag = "4")]
-    value: String,
+    #[prost(bytes = "vec", tag = "3")]
+    path: Vec<u8>,
+    #[prost(bytes = "vec", tag = "4")]
+    value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ClusterVersion {
+pub(crate) struct ClusterVersion {
     #[prost(string, tag = "1")]
-    version: String,
+    pub version: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Downgrade {
+pub(crate) struct Downgrade {
     #[prost(bool, tag = "1")]
-    enabled: bool,
+    pub enabled: bool,
     #[prost(string, tag = "2")]
-    target: String,
+    pub target: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct MemberAttributes {
+pub(crate) struct MemberAttributes {
     #[prost(uint64, tag = "1")]
-    member: u64,
+    pub member: u64,
     #[prost(message, optional, tag = "2")]
-    attributes: Option<Attributes>,
+    pub attributes: Option<Attributes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Attributes {
+pub(crate) struct Attributes {
     #[prost(string, tag = "1")]
-    name: String,
+    pub name: String,
     #[prost(string, repeated, tag = "2")]
-    client_urls: Vec<String>,
+    pub client_urls: Vec<String>,
 }
 
 /// These fields aren't requests.
 const ID: u32 = 1;
-const HEADER: u32 = 100;
+pub(crate) const HEADER: u32 = 100;
+/// The field of a request of the v2 API.
+const V2: u32 = 2;
 const LENGTH_DELIMITED: u64 = 2;
 
-/// How the source etcd applies its entries.
-#[derive(Clone, Copy, Debug)]
-pub struct ApplyRules {
-    /// Minimum lease TTL in seconds.
-    pub ttl_min_secs: i64,
-    /// Whether that release has the same apply-time checks as rusd. Earlier ones accept some txns
-    /// that rusd rejects.
-    pub same_apply_rules: bool,
-}
-
-/// Converts an entry's data to the equivalent command; `None` for a no-op.
-pub fn command(data: Bytes, rules: ApplyRules) -> Result<Option<EncodedProposal>, RequestError> {
+/// Converts an entry's data to the equivalent proposal; `None` for a no-op.
+pub fn proposal(data: Bytes, ttl_min_secs: i64) -> Result<Option<Proposal>, RequestError> {
     if data.is_empty() {
         // A leader's first entry is empty.
         return Ok(None);
     }
-    let (mut header, mut found) = (Header::default(), None);
-    match fields(data.clone()) {
-        Some(fields) => {
-            for (number, value) in fields {
-                match number {
-                    HEADER => header = Header::decode(value)?,
-                    _ if found.is_some() => return Err(RequestError::Undecodable),
-                    _ => found = Some(request(number, value, rules.ttl_min_secs)?),
-                }
-            }
+    let (header, number, data) = split(data)?;
+    Ok(request(number, data, ttl_min_secs)?.map(|command| header.propose(command)))
+}
+
+impl Header {
+    /// Attributes a command to this user.
+    pub(super) fn propose(self, command: Command) -> Proposal {
+        let Self { user, auth_revision, .. } = self;
+        Proposal { user, auth_revision, command: Some(command), ..Proposal::default() }
+    }
+}
+
+/// Splits an entry's data into its header, and the field number and encoding of its request.
+pub(super) fn split(data: Bytes) -> Result<(Header, u32, Bytes), RequestError> {
+    let mut header = Header::default();
+    // Only an unwrapped request has numeric fields other than its id.
+    let Some(fields) = fields(data.clone()) else { return Ok((header, V2, data)) };
+    let mut found = None;
+    for (number, value) in fields {
+        match number {
+            HEADER => header = Header::decode(value)?,
+            _ if found.is_some() => return Err(RequestError::Undecodable),
+            _ => found = Some((number, value)),
         }
-        // Only an unwrapped request has numeric fields other than its id.
-        None => found = Some(v2_request(V2Request::decode(data)?)?),
     }
-    let Some(command) = found.ok_or(RequestError::Undecodable)? else { return Ok(None) };
-    let Header { user, auth_revision } = header;
-    let differs = match &command {
-        Command::Txn(txn) => !rules.same_apply_rules && applies_differently(txn, !user.is_empty()),
-        // If a role has several ranges with the same start key, etcd adds a permission where rusd
-        // replaces one.
-        Command::RoleGrantPermission(_) => true,
-        _ => false,
-    };
-    if differs {
-        return Err(RequestError::ApplyDiffers);
-    }
-    let proposal = Proposal { user, auth_revision, command: Some(command), ..Proposal::default() };
-    Ok(Some(EncodedProposal::of(&proposal, EntryPayloadKind::Command)?))
+    let (number, data) = found.ok_or(RequestError::Undecodable)?;
+    Ok((header, number, data))
 }
 
 /// Returns the fields of a message that holds only sub-messages and an id; `None` for others.
@@ -173,12 +167,20 @@ fn fields(mut data: Bytes) -> Option<Vec<(u32, Bytes)>> {
 }
 
 /// Decodes a request by its field number; `None` for a no-op. Some releases also log reads.
-fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command>, RequestError> {
+pub(super) fn request(
+    number: u32,
+    data: Bytes,
+    ttl_min_secs: i64,
+) -> Result<Option<Command>, RequestError> {
     Ok(Some(match number {
-        2 => return v2_request(V2Request::decode(data)?),
+        V2 => return v2_request(V2Request::decode(data)?),
         4 => Command::Put(etcd::PutRequest::decode(data)?.try_into()?),
         5 => Command::DeleteRange(etcd::DeleteRangeRequest::decode(data)?.try_into()?),
-        6 => Command::Txn(pb::txn(etcd::TxnRequest::decode(data)?, usize::MAX)?),
+        6 => {
+            let mut txn = etcd::TxnRequest::decode(data)?;
+            discard_results(&mut txn);
+            Command::Txn(pb::txn(txn, usize::MAX)?)
+        }
         7 => Command::Compact(command::Compact {
             revision: etcd::CompactionRequest::decode(data)?.revision,
         }),
@@ -219,26 +221,30 @@ fn request(number: u32, data: Bytes, ttl_min_secs: i64) -> Result<Option<Command
     }))
 }
 
-/// Whether earlier releases may apply this txn differently. Those before 3.7, except the latest 3.5
-/// and 3.6, don't check permissions for nested txns, previous values and leases, and don't reject
-/// puts in nested txns when out of space.
-fn applies_differently(txn: &command::Txn, by_user: bool) -> bool {
-    use command::operation::Operation;
-    txn.success.iter().chain(&txn.failure).any(|operation| match &operation.operation {
-        Some(Operation::Txn(_)) => true,
-        Some(Operation::Put(put)) => by_user && (put.prev_kv || put.lease != 0),
-        Some(Operation::DeleteRange(delete)) => by_user && delete.prev_kv,
-        _ => false,
-    })
+/// Makes the reads of a txn cheap: nobody awaits their results, so only their checks matter. etcd
+/// 3.5 also logs sort options that later releases refuse.
+fn discard_results(txn: &mut etcd::TxnRequest) {
+    use etcd::request_op::Request;
+    for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut operation.request {
+            Some(Request::RequestRange(range)) => {
+                range.sort_order = 0;
+                range.sort_target = 0;
+                range.count_only = true;
+            }
+            Some(Request::RequestTxn(nested)) => discard_results(&mut nested.0),
+            _ => {}
+        }
+    }
 }
 
 fn alarm(request: etcd::AlarmRequest) -> Result<Option<Command>, RequestError> {
     use etcd::alarm_request::AlarmAction;
     let action = match AlarmAction::try_from(request.action) {
-        Ok(AlarmAction::Get) => return Ok(None),
+        // etcd logs an unknown action, and ignores it.
+        Ok(AlarmAction::Get) | Err(_) => return Ok(None),
         Ok(AlarmAction::Activate) => command::alarm::Action::Activate,
         Ok(AlarmAction::Deactivate) => command::alarm::Action::Deactivate,
-        Err(_) => return Err(RequestError::Undecodable),
     };
     Ok(Some(Command::Alarm(command::Alarm {
         action: action as i32,
@@ -311,19 +317,26 @@ fn auth(number: u32, data: Bytes) -> Result<Command, RequestError> {
 
 /// Returns the password hash. Since 3.5 the log holds the bcrypt hash in Base64, and no password.
 fn hash(password: &str, hashed: &str) -> Result<Bytes, RequestError> {
-    if !password.is_empty() {
+    if !password.is_empty() && hashed.is_empty() {
         return Err(RequestError::PlainPassword);
     }
-    STANDARD.decode(hashed).map(Bytes::from).map_err(|_| RequestError::Undecodable)
+    // As in Go, line breaks are ignored.
+    STANDARD
+        .decode(hashed.replace(['\r', '\n'], ""))
+        .map(Bytes::from)
+        .map_err(|_| RequestError::Undecodable)
 }
 
 /// Converts a v2 API request. Members wrote `/0/members/ID/attributes` and `/0/version`; any other
 /// path is user data.
 fn v2_request(request: V2Request) -> Result<Option<Command>, RequestError> {
     let V2Request { method, path, value } = request;
-    if !["PUT", "POST", "DELETE"].contains(&&method[..]) {
-        return Ok(None);
+    match &method[..] {
+        "PUT" | "POST" | "DELETE" => {}
+        "QGET" | "SYNC" => return Ok(None),
+        _ => return Err(RequestError::Undecodable),
     }
+    let [path, value] = [path, value].map(|text| String::from_utf8_lossy(&text).into_owned());
     let member = path.strip_prefix("/0/members/").and_then(|rest| rest.strip_suffix("/attributes"));
     match member.map(|id| u64::from_str_radix(id, 16)) {
         Some(Ok(id)) if method == "PUT" => {
@@ -343,20 +356,18 @@ mod tests {
     use super::*;
 
     const TTL_MIN: i64 = 2;
-    const RULES: ApplyRules = ApplyRules { ttl_min_secs: TTL_MIN, same_apply_rules: true };
 
     /// An entry as etcd writes it: an id, a header, and one request.
     fn entry(number: u32, request: &impl Message) -> Bytes {
         let mut data = vec![0x08, 0x85, 0x01];
-        let header = Header { user: "ann".into(), auth_revision: 7 };
+        let header = Header { id: 1, user: "ann".into(), auth_revision: 7 };
         prost::encoding::message::encode(HEADER, &header, &mut data);
         prost::encoding::message::encode(number, request, &mut data);
         data.into()
     }
 
     fn decoded(data: Bytes) -> Result<Option<Proposal>, String> {
-        let encoded = command(data, RULES).map_err(|error| error.to_string())?;
-        Ok(encoded.map(|encoded| Proposal::decode(encoded.into_bytes()).expect("just encoded")))
+        proposal(data, TTL_MIN).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -385,7 +396,11 @@ mod tests {
             no_password: false,
         };
         assert_eq!(command_of(entry(1100, &add)), Ok(Some(Command::UserAdd(expected))));
-        let plain = etcd::AuthUserAddRequest { password: "secret".into(), ..add };
+        let plain = etcd::AuthUserAddRequest {
+            password: "secret".into(),
+            hashed_password: String::new(),
+            ..add
+        };
         assert!(command_of(entry(1100, &plain)).expect_err("3.4").contains("a plaintext password"));
         let named = MemberAttributes {
             member: 9,
@@ -409,6 +424,7 @@ mod tests {
         assert_eq!(decoded(Bytes::new()), Ok(None));
         assert_eq!(decoded(entry(3, &etcd::RangeRequest::default())), Ok(None));
         assert_eq!(decoded(entry(10, &etcd::AlarmRequest::default())), Ok(None));
+        assert!(decoded(Bytes::from_static(&[0x08, 1, 0x60, 1])).is_err(), "a numeric request");
         for number in [12, 1001, 1299, 1303] {
             assert_eq!(
                 decoded(entry(number, &V2Request::default())),
@@ -427,33 +443,6 @@ mod tests {
         for end in 1..whole.len() {
             assert!(decoded(whole.slice(..end)).is_err(), "cut at {end}");
         }
-    }
-
-    #[test]
-    fn entries_that_older_etcd_applies_differently_are_rejected() {
-        let older = ApplyRules { same_apply_rules: false, ..RULES };
-        let put = |prev_kv| etcd::PutRequest { key: "k".into(), prev_kv, ..Default::default() };
-        let op = |request| etcd::RequestOp { request: Some(request) };
-        let plain = etcd::TxnRequest {
-            success: vec![op(etcd::request_op::Request::RequestPut(put(false)))],
-            ..Default::default()
-        };
-        let with_prev_kv = etcd::TxnRequest {
-            success: vec![op(etcd::request_op::Request::RequestPut(put(true)))],
-            ..Default::default()
-        };
-        let nested = pb::NestedTxn::from(rusd_storage::command::Nested(plain.clone()));
-        let nested = etcd::TxnRequest {
-            success: vec![op(etcd::request_op::Request::RequestTxn(nested))],
-            ..Default::default()
-        };
-        for (txn, fits) in [(plain, true), (with_prev_kv, false), (nested, false)] {
-            assert!(command(entry(6, &txn), RULES).is_ok());
-            assert_eq!(command(entry(6, &txn), older).is_ok(), fits);
-        }
-        assert!(
-            command(entry(1203, &etcd::AuthRoleGrantPermissionRequest::default()), RULES).is_err()
-        );
     }
 
     #[test]
