@@ -309,3 +309,19 @@ groups:
         annotations:
           summary: etcd client certificate expires soon.
           description: 'The certificate of a client of {{ $labels.instance }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}.'
+      - alert: rusdCanaryStopped
+        expr: rusd_canary_stopped{job=~".*etcd.*"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The rusd canary has stopped serving.
+          description: 'The canary {{ $labels.instance }} of {{ $labels.job }} found a hash mismatch or an unknown entry. etcd is not affected.'
+      - alert: rusdCanaryPromoted
+        expr: rusd_canary_promoted{job=~".*etcd.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The rusd canary is a voter.
+          description: 'The canary {{ $labels.instance }} of {{ $labels.job }} votes but never leads. Remove it.'

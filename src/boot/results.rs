@@ -1,12 +1,13 @@
 //! Dispatches the results of applied entries to waiting requests, to lease expiry and to the auth
 //! tokens.
 
-use crate::access::Tokens;
+use crate::access::{ETCD_TOKEN_OFFSET, Tokens};
 use crate::server::consensus::waiters::Waiters;
 use crate::server::leases::Leases;
 use rusd_storage::command::{ApplyResult, TokenChange};
 use rusd_storage::raft::ResultSink;
 use rusd_storage::types::LogPosition;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The [`ResultSink`] that the store is opened with.
@@ -17,6 +18,8 @@ pub struct ResultDispatcher {
     pub tokens: Arc<Tokens>,
     /// Set once the store is open.
     recovered: OnceLock<Recovered>,
+    /// How far the index in a simple token is below that of its entry.
+    token_offset: AtomicU64,
 }
 
 struct Recovered {
@@ -29,7 +32,17 @@ struct Recovered {
 impl ResultDispatcher {
     /// [`Self::set_recovered`] must be called before anything is applied.
     pub fn new(waiters: Arc<Waiters>, tokens: Arc<Tokens>) -> Arc<Self> {
-        Arc::new(Self { waiters, tokens, recovered: OnceLock::new() })
+        Arc::new(Self {
+            waiters,
+            tokens,
+            recovered: OnceLock::new(),
+            token_offset: AtomicU64::new(0),
+        })
+    }
+
+    /// Must be called on a canary before anything is applied.
+    pub fn follow_etcd(&self) {
+        self.token_offset.store(ETCD_TOKEN_OFFSET, Ordering::Relaxed);
     }
 
     /// Must be called between opening the store and starting consensus, with the end of the
@@ -49,7 +62,8 @@ impl ResultSink for ResultDispatcher {
     fn token_changed(&self, position: LogPosition, change: TokenChange<'_>) {
         let log_end = self.recovered.get().and_then(|recovered| recovered.log_end);
         if log_end.is_none_or(|end| is_after(position, end)) {
-            self.tokens.apply_change(position, change);
+            let index = position.index.saturating_sub(self.token_offset.load(Ordering::Relaxed));
+            self.tokens.apply_change(LogPosition { index, ..position }, change);
         }
     }
     fn advanced(&self, applied: LogPosition) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use http::{Request, Response, header};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use rusd_transport::{DialError, Stream};
@@ -38,8 +38,19 @@ pub fn get<'a>(
     path: &'a str,
     max_bytes: usize,
 ) -> BoxFuture<'a, Result<Response<Bytes>, HttpError>> {
+    get_with_body(stream, host, path, Bytes::new(), max_bytes)
+}
+
+/// Like [`get`], for the pages of etcd that read their arguments from the body.
+pub fn get_with_body<'a>(
+    stream: &'a mut Stream,
+    host: &'a str,
+    path: &'a str,
+    body: Bytes,
+    max_bytes: usize,
+) -> BoxFuture<'a, Result<Response<Bytes>, HttpError>> {
     Box::pin(async move {
-        let request = Request::get(path).header(header::HOST, host).body(Empty::new())?;
+        let request = Request::get(path).header(header::HOST, host).body(Full::new(body))?;
         let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
         let response = Box::pin(exchange(&mut sender, request, max_bytes));
         match select(response, Box::pin(connection)).await {
@@ -53,8 +64,8 @@ pub fn get<'a>(
 }
 
 async fn exchange(
-    sender: &mut SendRequest<Empty<Bytes>>,
-    request: Request<Empty<Bytes>>,
+    sender: &mut SendRequest<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
     max_bytes: usize,
 ) -> Result<Response<Bytes>, HttpError> {
     let (head, mut frames) = sender.send_request(request).await?.into_parts();

@@ -4,6 +4,7 @@
 //! State that the member holds anyway (sizes, Raft indexes) is read at scrape time. The modules
 //! below then write each metric, with its name and help, to a `Page`.
 
+mod canary;
 mod client_stats;
 mod continuous;
 mod health;
@@ -137,6 +138,7 @@ impl Metrics {
     pub fn render(&self, sources: Sources<'_>) -> Vec<u8> {
         self.write(|page| {
             member::read(page, sources.server);
+            canary::read(page, sources.server);
             state::read(page, &sources);
             network::read(page, sources.server);
             requests::read(page, &sources.server.requests, &self.clients);
@@ -205,6 +207,7 @@ impl Metrics {
 pub fn render_for_checks(server: &Server) -> String {
     let mut page = Page::default();
     member::read(&mut page, server);
+    canary::read(&mut page, server);
     state::files(&mut page, &server.engine);
     page.gauge("etcd_debugging_mvcc_current_revision", "", server.state.store().revision() as f64);
     let text = page.into_text();

@@ -18,6 +18,7 @@ pub mod peers;
 pub mod prefix_stats;
 pub mod requests;
 pub mod status;
+pub mod verdict;
 
 pub use error::Error;
 
@@ -66,4 +67,6 @@ pub struct Server {
     pub revision_times: background::revision_times::RevisionTimes,
     /// Cached status of the other members.
     pub peer_status: overview::PeerStatusCache,
+    /// Set on a canary.
+    pub verdict: Option<Arc<verdict::Verdict>>,
 }

@@ -9,10 +9,12 @@
 //! So a slow member does not block the caller, which sees that member's previous response.
 
 use crate::Server;
+use crate::verdict::etcd;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use rusd_network::prober::clock_millis;
 use rusd_network::{CallError, Client, PeerLinks, TrafficClass, pb};
+use rusd_storage::command::MemberRecord;
 use rusd_storage::raft::run_blocking;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -96,12 +98,9 @@ pub async fn describe_members(server: &Server) -> Descriptions {
         let refresh = newest.insert(refresh);
         (refresh.done.clone(), refresh.expected)
     };
-    let presence = server.members.presence();
     let is_awaited = |id: u64| {
         let received = server.peer_status.responses.lock().get(&id).map(|(at, _)| *at);
-        id != server.identity.member_id
-            && presence.seen(id).is_some()
-            && received.is_none_or(|at| at.elapsed() + WAIT_TIMEOUT >= CACHE_TTL)
+        is_queried(server, id) && received.is_none_or(|at| at.elapsed() + WAIT_TIMEOUT >= CACHE_TTL)
     };
     let is_first = server.state.members().iter().any(|member| is_awaited(member.id));
     // Late peers are reported from the cache.
@@ -110,7 +109,7 @@ pub async fn describe_members(server: &Server) -> Descriptions {
     let mut descriptions = Descriptions::new();
     server.peer_status.responses.lock().retain(|id, (at, response)| {
         let is_new = at.elapsed() < CACHE_TTL;
-        if is_new && presence.seen(*id).is_some() {
+        if is_new && is_queried(server, *id) {
             descriptions.insert(*id, response.clone());
         }
         is_new
@@ -121,19 +120,20 @@ pub async fn describe_members(server: &Server) -> Descriptions {
     descriptions
 }
 
-/// Starts querying the peers that respond to pings.
+/// Whether this is a peer that responds to pings, or an etcd, which gets none.
+fn is_queried(server: &Server, id: u64) -> bool {
+    id != server.identity.member_id
+        && (server.verdict.is_some() || server.members.presence().seen(id).is_some())
+}
+
 fn start_refresh(server: &Server, expected: Option<u64>) -> Refresh {
-    let (me, presence) = (server.identity.member_id, server.members.presence());
-    let others = server
-        .state
-        .members()
-        .into_iter()
-        .map(|member| member.id)
-        .filter(|id| *id != me && presence.seen(*id).is_some());
-    let (links, responses) =
-        (server.consensus.links().clone(), server.peer_status.responses.clone());
+    let others = server.state.members().into_iter().filter(|member| is_queried(server, member.id));
+    let links = server.consensus.links();
+    let responses = server.peer_status.responses.clone();
+    let are_etcd = server.verdict.is_some();
     let mut requests: FuturesUnordered<_> =
-        others.map(|id| describe_peer(links.clone(), id)).collect();
+        others.map(|member| describe_peer(links.clone(), member, are_etcd)).collect();
+    let expected_of_peers = expected.filter(|_| !are_etcd);
     let began = Instant::now();
     let sent_millis = clock_millis();
     let done = CancellationToken::new();
@@ -144,7 +144,7 @@ fn start_refresh(server: &Server, expected: Option<u64>) -> Refresh {
             if let Some(response) = response {
                 responses.lock().insert(
                     id,
-                    (Instant::now(), Description::new(response, expected, sent_millis)),
+                    (Instant::now(), Description::new(response, expected_of_peers, sent_millis)),
                 );
             }
         }
@@ -153,8 +153,17 @@ fn start_refresh(server: &Server, expected: Option<u64>) -> Refresh {
     Refresh { began, committed, expected, done, _task: AbortOnDropHandle::new(task) }
 }
 
-/// Queries one member; `None` if it does not respond.
-async fn describe_peer(links: Arc<PeerLinks>, id: u64) -> (u64, Option<pb::DescribeResponse>) {
+/// Queries one member; `None` if it does not respond. An etcd reports only its version.
+async fn describe_peer(
+    links: Arc<PeerLinks>,
+    member: MemberRecord,
+    is_etcd: bool,
+) -> (u64, Option<pb::DescribeResponse>) {
+    let id = member.id;
+    if is_etcd {
+        let describe = |rusd_version| pb::DescribeResponse { rusd_version, ..Default::default() };
+        return (id, etcd::version(&links.dialer, &member).await.map(describe));
+    }
     let send = |mut client: Client, request| async move { client.describe(request).await };
     let response = match links
         .call(id, TrafficClass::Read, Some(RPC_TIMEOUT), pb::DescribeRequest {}, send)

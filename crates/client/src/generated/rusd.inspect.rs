@@ -216,6 +216,36 @@ pub struct OverviewResponse {
     /// Checks that were skipped, and why.
     #[prost(string, repeated, tag = "9")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if the responding member is a canary in an etcd cluster.
+    #[prost(message, optional, tag = "10")]
+    pub canary: ::core::option::Option<CanaryVerdict>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CanaryVerdict {
+    /// Whether it has stopped serving keys.
+    #[prost(bool, tag = "1")]
+    pub is_stopped: bool,
+    /// Revisions applied and comparisons that matched.
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+    /// The etcd member whose figures are shown, with its role.
+    #[prost(string, tag = "3")]
+    pub etcd_member: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub figures: ::prost::alloc::vec::Vec<CanaryFigure>,
+    /// How to read the figures.
+    #[prost(string, tag = "5")]
+    pub note: ::prost::alloc::string::String,
+}
+/// CPU, memory or disk, formatted; "unknown" if it cannot be read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryFigure {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub canary: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub etcd: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Finding {
@@ -269,6 +299,9 @@ pub struct MemberState {
     pub db_size: u64,
     #[prost(uint64, tag = "10")]
     pub db_in_use: u64,
+    /// An etcd member, seen from a canary. `version` is etcd's, and indexes and sizes are unknown.
+    #[prost(bool, tag = "11")]
+    pub is_etcd: bool,
 }
 /// Both substrings are matched ignoring ASCII case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -78,6 +78,14 @@ impl Api {
             if !self.access.passwords.verify(&name, user.password_hash(), password.clone()).await? {
                 return Err(log_failed_login(&name, rejected(AuthRejection::AuthFailed)));
             }
+            if self.server.config.canary {
+                let token = self.access.tokens().issue_local(&name, auth.revision())?;
+                // From here on a revocation finds the token.
+                if self.server.state.auth().revision() == auth.revision() {
+                    return Ok((self.server.state.store().revision(), token));
+                }
+                continue;
+            }
             let prefix = self.access.tokens().prefix();
             let login = command::Authenticate { name: name.clone(), token: prefix.clone() };
             match self

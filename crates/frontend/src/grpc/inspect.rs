@@ -124,7 +124,7 @@ impl Inspect for Api {
             tokio::join!(overview::describe_members(server), findings::has_quorum(server));
         let members = server.state.members();
         let findings = findings::collect(server, &reports, has_quorum);
-        let notes = findings::notes(&members, &reports);
+        let notes = findings::notes(server, &members, &reports);
         let alarms =
             server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
@@ -141,6 +141,7 @@ impl Inspect for Api {
                 last_index: figures.committed_index,
                 db_size: figures.held_bytes,
                 db_in_use: figures.live_bytes,
+                is_etcd: server.config.canary && member.id != server.identity.member_id,
             }
         };
         Ok(Response::new(pb::OverviewResponse {
@@ -156,6 +157,7 @@ impl Inspect for Api {
             revision: server.state.store().revision(),
             findings,
             notes,
+            canary: findings::canary(server),
         }))
     }
 

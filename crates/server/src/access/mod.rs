@@ -29,15 +29,20 @@ use rusd_storage::auth::Permissions;
 use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
 
+/// etcd's simple tokens end with the index before their entry's, which in a canary's log is higher
+/// by this much.
+pub const ETCD_TOKEN_OFFSET: u64 = rusd_storage::cluster::IMPORTS_BEGIN;
+
 /// Authenticates and authorizes client requests.
 pub struct Access {
     state: Arc<State>,
     waiters: Arc<Waiters>,
     tokens: Arc<Tokens>,
     /// Hashes and compares passwords.
-    /// Hashes and compares passwords.
     pub passwords: Passwords,
     read: ReadIndex,
+    /// How far the index in a simple token is below that of its entry.
+    token_offset: u64,
 }
 
 /// Proof that a read was authorized. Its result may be returned only after [`Access::confirm`].
@@ -63,6 +68,7 @@ impl Access {
             tokens,
             passwords: Passwords::new(config.bcrypt_cost),
             read,
+            token_offset: if config.canary { ETCD_TOKEN_OFFSET } else { 0 },
         })
     }
 
@@ -81,7 +87,8 @@ impl Access {
                 Principal::new(name, self.state.auth_revision())
             }));
         };
-        if self.tokens.issued_at(token).is_some_and(|index| index >= self.waiters.applied_index()) {
+        let applied = self.waiters.applied_index().saturating_sub(self.token_offset);
+        if self.tokens.issued_at(token).is_some_and(|index| index >= applied) {
             // Another member may have issued the token in an entry not yet applied here. That entry
             // was committed before the client got the token, so one ReadIndex batch, shared by all
             // waiting requests, settles whether the token exists.

@@ -118,6 +118,17 @@ impl Tokens {
         }
     }
 
+    /// Issues a token without an entry. A simple one is valid only here. It has index 0, so that
+    /// other members refuse it without waiting.
+    ///
+    /// # Errors
+    /// This member cannot issue tokens.
+    pub fn issue_local(&self, user: &str, auth_revision: u64) -> Result<String, Error> {
+        let prefix = self.prefix();
+        self.apply_change(LogPosition::default(), TokenChange::Issued { user, token: &prefix });
+        self.issue(&prefix, user, 0, auth_revision)
+    }
+
     /// Returns the log index of the entry that issued the token. A member knows the token only
     /// after applying that entry.
     pub(super) fn issued_at(&self, token: &Token) -> Option<u64> {

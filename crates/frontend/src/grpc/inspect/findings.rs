@@ -40,7 +40,14 @@ pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -
 }
 
 /// Says which members could not be checked in full.
-pub fn notes(members: &[MemberRecord], descriptions: &Descriptions) -> Vec<String> {
+pub fn notes(
+    server: &Server,
+    members: &[MemberRecord],
+    descriptions: &Descriptions,
+) -> Vec<String> {
+    if server.config.canary {
+        return vec!["Only `rusd status` checks the lag, quota and certificates of etcd.".into()];
+    }
     let lacks_metrics = |member: &&MemberRecord| {
         descriptions.get(&member.id).is_some_and(|one| one.response.metrics.is_empty())
     };
@@ -52,6 +59,19 @@ pub fn notes(members: &[MemberRecord], descriptions: &Descriptions) -> Vec<Strin
         )
     };
     members.iter().filter(lacks_metrics).map(note).collect()
+}
+
+/// The verdict, if this member is a canary.
+pub fn canary(server: &Server) -> Option<pb::CanaryVerdict> {
+    let canary = rusd_server::verdict::report(server)?;
+    let figure = |[name, canary, etcd]: [String; 3]| pb::CanaryFigure { name, canary, etcd };
+    Some(pb::CanaryVerdict {
+        is_stopped: canary.stop.is_some(),
+        summary: canary.summary(),
+        etcd_member: canary.etcd_heading(),
+        figures: canary.figures().map(figure).into(),
+        note: canary.note(),
+    })
 }
 
 fn state(Description { response, behind_entries, clock }: &Description) -> ReportedState {

@@ -1,0 +1,229 @@
+//! Compares the canary's key-value hash with etcd's.
+//!
+//! A hash makes etcd scan its database and delays that member's applies. So a round asks one
+//! follower, for the hash that it has kept of a compaction if there is a new one. Only a difference
+//! involves the others, because etcd's members can disagree among themselves: the canary stops if
+//! a majority of them differs from it.
+
+use super::etcd::{self, PageError};
+use super::{Stop, Verdict};
+use crate::{Error, Server};
+use rusd_health::{CanaryStop, Hash};
+use rusd_storage::command::{MemberRecord, Range};
+use rusd_storage::mvcc::ReadError;
+use rusd_storage::raft::run_blocking;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Enough for etcd to read its largest database from disk.
+const HASH_TIMEOUT: Duration = Duration::from_secs(120);
+/// After a round etcd gets at least this many times as long as it has worked.
+const REST_FACTOR: u32 = 20;
+/// The delay after a round without a result. It doubles up to `MAX_RETRY_DELAY`.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Rounds without a result are reported after this long.
+const UNVERIFIED_AFTER: Duration = Duration::from_secs(60);
+
+/// Why a round has no result.
+#[derive(Debug, thiserror::Error)]
+enum Inconclusive {
+    #[error("the canary has not caught up: {0}")]
+    Behind(#[from] Error),
+    #[error("the canary has no hash: {0}")]
+    Local(#[from] ReadError),
+    #[error("etcd gave no hash: {0}")]
+    Page(#[from] PageError),
+    #[error("etcd's response is malformed")]
+    Malformed,
+    #[error("a compaction has made the hashes incomparable")]
+    Compaction,
+    #[error("too few etcd members respond")]
+    TooFew,
+}
+
+struct Comparer<'a> {
+    server: &'a Server,
+    verdict: &'a Verdict,
+    rounds: usize,
+    /// The last compaction whose hash was used.
+    compaction: Option<i64>,
+    /// How long etcd has worked in this round.
+    cost: Duration,
+}
+
+pub async fn run(server: &Server, verdict: &Verdict) {
+    let mut comparer =
+        Comparer { server, verdict, rounds: 0, compaction: None, cost: Duration::ZERO };
+    let mut needs_newest = true;
+    loop {
+        let began = Instant::now();
+        let mut delay = MIN_RETRY_DELAY;
+        while let Err(cause) = comparer.round(needs_newest).await {
+            if began.elapsed() > UNVERIFIED_AFTER {
+                tracing::warn!(%cause, "cannot compare hashes with etcd");
+                verdict.found.lock().is_unverified = true;
+            }
+            // Waiting for the log costs etcd nothing.
+            if !matches!(cause, Inconclusive::Behind(_)) {
+                needs_newest = false;
+                delay = (delay * 2).min(MAX_RETRY_DELAY).min(verdict.interval.max(MIN_RETRY_DELAY));
+            }
+            sleep(delay.max(comparer.cost * REST_FACTOR)).await;
+        }
+        let rest = (comparer.cost * REST_FACTOR).max(verdict.interval / 10);
+        sleep(rest).await;
+        let left = verdict.interval.saturating_sub(rest);
+        needs_newest = timeout(left, verdict.dispute.notified()).await.is_ok();
+    }
+}
+
+impl Comparer<'_> {
+    /// Records a match, or stops the canary.
+    async fn round(&mut self, needs_newest: bool) -> Result<(), Inconclusive> {
+        self.cost = Duration::ZERO;
+        self.server.read.linearizable().await?;
+        let own = self.own_hash(needs_newest)?;
+        let (mut followers, leader) = etcd::voters(self.server);
+        let majority = (followers.len() + usize::from(leader.is_some())) / 2 + 1;
+        self.rounds += 1;
+        let first = self.rounds % followers.len().max(1);
+        followers.rotate_left(first);
+        let mut differing = Vec::new();
+        let mut failure = Inconclusive::TooFew;
+        for (place, member) in followers.iter().chain(&leader).enumerate() {
+            let spares_leader = place == followers.len() && place > 0 && differing.is_empty();
+            let dialer = &self.server.consensus.links().dialer;
+            if spares_leader || etcd::version(dialer, member).await.is_none() {
+                continue;
+            }
+            match self.difference(member, own).await {
+                Ok(None) => {
+                    self.record_match(own.revision, member, &differing);
+                    return Ok(());
+                }
+                Ok(Some(revision)) if differing.len() + 1 >= majority => {
+                    self.stop(revision);
+                    return Ok(());
+                }
+                Ok(Some(_)) => differing.push(member),
+                Err(cause @ Inconclusive::Compaction) if differing.is_empty() => return Err(cause),
+                Err(cause) => failure = cause,
+            }
+        }
+        Err(failure)
+    }
+
+    fn own_hash(&mut self, needs_newest: bool) -> Result<Hash, ReadError> {
+        let store = self.server.state.store();
+        let newest = store.newest_compaction_hash();
+        let is_new = std::mem::replace(&mut self.compaction, newest) != newest;
+        if let Some(revision) = newest.filter(|at| *at > 0 && is_new && !needs_newest)
+            && let Some((hash, compact_revision)) = store.compaction_hash(revision)
+        {
+            return Ok(Hash { hash, revision, compact_revision });
+        }
+        let (hash, compact_revision, revision) = run_blocking(|| store.hash_kv(0))?;
+        Ok(Hash { hash, revision, compact_revision })
+    }
+
+    /// Returns a revision at which the member differs from the canary; `None` if they agree.
+    async fn difference(
+        &mut self,
+        member: &MemberRecord,
+        own: Hash,
+    ) -> Result<Option<i64>, Inconclusive> {
+        // By its number, etcd would answer a compacted revision with that compaction's hash.
+        let asked = if own.revision == own.compact_revision { 0 } else { own.revision };
+        let body = format!("{{\"revision\":{asked}}}").into();
+        let dialer = &self.server.consensus.links().dialer;
+        let began = Instant::now();
+        let page =
+            etcd::get(dialer, &member.peer_urls, "/members/hashkv", body, HASH_TIMEOUT).await;
+        self.cost += began.elapsed();
+        let page: Value = serde_json::from_slice(&page?).map_err(|_| Inconclusive::Malformed)?;
+        let newest = page["header"]["revision"].as_i64().ok_or(Inconclusive::Malformed)?;
+        // The hash does not show that the canary has rejected etcd's last write.
+        if newest > self.server.state.store().revision() {
+            self.server.read.linearizable().await?;
+            let revision = self.server.state.store().revision();
+            if newest > revision {
+                return Ok(Some(revision + 1));
+            }
+        }
+        // etcd omits zeros.
+        let number = |name: &str| page[name].as_i64().unwrap_or(0);
+        let hashed = if asked == 0 { newest } else { asked };
+        if (hashed, number("compact_revision")) != (own.revision, own.compact_revision) {
+            return Err(Inconclusive::Compaction);
+        }
+        if number("hash") == i64::from(own.hash) {
+            return Ok(None);
+        }
+        if own.compact_revision > 0 && !self.has_older_key(own.revision)? {
+            return Err(Inconclusive::Compaction);
+        }
+        tracing::warn!(
+            member = format!("{:x}", member.id),
+            revision = own.revision,
+            hash = own.hash,
+            etcd_hash = number("hash"),
+            "the hash of an etcd member differs"
+        );
+        Ok(Some(own.revision))
+    }
+
+    /// Without such a key, etcd also hashes whatever its compactions have not erased yet.
+    fn has_older_key(&self, revision: i64) -> Result<bool, ReadError> {
+        let older = Range {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            revision,
+            max_create_revision: revision - 1,
+            keys_only: true,
+            limit: 1,
+            ..Range::default()
+        };
+        Ok(!run_blocking(|| self.server.state.store().range(&older))?.kvs.is_empty())
+    }
+
+    fn record_match(&self, revision: i64, member: &MemberRecord, differing: &[&MemberRecord]) {
+        let hex = |member: &MemberRecord| format!("{:x}", member.id);
+        let members = self.server.state.members();
+        self.verdict.disputed.lock().take_if(|disputed| *disputed < revision);
+        let mut found = self.verdict.found.lock();
+        if found.hash_matches == 0 {
+            tracing::info!(member = hex(member), revision, "the canary's hash matches etcd's");
+        }
+        found.hash_matches += 1;
+        found.matched_revision = found.matched_revision.max(Some(revision));
+        found.is_unverified = false;
+        let diverged = members.iter().filter(|one| {
+            differing.contains(one)
+                || (one.id != member.id && found.diverged_members.contains(&hex(one)))
+        });
+        found.diverged_members = diverged.map(hex).collect();
+    }
+
+    fn stop(&self, revision: i64) {
+        let mut reason = vec![format!("hash mismatch with etcd at revision {revision}")];
+        if let Some(matched) = self.verdict.found.lock().matched_revision {
+            reason.push(format!("the last match was at revision {matched}"));
+        }
+        if let Some(disputed) = *self.verdict.disputed.lock() {
+            reason.push(format!(
+                "after revision {disputed} the canary rejected a txn that etcd may accept before \
+                 3.5.33, 3.6.14 and 3.7.1"
+            ));
+        }
+        let stop = Stop {
+            index: self.server.state.applied().unwrap_or_default().index,
+            cause: CanaryStop { revision, is_mismatch: true },
+            reason: reason.join("; "),
+        };
+        if let Err(error) = run_blocking(|| self.verdict.save_and_stop(stop)) {
+            tracing::error!(%error, "a restarted canary will serve until its first comparison");
+        }
+    }
+}
