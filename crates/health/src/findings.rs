@@ -7,6 +7,7 @@
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
 //! | `member_checks.rs` | per-member checks: space, alarms |
 //! | `certificate_checks.rs`, `continuous_checks.rs` | certificates; the continuous backup |
+//! | `canary_checks.rs` | canaries in an etcd cluster |
 
 use super::member::{Member, Role};
 use super::member_checks;
@@ -25,6 +26,7 @@ impl CheckContext<'_> {
             self.down(),
             member_checks::alarms(self),
             self.inconsistencies(),
+            super::canary_checks::findings(self),
             self.lagging(),
             member_checks::space(self),
             super::certificate_checks::findings(self),
@@ -181,7 +183,7 @@ impl CheckContext<'_> {
     fn inconsistencies(&self) -> Vec<Finding> {
         let mut hashes: BTreeMap<(i64, i64), BTreeMap<u32, Vec<&Member>>> = BTreeMap::new();
         let mut revisions: BTreeMap<u64, BTreeMap<i64, Vec<&Member>>> = BTreeMap::new();
-        for member in self.reachable() {
+        for member in self.regular() {
             if let Some(hash) = member.hash {
                 hashes
                     .entry((hash.revision, hash.compact_revision))
@@ -196,7 +198,7 @@ impl CheckContext<'_> {
                 revisions.entry(applied).or_default().entry(revision).or_default().push(member);
             }
         }
-        let next = || vec![self.connection.ctl("endpoint hashkv --cluster")];
+        let next = || vec![self.ctl("endpoint hashkv --cluster")];
         let groups = |groups: Vec<&Vec<&Member>>| {
             groups.iter().map(|group| names(group).join(", ")).collect::<Vec<_>>().join(" | ")
         };
@@ -259,16 +261,16 @@ impl CheckContext<'_> {
                  --initial-cluster-state=existing, or remove it.",
                 member.peer_urls.join(", ")
             ),
-            next: vec![self.connection.ctl(&format!("member remove {}", member.id))],
+            next: vec![self.ctl(&format!("member remove {}", member.id))],
         };
         unstarted.map(finding).collect()
     }
 
     fn versions(&self) -> Vec<Finding> {
         let mut versions: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        self.reachable().for_each(|member| {
-            versions.entry(member.own_version().unwrap_or_default()).or_default().push(member)
-        });
+        for member in self.regular() {
+            versions.entry(member.own_version().unwrap_or_default()).or_default().push(member);
+        }
         versions.remove("");
         if versions.len() < 2 {
             return Vec::new();
@@ -288,9 +290,9 @@ impl CheckContext<'_> {
             if is_downgraded { "downgrade cancel" } else { "endpoint status --cluster -w table" };
         vec![Finding {
             name: "versions_differ",
-            members: names(&self.reachable().collect::<Vec<_>>()),
+            members: names(&self.regular().collect::<Vec<_>>()),
             text,
-            next: vec![self.connection.ctl(next)],
+            next: vec![self.ctl(next)],
         }]
     }
 
@@ -329,20 +331,21 @@ impl CheckContext<'_> {
 
     fn learners(&self) -> Vec<Finding> {
         let ready = self
-            .reachable()
+            .regular()
             .filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
         let finding = |member: &Member| Finding {
             name: "learner_ready",
             members: vec![member.name.clone()],
             text: format!("Learner {} has caught up. Promote it.", member.name),
-            next: vec![self.connection.ctl(&format!("member promote {}", member.id))],
+            next: vec![self.ctl(&format!("member promote {}", member.id))],
         };
         ready.filter(|_| self.cluster.has_quorum).map(finding).collect()
     }
 
     fn voters(&self) -> Vec<Finding> {
         let (voters, ..) = self.quorum();
-        if voters % 2 == 1 || voters == 0 || !self.cluster.is_listed {
+        let has_canary = self.reachable().any(|member| member.is_voter && member.is_canary);
+        if voters % 2 == 1 || voters == 0 || has_canary || !self.cluster.is_listed {
             return Vec::new();
         }
         let tolerance = match voters {

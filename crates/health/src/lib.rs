@@ -6,6 +6,8 @@
 //!   -> findings.rs, *_checks.rs -> report.rs: findings, and the commands to run next
 //! ```
 
+mod canary;
+mod canary_checks;
 mod certificate_checks;
 mod cluster;
 #[allow(missing_docs)]
@@ -21,6 +23,7 @@ mod page;
 mod report;
 mod reported;
 
+pub use canary::{Canary, CanaryStop, Usage};
 pub use cluster::{Cluster, ForeignEndpoint, REQUEST_TIMEOUT};
 pub use continuous::ContinuousBackup;
 pub use continuous_checks::of_cluster as continuous_backup_of;

@@ -1,5 +1,6 @@
 //! Per-member status. The field names are the schema of `-w json` and must not change.
 
+use super::canary::Canary;
 use super::continuous::ContinuousBackup;
 use super::page::HttpResponse;
 use chrono::{DateTime, Utc};
@@ -89,6 +90,8 @@ pub struct Member {
     pub is_backup_failing: Option<bool>,
     /// Its view of the continuous backup; `None` if it has none.
     pub continuous_backup: Option<ContinuousBackup>,
+    /// Its verdict, if it is a canary.
+    pub canary: Option<Canary>,
     /// Other errors that it reports.
     pub complaints: Vec<String>,
     #[serde(skip)]
@@ -103,6 +106,9 @@ pub struct Member {
     pub connected: Vec<String>,
     #[serde(skip)]
     pub is_downgraded: bool,
+    /// Also set for a canary whose verdict was not read.
+    #[serde(skip)]
+    pub is_canary: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -141,7 +147,9 @@ impl Member {
             () if is("etcd_server_is_leader") => Role::Leader,
             () => Role::Follower,
         };
-        self.is_voter &= self.role != Role::Learner;
+        self.canary = Canary::read(page);
+        self.is_canary = self.canary.is_some();
+        self.is_voter &= self.role != Role::Learner || self.is_canary;
         self.has_leader = is("etcd_server_has_leader");
         self.connected =
             page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();

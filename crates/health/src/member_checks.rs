@@ -47,16 +47,9 @@ pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
                      it, and disarm the alarm.",
                     member.map_or("some member", |member| &member.name)
                 ),
-                vec![
-                    scene.connection.ctl("endpoint hashkv --cluster"),
-                    scene.connection.ctl("alarm disarm"),
-                ],
+                vec![scene.ctl("endpoint hashkv --cluster"), scene.ctl("alarm disarm")],
             ),
-            other => (
-                "alarm",
-                format!("{other} alarm on {name}."),
-                vec![scene.connection.ctl("alarm list")],
-            ),
+            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.ctl("alarm list")]),
         };
         found.push(Finding { name: kind, members: names(&members), text, next });
     }
@@ -89,12 +82,10 @@ fn nospace_remedy(member: Option<&Member>) -> String {
 /// The commands that reclaim database space.
 fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
     let revision = scene.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
-    let all: Vec<&Member> = scene.reachable().collect();
-    let mut steps = vec![
-        scene.connection.ctl(&format!("compaction {revision}")),
-        scene.connection.ctl_at(&all, "defrag"),
-    ];
-    steps.extend(is_alarmed.then(|| scene.connection.ctl("alarm disarm")));
+    let all: Vec<&Member> = scene.regular().collect();
+    let mut steps =
+        vec![scene.ctl(&format!("compaction {revision}")), scene.connection.ctl_at(&all, "defrag")];
+    steps.extend(is_alarmed.then(|| scene.ctl("alarm disarm")));
     steps
 }
 
@@ -107,6 +98,7 @@ pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
     for member in scene.reachable().filter(|member| !alarmed(member)) {
         if let (Some(size), Some(quota)) = (member.db_size_bytes, member.quota_bytes)
             && let Some(percent) = (u128::from(size) * 100).checked_div(u128::from(quota))
+            && !member.is_canary
             && percent >= u128::from(QUOTA_WARN_PERCENT)
         {
             let text = format!(
@@ -120,12 +112,12 @@ pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
         {
-            let text = format!(
-                "Low disk space on {}: {} free. Writes are rejected below {}.",
-                member.name,
-                iec_bytes(free),
-                iec_bytes(low)
-            );
+            let effect = match member.canary {
+                Some(_) => "A full disk stops this canary.".to_owned(),
+                None => format!("Writes are rejected below {}.", iec_bytes(low)),
+            };
+            let text =
+                format!("Low disk space on {}: {} free. {effect}", member.name, iec_bytes(free));
             found.push(finding(
                 "disk",
                 member,
@@ -174,7 +166,7 @@ pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
 /// Reports databases that are mostly free space.
 pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
     let sizes = scene
-        .reachable()
+        .regular()
         .filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let fragmented = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
     let text = |name: &str, size, used| {

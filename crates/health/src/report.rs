@@ -23,7 +23,10 @@ impl Finding {
     /// Whether writes, data or backups are affected already.
     #[must_use]
     pub fn is_critical(&self) -> bool {
-        const CRITICAL: [&str; 7] = [
+        const CRITICAL: [&str; 10] = [
+            "canary_promoted",
+            "canary_stopped",
+            "etcd_diverged",
             "clusters_differ",
             "no_majority",
             "no_leader",
@@ -93,10 +96,24 @@ impl CheckContext<'_> {
         self.cluster.members.iter().filter(|member| member.is_reachable())
     }
 
+    /// The reachable members except canaries, whose data and versions don't affect the cluster.
+    pub(crate) fn regular(&self) -> impl Iterator<Item = &Member> {
+        self.reachable().filter(|member| !member.is_canary)
+    }
+
+    /// An etcdctl command for the whole cluster. It avoids a canary, which refuses changes.
+    pub(crate) fn ctl(&self, args: &str) -> Step {
+        let regular: Vec<&Member> = self.regular().collect();
+        if !regular.is_empty() && self.reachable().any(|member| member.canary.is_some()) {
+            return self.connection.ctl_at(&regular, args);
+        }
+        self.connection.ctl(args)
+    }
+
     /// The command that shows the tail of a member's log under systemd.
     pub fn log_of(&self, member: &Member) -> Step {
-        let programs: BTreeSet<&str> =
-            self.reachable().filter_map(|member| member.program).collect();
+        let of_peers = |one: &Member| if one.is_canary { Some("etcd") } else { one.program };
+        let programs: BTreeSet<&str> = self.reachable().filter_map(of_peers).collect();
         let program = member.program.or_else(|| programs.first().copied()).unwrap_or("rusd");
         Step { on: Some(member.name.clone()), command: format!("journalctl -u {program} -n 20") }
     }

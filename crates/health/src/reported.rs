@@ -108,6 +108,7 @@ impl ClusterReport {
 pub fn check_metrics(name: &str, endpoint: Option<String>, page: &HttpResponse) -> Vec<Finding> {
     let mut member = Member { name: name.into(), endpoint, ..Member::default() };
     member.read_metrics(page);
+    member.id = page.label("etcd_server_id").unwrap_or_default().to_owned();
     // As a cluster of one, it passes the checks of the quorum.
     member.is_voter = true;
     check(&Cluster { members: vec![member], has_quorum: true, ..Cluster::default() })

@@ -10,7 +10,7 @@ use crate::pb::inspect::{ClientsRequest, ClientsResponse};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
-use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, REQUEST_TIMEOUT};
+use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, REQUEST_TIMEOUT, Role};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -69,6 +69,7 @@ async fn probe(
         };
         let place = others.iter().position(|other| result.is_err() && is_it(other));
         seen.push(match (place, result) {
+            (Some(place), _) if member.client_ur_ls.is_empty() => Ok(others.swap_remove(place)),
             (Some(place), Err(silent)) => {
                 let other = others.swap_remove(place);
                 cluster.notes.push(format!(
@@ -102,7 +103,34 @@ async fn probe(
         member.expiring_clients = clients.unwrap_or_default();
     }
     cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
+    recognize_canaries(&mut cluster);
     (cluster, agreed)
+}
+
+/// A canary publishes a name but no client URL, so it is probed only if it is among the endpoints.
+/// Otherwise etcd's connections show whether it runs.
+fn recognize_canaries(cluster: &mut Cluster) {
+    let etcd = cluster.members.iter().filter(|member| member.program == Some("etcd"));
+    let connected: Vec<Vec<String>> = etcd.map(|member| member.connected.clone()).collect();
+    for member in &mut cluster.members {
+        let is_connected = connected.iter().any(|peers| peers.contains(&member.id));
+        // An initial member looks the same until it has reached a quorum.
+        let may_be_initial = member.is_voter && !(is_connected && cluster.has_quorum);
+        let is_hidden = member.role == Role::Down && member.client_urls.is_empty();
+        if !is_hidden || may_be_initial || connected.is_empty() {
+            continue;
+        }
+        member.is_canary = true;
+        member.program = Some("rusd");
+        member.error = (!is_connected).then(|| "no etcd member is connected to this canary".into());
+        if is_connected {
+            member.role = Role::Learner;
+            cluster.notes.push(format!(
+                "Canary {} was not checked. For its verdict, add its client URL to --endpoints.",
+                member.name
+            ));
+        }
+    }
 }
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.

@@ -25,7 +25,7 @@ pub fn is_given(call: &Invocation, flags: &[&str]) -> bool {
 
 impl LocalConnection {
     /// Sets the connection flags that the operator has left out.
-    pub(super) fn apply(&self, call: &mut Invocation) {
+    pub(crate) fn apply(&self, call: &mut Invocation) {
         call.flags.set_from_env("endpoints", self.endpoints.join(",").as_bytes());
         // Members reach each other without a proxy.
         call.environment.retain(|(name, _)| !name.to_ascii_uppercase().ends_with(b"_PROXY"));

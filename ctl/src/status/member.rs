@@ -92,7 +92,8 @@ fn read_status(member: &mut Member, status: &StatusResponse, recheck: Recheck) {
         () if latest.leader == id && id != 0 => Role::Leader,
         () => Role::Follower,
     };
-    member.is_voter = !latest.is_learner;
+    let is_promoted = member.canary.as_ref().is_some_and(|canary| canary.is_promoted);
+    member.is_voter = !latest.is_learner || is_promoted;
     member.has_leader = latest.leader != 0;
     member.version = Some(latest.version.clone());
     member.revision = Some(of(latest).0);
@@ -114,6 +115,7 @@ fn read_status(member: &mut Member, status: &StatusResponse, recheck: Recheck) {
             Some(alarm) => member.alarms.push(alarm),
             // Reported by a cluster-wide check.
             None if error.contains("no leader") => {}
+            None if member.canary.as_ref().is_some_and(|canary| canary.stop.is_some()) => {}
             None => member.complaints.push(error.clone()),
         }
     }

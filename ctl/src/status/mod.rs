@@ -14,7 +14,7 @@
 mod cluster;
 mod foreign;
 mod inspector;
-mod local;
+pub(crate) mod local;
 mod member;
 mod show;
 #[cfg(test)]
@@ -186,7 +186,7 @@ const DETAILS: &str = r"Lists the members, probes each at its client URLs, and p
 name, role, version, apply lag in entries, database size and quota usage, free
 disk space, time to the earliest certificate expiry, and alarms. Problems
 follow, with the commands to run next. etcd members report neither free disk
-space nor their peer certificate.
+space nor their peer certificate. A canary adds its verdict.
 
 Without endpoints it uses the URLs and certificates of the member that runs on
 this host. That needs root, or the member's user.
@@ -213,6 +213,11 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
                       is_broken, is_upload_failing, is_verification_failing,
                       is_hold_exceeded, is_verification_blocked,
                       is_verification_overdue, is_retention_failing
+    canary            null for other members; applied_revisions, hash_matches,
+                      matched_revision, stop (revision, is_mismatch),
+                      is_promoted, is_unverified, diverged_members[],
+                      etcd_member, usage and etcd_usage (cpu_cores,
+                      memory_bytes, disk_bytes)
     complaints[]
   findings[]
     name, members[], text
@@ -226,5 +231,6 @@ client_certificate, complaint,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
-continuous_backup_unset.
+continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
+etcd_diverged.
 ";

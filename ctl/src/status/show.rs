@@ -3,7 +3,7 @@
 
 use crate::print::{OutputBuffer, iec_bytes};
 use rusd_gocompat::escape_unprintable;
-use rusd_health::{Cluster, Finding, Member, Role, days};
+use rusd_health::{Canary, Cluster, Finding, Member, Role, days};
 use rustix::termios::tcgetwinsize;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -32,6 +32,11 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
     if let Some((_, backup)) = rusd_health::continuous_backup_of(cluster.members.iter()) {
         text.line(format!("\nContinuous backup: {backup}."));
     }
+    for member in &cluster.members {
+        if let Some(canary) = &member.canary {
+            verdict(&mut text, &member.name, canary, width);
+        }
+    }
     if findings.is_empty() {
         text.line("\nAll is well.");
     }
@@ -52,6 +57,16 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         wrapped(&mut text, &format!("Note: {note}"), width);
     }
     text
+}
+
+fn verdict(text: &mut OutputBuffer, name: &str, canary: &Canary, width: usize) {
+    text.line("");
+    wrapped(text, &format!("Canary {name}: {}.", canary.summary()), width);
+    let heading = [String::new(), "canary".into(), escape_unprintable(&canary.etcd_heading())];
+    for [resource, own, etcd] in [heading].into_iter().chain(canary.figures()) {
+        text.line(truncate(&format!("    {resource:8}{own:12}{etcd}"), width));
+    }
+    wrapped(text, &canary.note(), width);
 }
 
 fn table(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usize) {
@@ -121,7 +136,11 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         .iter()
         .filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| escape_unprintable(&alarm.name)).collect();
-    let role = if member.role == Role::Unstarted { "new" } else { member.role.name() };
+    let role = match member.role {
+        Role::Unstarted => "new",
+        Role::Learner if member.is_canary => "canary",
+        role => role.name(),
+    };
     [
         escape_unprintable(&member.name),
         role.to_owned(),

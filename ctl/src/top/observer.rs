@@ -93,11 +93,19 @@ impl Observer {
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
-        let seen = join_all(self.members.iter().map(|member| self.sample(member, prefix))).await;
+        // A canary publishes a name, but no client URL.
+        let (hidden, listed): (Vec<_>, Vec<_>) = self.members.iter().partition(|member| {
+            member.is_learner
+                && !member.name.is_empty()
+                && member.client_ur_ls.is_empty()
+                && !self.clients.contains_key(&member.id)
+        });
+        let seen = join_all(listed.into_iter().map(|member| self.sample(member, prefix))).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
             match client {
                 Some(client) => drop(self.clients.insert(seen.member.id, client)),
+                None if seen.member.client_ur_ls.is_empty() => {}
                 None => drop(self.clients.remove(&seen.member.id)),
             }
             members.push(seen);
@@ -107,6 +115,9 @@ impl Observer {
             .map(|why| format!("Clients and slow requests unavailable: {why}."))
             .into_iter()
             .collect();
+        for Member { name, .. } in hidden {
+            notes.push(format!("Canary {name} is not shown: add its client URL to --endpoints."));
+        }
         let responses: Vec<_> = members.iter().filter_map(|one| one.prefixes.as_ref()).collect();
         let prefixes = match with_all_watchers(&responses) {
             Some(prefixes) => Ok(prefixes),
@@ -191,7 +202,8 @@ impl Observer {
             return Ok(client.clone());
         }
         if member.client_ur_ls.is_empty() {
-            return Err("added but never started".into());
+            let is_new = member.name.is_empty();
+            return Err(if is_new { "added but never started" } else { "no client URL" }.into());
         }
         member_client(&self.settings, &member.client_ur_ls)
             .await
