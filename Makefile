@@ -98,7 +98,7 @@ ui: ## lint the web UI and test it in a real browser; KEYS sets the store size
 	scripts/ui-test.sh
 
 .PHONY: screenshot
-screenshot: build ## docs/ui.png from a real cluster after an hour of load
+screenshot: build ## docs/ui.png from a real cluster after five minutes of load
 	cd tests/ui && npm ci --no-audit --no-fund --loglevel=error
 	RUSD_BIN=target/release/rusd node tests/ui/screenshot.js
 
@@ -119,6 +119,11 @@ releases: ## the older builds of rusd and etcd that `make upgrade` runs; the fir
 
 upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
 	$(cargo_test) --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
+
+.PHONY: mixed
+mixed: ## the canary and `rusd to-etcd` against etcd 3.5, 3.6 and 3.7; the full disk needs root
+	tools/build.sh etcdctl etcdutl bbolt etcd former-etcd oldest-etcd
+	$(cargo_test) --test beside_etcd -- --include-ignored mixed::
 
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root

@@ -15,6 +15,7 @@ declare -A arguments=(
     [outside-crate]="outside-crate"
     [k8s]="k8s"
     [upgrade]="upgrade"
+    [mixed]="mixed"
     [fault-stories]="fault-stories"
     [fault]="fault MINUTES=$minutes"
     [sim]="build sim RUSD_BIN=target/release/rusd MINUTES=$minutes"
@@ -27,7 +28,7 @@ declare -A arguments=(
     [packages]="package package-test"
     [envelope]="envelope ONLY=*"
 )
-[ $# -gt 0 ] || set -- etcd-tests outside-crate k8s upgrade fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
+[ $# -gt 0 ] || set -- etcd-tests outside-crate k8s upgrade mixed fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
 for suite in "$@"; do
     [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
 done

@@ -2,3 +2,4 @@
 
 mod conformance;
 mod etcd_files;
+mod mixed;

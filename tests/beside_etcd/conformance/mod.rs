@@ -13,11 +13,11 @@
 //! and the previous requests.
 
 mod at_size;
-mod build;
-mod call;
+pub mod build;
+pub mod call;
 mod compact;
 mod downgrade;
-mod generate;
+pub mod generate;
 mod http;
 mod large;
 mod lease;
@@ -28,7 +28,7 @@ mod no_leader;
 mod pair;
 mod random;
 mod range;
-mod recreated;
+pub mod recreated;
 mod txn;
 mod unknown;
 mod watch;

@@ -50,7 +50,7 @@ impl Recreated {
 
 /// Whether a put follows a delete of its key in either branch. `deleted` are the deletes that may
 /// run before this transaction, and afterwards also those of its own.
-fn may_recreate<'t>(txn: &'t TxnRequest, deleted: &mut Vec<&'t DeleteRangeRequest>) -> bool {
+pub fn may_recreate<'t>(txn: &'t TxnRequest, deleted: &mut Vec<&'t DeleteRangeRequest>) -> bool {
     let before = deleted.clone();
     [&txn.success, &txn.failure].into_iter().any(|branch| {
         let mut here = before.clone();

@@ -53,9 +53,12 @@ pub struct Load {
 impl Load {
     /// Starts them all, with one watcher for each member.
     pub async fn start(cluster: &Cluster) -> Self {
-        let clients = Clients(
-            cluster.members.iter().map(|member| Client::new(&member.client_url())).collect(),
-        );
+        Self::on(&cluster.endpoints()).await
+    }
+
+    /// Does the same with these endpoints only.
+    pub async fn on(urls: &[String]) -> Self {
+        let clients = Clients(urls.iter().map(|url| Client::new(url)).collect());
         let id = clients.0[0]
             .lease
             .clone()
@@ -86,10 +89,10 @@ impl Load {
             .map(|name| tokio::spawn(write(clients.clone(), name, acks.clone(), stop.clone())))
             .collect();
         tasks.push(tokio::spawn(keep_alive(clients.clone(), id, stop.clone())));
-        let watchers = (0..cluster.len())
+        let watchers = (0..urls.len())
             .map(|first| tokio::spawn(watch(clients.clone(), first, from, until.clone())))
             .collect();
-        let patient = Client::long_timeout(&cluster.members[0].client_url());
+        let patient = Client::long_timeout(&urls[0]);
         Self { clients, patient, acks, stop, until, from, lease: id, tasks, watchers }
     }
 

@@ -29,6 +29,8 @@ pub struct Member {
     pub client_port: u16,
     /// The peer port.
     pub peer_port: u16,
+    /// The scheme of the peer URL.
+    pub peer_scheme: &'static str,
     /// Flags that come after all others, so that they take precedence.
     pub flags: Vec<String>,
     /// Environment variables.
@@ -48,9 +50,9 @@ impl Member {
         format!("http://{}:{}", self.host, self.client_port)
     }
 
-    /// `http://HOST:PEER_PORT`.
+    /// `SCHEME://HOST:PEER_PORT`.
     pub fn peer_url(&self) -> String {
-        format!("http://{}:{}", self.host, self.peer_port)
+        format!("{}://{}:{}", self.peer_scheme, self.host, self.peer_port)
     }
 
     /// The child process. Panics if there is none.
@@ -125,6 +127,7 @@ impl Cluster {
             host,
             client_port,
             peer_port,
+            peer_scheme: "http",
             flags,
             environment,
             prefix,
