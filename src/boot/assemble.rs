@@ -17,7 +17,7 @@
 //!    and a thousand watchers must not delay a heartbeat.
 //! 5. **Peers are served until the runtimes stop.** A leader transfer still needs them.
 
-use super::listeners::serve_peers;
+use super::listeners::{peer_router, serve_peers};
 use super::results::ResultDispatcher;
 use super::startup_progress::StartupProgress;
 use super::tls_setup::TlsSetup;
@@ -49,9 +49,11 @@ use crate::server::requests::propose::Proposer;
 use crate::server::requests::quota::Quota;
 use crate::server::requests::read::ReadIndex;
 use crate::server::requests::version_gate::VersionGate;
+use crate::server::verdict::Verdict;
 use crate::watch::Hub;
 use crate::watch::history::StateHistory;
 use rand::Rng;
+use rusd_canary::Canary;
 use rusd_network::{Liveness, PeerLinks, PeerTable, Service};
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
@@ -94,6 +96,7 @@ impl StoreSource {
             Self::TakenOver(ready) => (ready.open(results)?, true),
         };
         let is_chosen = chosen.is_some();
+        bootstrap::record_wal_dir(&opened.engine.directory(), chosen.as_deref());
         opened.engine.check_space();
         if !is_chosen && opened.engine.is_low() {
             // The journal would use the last of the disk space, and can wait.
@@ -176,7 +179,7 @@ pub async fn assemble(
     client_runtime: &Handle,
     (owner, end): (&Owner<'_>, &CancellationToken),
     progress: &Arc<StartupProgress>,
-) -> Result<(Api, Option<LogPosition>), BootError> {
+) -> Result<(Api, Option<LogPosition>, Option<Arc<Canary>>), BootError> {
     let stop = &owner.request.stop;
     // Use the names from the flags until the members have published theirs.
     let initial_members =
@@ -197,7 +200,7 @@ pub async fn assemble(
         (opened.committed, opened.pending_single_member_index(stored.member_id)?);
     let is_new = is_untouched(&opened) && !stored.joins;
 
-    let (api, service) =
+    let (mut api, service) =
         start_consensus(config, &stored, opened, &results, &secured, client_runtime).await?;
     let server = &api.server;
     progress.set_server(server.clone());
@@ -213,15 +216,21 @@ pub async fn assemble(
         }
     }
     // (3) Whatever needs a quorum waits for it in a task, or later in `super::serve_clients`.
-    tasks::for_peers(server, service.clone(), &peer);
-    serve_peers(server, service, peer)?;
+    let canary = server.config.canary.then(|| tasks::for_canary(server));
+    if let Some(canary) = &canary {
+        api.leader_leases = canary.clone();
+        serve_peers(canary.router(), peer)?;
+    } else {
+        tasks::for_peers(server, service.clone(), &peer);
+        serve_peers(peer_router(server, service), peer)?;
+    }
     tasks::for_clients(&api, client_runtime, end);
     let initial_members = if stored.joins { Vec::new() } else { stored.founders };
     tasks::for_background_work(server, initial_members.clone(), stop);
     if is_new {
         tasks::for_bootstrap(server, initial_members, owner.has_new_address, progress);
     }
-    Ok((api, committed))
+    Ok((api, committed, canary))
 }
 
 /// The first stage: opens the store, and confirms this member's identity.
@@ -276,7 +285,7 @@ pub async fn start_consensus(
     secured: &TlsSetup,
     client_runtime: &Handle,
 ) -> Result<(Api, Service), StartError> {
-    let OpenedStore { engine, state, log_store, state_machine, .. } = opened;
+    let OpenedStore { engine, state, log_store, mut state_machine, .. } = opened;
     let (identity, waiters) = (stored.identity(), &results.waiters);
     let leadership = Arc::new(RaftLeadership::default());
     let leases = Leases::new(
@@ -308,6 +317,15 @@ pub async fn start_consensus(
     );
     let presence = Liveness::new(links.clone());
     let log = log_store.clone();
+    let mut verdict = None;
+    if config.canary {
+        let known = stored.founders.iter().map(|member| member.id).collect();
+        let opened = Verdict::open(&config, &engine, identity.member_id, known)
+            .map_err(|error| StartError::Storage(error.to_string()))?;
+        state_machine = state_machine.with_translator(opened.clone());
+        results.follow_etcd();
+        verdict = Some(opened);
+    }
     let consensus = Consensus::start(
         &config,
         &identity,
@@ -362,6 +380,7 @@ pub async fn start_consensus(
         continuous: Default::default(),
         certificates: secured.certificates(),
         revision_times: Default::default(),
+        verdict,
         peer_status: PeerStatusCache::new(crate::metrics::render_for_checks),
     });
     leadership.set_server(&server);

@@ -107,12 +107,8 @@ impl Listeners {
     }
 }
 
-/// Serves the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
-pub fn serve_peers(
-    server: &Arc<Server>,
-    service: rusd_network::Service,
-    ports: Vec<Port>,
-) -> Result<(), BootError> {
+/// The routes of the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
+pub fn peer_router(server: &Arc<Server>, service: rusd_network::Service) -> axum::Router {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
         .build_v1()
@@ -120,9 +116,13 @@ pub fn serve_peers(
     let services =
         Routes::new(service.into_server()).add_service(reflection).prepare().into_axum_router();
     let clients_at = server.config.advertise_client_urls.join(" and ");
-    let router = services
+    services
         .merge(http::peer_router(server.clone()))
-        .fallback(move |request| http::wrong_port(request, clients_at.clone()));
+        .fallback(move |request| http::wrong_port(request, clients_at.clone()))
+}
+
+/// Serves the peer ports until the runtime stops.
+pub fn serve_peers(router: axum::Router, ports: Vec<Port>) -> Result<(), BootError> {
     for port in ports {
         let terms = ServeOptions {
             endpoint: "peer",

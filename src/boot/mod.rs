@@ -54,6 +54,7 @@ use listeners::Listeners;
 pub use ports::{PortError, Ports};
 pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
+use rusd_canary::{Canary, CanaryError};
 use rusd_network::membership::FencingReason;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
@@ -99,6 +100,8 @@ pub enum BootError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Publish(#[from] PublishError),
+    #[error(transparent)]
+    Canary(#[from] CanaryError),
     #[error("--rusd-backup-to: {0}")]
     Backup(#[from] ArchiveError),
     #[error("--distributed-tracing-address: {0}")]
@@ -172,6 +175,7 @@ pub(crate) enum Exit {
 
 /// Checks all that can be checked before a port is bound.
 pub(crate) fn prepare(config: &Config) -> Result<TlsSetup, BootError> {
+    crate::identity::canary::check_directory(config).map_err(CanaryError::from)?;
     let secured = TlsSetup::new(config)?;
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
@@ -283,7 +287,7 @@ async fn run_member(
         return Ok(Exit::Stopped(Ok(())));
     };
     let end = CancellationToken::new();
-    let (api, committed) = match progress
+    let (api, committed, canary) = match progress
         .during(
             StartupPhase::Opening,
             assemble(config, initial_state, peer, secured, &front, (owner, &end), &progress),
@@ -296,19 +300,22 @@ async fn run_member(
     let server = api.server.clone();
     let listeners = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
     listeners.serve_metrics(metrics)?;
+    let canary = canary.as_deref();
+    let ports = (client, client_http);
     let ended = tokio::select! {
-        result = serve_clients(&listeners, committed, (client, client_http), owner, &progress) => result,
+        result = serve_clients(&listeners, committed, canary, ports, owner, &progress) => result,
         error = failure(&server) => Err(error),
+        Some(error) = async { Some(canary?.failure().await) } => Err(error.into()),
     };
     let result = match ended {
         Err(BootError::Removed) => {
-            let is_untouched = rejoin::is_untouched(&server).await;
+            let is_untouched = canary.is_none() && rejoin::is_untouched(&server).await;
             let rejoins = is_untouched && rejoin::adopt_replacement_id(&server).await;
             if !rejoins {
                 // The messages are etcd's.
                 tracing::warn!(error = %BootError::Removed, "server error");
                 tracing::warn!(
-                    advice = bootstrap::REJOIN_ADVICE,
+                    advice = canary.is_none().then_some(bootstrap::REJOIN_ADVICE),
                     "data-dir used by this member must be removed"
                 );
             }
@@ -364,6 +371,9 @@ async fn take_over(
     peer: &[Port],
     progress: &StartupProgress,
 ) -> Result<(), BootError> {
+    if config.canary {
+        return Ok(());
+    }
     live_takeover::clean_up(config);
     let panicked = |error| BootError::Threads(std::io::Error::other(error));
     let place = live_takeover::takeover(config);
@@ -382,6 +392,7 @@ async fn take_over(
 async fn serve_clients(
     listeners: &Listeners,
     committed: Option<LogPosition>,
+    canary: Option<&Canary>,
     (client, client_http): (Vec<Port>, Vec<Port>),
     owner: &Owner<'_>,
     progress: &StartupProgress,
@@ -411,7 +422,7 @@ async fn serve_clients(
         std::future::pending().await
     };
     let is_ready = tokio::select! {
-        is_ready = get_ready(server, committed, stop, progress) => is_ready,
+        is_ready = get_ready(server, committed, canary, stop, progress) => is_ready,
         failed = without_quorum => failed,
     };
     if is_ready? {
@@ -429,6 +440,7 @@ async fn serve_clients(
 async fn get_ready(
     server: &Arc<Server>,
     committed: Option<LogPosition>,
+    canary: Option<&Canary>,
     stop: &CancellationToken,
     progress: &StartupProgress,
 ) -> Result<bool, BootError> {
@@ -443,6 +455,10 @@ async fn get_ready(
         .is_none()
     {
         return Ok(false);
+    }
+    if let Some(canary) = canary {
+        let published = progress.during(StartupPhase::CatchingUp, canary.publish());
+        return Ok(stop.run_until_cancelled(published).await.is_some());
     }
     // Only a restart has anything to compare.
     if server.config.initial_corrupt_check && committed.is_some() {

@@ -193,6 +193,12 @@ impl StartupProgress {
 
     async fn catch_up_wait_reason(&self, phase: StartupPhase, server: &Server) -> WaitReason {
         let status = server.consensus.status();
+        if status.leader == 0 && self.config.canary {
+            let urls = self.config.advertise_peer_urls.join(",");
+            return WaitReason::Peers(format!(
+                "waiting for etcd's leader, which must be able to connect to {urls}"
+            ));
+        }
         if status.leader == 0 {
             return leader_wait_reason(server).await;
         }

@@ -4,7 +4,7 @@
 //! | group | runtime | starts | stops |
 //! |---|---|---|---|
 //! | [`for_consensus`] | consensus | with openraft | with openraft, after the last request |
-//! | [`for_peers`] | consensus | when peers are served | with openraft |
+//! | [`for_peers`] or [`for_canary`] | consensus | when peers are served | with openraft |
 //! | [`for_clients`], leases, backup | consensus | once peers are served | after the last request |
 //! | [`for_clients`], watches, metrics | front | once peers are served | after the last request |
 //! | [`for_background_work`] | consensus | once peers are served | at the first signal |
@@ -30,8 +30,10 @@ use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss}
 use crate::server::continuous;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::members::fencing;
+use crate::server::verdict;
 use crate::watch::history::StateHistory;
 use futures::future::BoxFuture;
+use rusd_canary::Canary;
 use rusd_network::timeouts::SINGLE_MEMBER_DELAY;
 use rusd_network::{Service, routing};
 use rusd_transport::Port;
@@ -88,6 +90,12 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     let group = TaskGroup { runtime: &Handle::current(), end: consensus.stopping() };
     group.start("raft status", |_| consensus.clone().track_metrics());
     group.start("leader discovery", |_| consensus.clone().refresh_leader_cache());
+    group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
+    group.start("log purging", |_| LogPurger::of(server).run());
+    if server.config.canary {
+        // The others campaign, lead or speak rusd's peer protocol.
+        return;
+    }
     group.start_cancellable("heartbeats", heartbeats::run(consensus.clone()));
     // The cluster that this member was restored from may still run. The delay only spares clients
     // some stale reads: the same side yields without it.
@@ -99,7 +107,6 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         election::run(consensus.clone(), server.config.early_election, delay),
     );
     group.start_cancellable("forwarding", forwarding);
-    group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
     let member = server.clone();
     // On a nearly full disk, the peers' reports decide whether writes must stop.
     let is_covered = move |id| !member.engine.is_low() && member.consensus.heartbeats_cover(id);
@@ -114,7 +121,6 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         let liveness = server.members.presence();
         Box::pin(fencing::watch(&server.consensus, liveness, &server.state, &server.engine, read))
     });
-    group.start("log purging", |_| LogPurger::of(server).run());
     group.start_background("delta purging", server, |server| Box::pin(delta_purging::run(server)));
 }
 
@@ -126,6 +132,14 @@ pub fn for_peers(server: &Server, service: Service, ports: &[Port]) {
     let liveness = server.members.presence().clone();
     let requires_tls = !ports.iter().all(Port::accepts_plaintext);
     group.start_cancellable("peer routes", routing::run(links, liveness, service, requires_tls));
+}
+
+/// Starts following an etcd cluster, in place of [`for_peers`].
+pub fn for_canary(server: &Arc<Server>) -> Arc<Canary> {
+    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
+    let (canary, following) = Canary::new(server.clone());
+    group.start_cancellable("canary", following);
+    canary
 }
 
 /// Starts the tasks that clients need until their last request has finished.
@@ -163,10 +177,6 @@ pub fn for_background_work(
     stop: &CancellationToken,
 ) {
     let group = TaskGroup { runtime: &Handle::current(), end: stop };
-    let (history, leadership) =
-        (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
-    let compactor = Compactor::new(server.config.auto_compaction, history, leadership);
-    group.start("auto compaction", |stop| compactor.run(stop));
     group.start("garbage collection", |stop| compactor::collect_garbage(server.clone(), stop));
     group.start("certificates", |stop| server.certificates.clone().watch(stop));
     group.start("self-check", |stop| {
@@ -177,6 +187,19 @@ pub fn for_background_work(
             stop,
         )
     });
+    group.start_background("space", server, |server| Box::pin(space::watch(server)));
+    group.start_background("space reclamation", server, |server| Box::pin(reclaim::run(server)));
+    group.start_background("revision timestamps", server, |server| {
+        Box::pin(revision_times::sample(server))
+    });
+    if server.config.canary {
+        // The others are left to etcd's members.
+        return group.start_background("verdict", server, |server| Box::pin(verdict::run(server)));
+    }
+    let (history, leadership) =
+        (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
+    let compactor = Compactor::new(server.config.auto_compaction, history, leadership);
+    group.start("auto compaction", |stop| compactor.run(stop));
     group.start_background("cluster version", server, |server| {
         Box::pin(cluster_version::decide(server, server.members.presence()))
     });
@@ -188,17 +211,12 @@ pub fn for_background_work(
     });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
-    group.start_background("space", server, |server| Box::pin(space::watch(server)));
-    group.start_background("space reclamation", server, |server| Box::pin(reclaim::run(server)));
     group
         .start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));
     group.start_background("corruption check under an alarm", server, |server| {
         Box::pin(corruption::verify_alarm(server))
     });
     group.start_background("backups", server, |server| Box::pin(backups::run(server)));
-    group.start_background("revision timestamps", server, |server| {
-        Box::pin(revision_times::sample(server))
-    });
     if !unnamed.is_empty() {
         let server = server.clone();
         group.start_cancellable("initial member names", async move {

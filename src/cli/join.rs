@@ -223,6 +223,9 @@ async fn prepared_or_stopped(config: Config, flags: Vec<String>) -> Result<(), S
 }
 
 fn prepare(config: &Config, flags: &[String]) -> Result<(), String> {
+    if config.canary {
+        return Err("--rusd-canary cannot be combined with `rusd join`, which adds a voter".into());
+    }
     pod_snapshots::restore_staged(&config.data_dir, flags)
         .map_err(|error| format!("failed to delete the staged snapshot: {error}"))?;
     set_aside_removed(config)?;

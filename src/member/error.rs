@@ -3,6 +3,7 @@
 use crate::boot::BootError;
 use crate::config::{ConfigError, ParseError};
 use crate::identity::bootstrap::BootstrapError;
+use rusd_canary::CanaryError;
 use rusd_storage::StorageError;
 use std::fmt;
 use std::sync::Arc;
@@ -96,7 +97,9 @@ fn boot_kind(error: &BootError) -> ErrorKind {
         E::Storage(_) | E::TakeOver(_) | E::Inconsistent(_) => ErrorKind::Storage,
         E::Bootstrap(error) => bootstrap_kind(error),
         E::Removed => ErrorKind::Removed,
+        E::Canary(CanaryError::DiskFull(_) | CanaryError::Snapshot(_)) => ErrorKind::Storage,
         E::Publish(_)
+        | E::Canary(_)
         | E::Wiped(_)
         | E::OtherIncarnation { .. }
         | E::SplitBrain { .. }

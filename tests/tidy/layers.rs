@@ -23,11 +23,27 @@ fn openraft_is_named_in_few_places() {
     let allowed = [
         "storage/src/raft/",
         "network/src/",
+        "crates/canary/src/follower.rs",
         "crates/server/src/consensus/",
         "crates/server/src/requests/propose.rs",
         "crates/server/src/requests/read.rs",
     ];
     assert_eq!(users(&PRODUCT, "openraft::", &allowed), Vec::<String>::new());
+}
+
+/// etcd trusts a learner completely, so all that a canary can send is listed in one file.
+#[test]
+fn only_one_file_of_the_canary_writes_to_etcd() {
+    for (path, text) in sources("crates/canary/src") {
+        let forbidden: &[&str] = if path.ends_with("/outbound.rs") {
+            &["GONE", "FORBIDDEN", "from_u16"]
+        } else {
+            &["encode", "IntoResponse", "Request::post", "Request::builder", ".route(", "trigger()"]
+        };
+        for word in forbidden {
+            assert!(!code(without_tests(&text)).any(|line| line.contains(word)), "{path}: {word}");
+        }
+    }
 }
 
 /// Keeps it easy to see which tasks a member runs, on which threads, and what stops them.
@@ -77,6 +93,7 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
             "rusd_etcdfiles",
             &[
                 "crates/backup/src/",
+                "crates/canary/src/",
                 "src/boot/live_takeover.rs",
                 "crates/frontend/src/grpc/snapshot.rs"
             ]

@@ -132,6 +132,8 @@ pub enum ConfigError {
          LeaseCheckpoint"
     )]
     PersistWithoutCheckpoint,
+    #[error("--rusd-canary cannot be combined with --{0}")]
+    NotForCanary(&'static str),
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion(String),
     #[error("min version ({0}) is greater than max version ({1})")]

@@ -208,6 +208,8 @@ pub struct Config {
     pub bcrypt_cost: u64,
     /// Scheduled backups.
     pub backups: BackupConfig,
+    /// `--rusd-canary`: whether this member is a learner of an etcd cluster.
+    pub canary: bool,
     /// `--rusd-take-over`: whether to wait for an etcd running on the data directory to exit.
     pub take_over: bool,
     /// `--rusd-take-over-user`: name and password.
@@ -363,6 +365,7 @@ impl Config {
             )),
             bcrypt_cost: flags.uint("bcrypt-cost"),
             backups: BackupConfig::new(flags)?,
+            canary: canary(flags)?,
             take_over: flags.boolean("rusd-take-over"),
             take_over_user: flags
                 .text("rusd-take-over-user")
@@ -451,6 +454,18 @@ fn check_rest(flags: &Flags) -> Result<(), ConfigError> {
         return Err(ConfigError::Fallback);
     }
     if flags.int("max-learners") < 0 { Err(ConfigError::MaxLearners) } else { Ok(()) }
+}
+
+/// Returns `--rusd-canary`. A canary replaces no member, and its data is on trial, so it makes no
+/// backups.
+fn canary(flags: &Flags) -> Result<bool, ConfigError> {
+    if !flags.boolean("rusd-canary") {
+        return Ok(false);
+    }
+    let switch = ["force-new-cluster", "rusd-take-over"].into_iter().find(|it| flags.boolean(it));
+    let backup =
+        ["rusd-backup-to", "rusd-backup-dir"].into_iter().find(|it| !flags.text(it).is_empty());
+    switch.or(backup).map_or(Ok(true), |flag| Err(ConfigError::NotForCanary(flag)))
 }
 
 fn auto_compaction(flags: &Flags) -> Result<Retention, ConfigError> {

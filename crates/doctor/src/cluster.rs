@@ -17,6 +17,9 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Compares this member's identity with what its peers report.
 pub async fn check(target: &Target, probes: &[PeerProbe]) -> Vec<Finding> {
+    if let Err(refusal) = rusd_identity::canary::check_directory(&target.config) {
+        return vec![Finding::error(refusal.to_string(), "see docs/canary.md")];
+    }
     match &target.identity {
         Err(_) => Vec::new(),
         Ok(Some(stored)) => check_restart(target, stored, probes),
@@ -336,6 +339,7 @@ fn remedy(error: &BootstrapError, config: &Config, probes: &[PeerProbe]) -> Stri
              same one here"
                 .into()
         }
+        BootstrapError::Canary(_) => "see docs/canary.md".into(),
         BootstrapError::NotRusd => "migrate the etcd members first; see docs/migration.md".into(),
         BootstrapError::NothingToForce(_) => "remove --force-new-cluster".into(),
         BootstrapError::Domain(_) => {

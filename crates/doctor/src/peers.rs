@@ -91,7 +91,7 @@ pub fn check(target: &Target, probes: &[PeerProbe]) -> Vec<Finding> {
 fn check_probe(one: &PeerProbe, target: &Target) -> Option<Finding> {
     let PeerProbe { name, url, result } = one;
     let failure = match result {
-        Ok(reply) if !reply.is_rusd => {
+        Ok(reply) if !reply.is_rusd && !target.config.canary => {
             let text = format!(
                 "{name:?} at {url} is an etcd member, and etcd and rusd can't be mixed in one \
                  cluster"

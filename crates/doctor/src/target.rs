@@ -204,7 +204,8 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
         );
         return Some(Finding::error(text, add));
     }
-    let is_rolled_back = directory.join("SET-BACK").exists() && !config.force_new_cluster;
+    let is_rolled_back =
+        directory.join("SET-BACK").exists() && !config.force_new_cluster && !stored.is_canary();
     let replace = format!("`rusd replace {:x}` on a running member, {then}", stored.member_id);
     is_rolled_back.then(|| Finding::error(bootstrap::rolled_back(stored.member_id), replace))
 }

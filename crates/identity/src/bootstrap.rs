@@ -18,8 +18,8 @@ use super::directory::{
     REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive,
 };
 pub use super::directory::{
-    clear_rolled_back, is_rolled_back, mark_forced, mark_removed, mark_rolled_back, member_dir,
-    reject_other_member, was_forced,
+    clear_rolled_back, is_removed, is_rolled_back, mark_forced, mark_removed, mark_rolled_back,
+    member_dir, record_wal_dir, recorded_wal_dir, reject_other_member, was_forced,
 };
 pub use super::errors::{
     ALREADY_FORCED, BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation,
@@ -45,6 +45,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Determines this member's identity. It is on disk when this returns.
 pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
     let directory = member_dir(config);
+    identity::canary::check_directory(config)?;
     check_data_dir(config)?;
     if let Some(stored) = identity::load(&directory)? {
         if directory.join(REMOVED).exists() {
@@ -102,7 +103,7 @@ pub async fn identify_empty(
     config: &Config,
     dialer: &Dialer,
 ) -> Result<StoredIdentity, BootstrapError> {
-    if config.join_existing {
+    if config.join_existing || config.canary {
         join(config, dialer).await
     } else {
         new_cluster(config, dialer).await
@@ -285,6 +286,10 @@ async fn join_via(
     remote: RemoteCluster,
 ) -> Result<StoredIdentity, BootstrapError> {
     let id = our_id(config, &remote)?;
+    if config.canary {
+        identity::canary::check_cluster(dialer, &remote, id).await?;
+        return Ok(StoredIdentity { format: identity::CANARY_FORMAT, ..identity_in(&remote, id) });
+    }
     let joining = joining_identity(dialer, &remote, id).await?;
     if remote.members.iter().filter(|member| member.is_learner).count() > config.max_learners {
         return Err(BootstrapError::TooManyLearners);
@@ -301,16 +306,17 @@ async fn joining_identity(
     id: u64,
 ) -> Result<StoredIdentity, BootstrapError> {
     check_compatible(dialer, remote, id).await?;
+    Ok(identity_in(remote, id))
+}
+
+fn identity_in(remote: &RemoteCluster, id: u64) -> StoredIdentity {
     let known = |member: &RemoteMember| InitialMember {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
     };
-    Ok(StoredIdentity::of_running_cluster(
-        id,
-        remote.cluster_id,
-        remote.members.iter().map(known).collect(),
-    ))
+    let members = remote.members.iter().map(known).collect();
+    StoredIdentity::of_running_cluster(id, remote.cluster_id, members)
 }
 
 /// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in

@@ -15,6 +15,8 @@ use std::path::PathBuf;
 pub enum BootstrapError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Canary(#[from] CanaryRefusal),
     #[error("open {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("cannot access data directory: open {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
@@ -100,7 +102,7 @@ pub enum BootstrapError {
     Incompatible,
     #[error(
         "incompatible with current running cluster: its members don't speak rusd's peer \
-         protocol (they may be running etcd)"
+         protocol (they may be running etcd). To try rusd as a learner of etcd, use --rusd-canary"
     )]
     NotRusd,
     #[error("membership: too many learner members in cluster")]
@@ -202,4 +204,49 @@ pub fn corrupt(id: u64) -> String {
          of its data dir, {}. Then disarm the alarm, if there is one (etcdctl alarm disarm)",
         replace_advice(id)
     )
+}
+
+/// How to begin again, after a canary has lost its data.
+pub const RESTART_ADVICE: &str = "Remove the canary with `etcdctl member remove`, delete its data \
+     dir, and add it again as a learner";
+
+/// Why a member must not run as a canary, or only as one.
+#[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum CanaryRefusal {
+    #[error(
+        "--rusd-canary: {} holds a member's data, and is not a canary's; nothing was touched. \
+         Give the canary an empty --data-dir", .0.display()
+    )]
+    MembersDirectory(PathBuf),
+    #[error(
+        "{} belongs to a canary, which cannot become an ordinary member. Start it with \
+         --rusd-canary, or choose another --data-dir", .0.display()
+    )]
+    CanarysDirectory(PathBuf),
+    #[error(
+        "--rusd-canary: member {0:x}, which has these peer URLs, is a voter. A canary must be \
+         added with --learner, under peer URLs of its own"
+    )]
+    Voter(u64),
+    #[error(
+        "member {0:x} has already been bootstrapped, and this data dir is empty. Check \
+         --data-dir. If the data is lost: {RESTART_ADVICE}"
+    )]
+    Wiped(u64),
+    #[error(
+        "member {0:x} has lost entries that it had acknowledged: its data dir was rolled back or \
+         wiped. {RESTART_ADVICE}"
+    )]
+    RolledBack(u64),
+    #[error(
+        "untested etcd version {0:?}: a canary follows only etcd 3.5, 3.6 and 3.7. Remove it \
+         with `etcdctl member remove`"
+    )]
+    UntestedVersion(String),
+    #[error(
+        "the cluster runs rusd, and a canary follows only etcd. Remove it with `etcdctl member \
+         remove`"
+    )]
+    RusdCluster,
 }

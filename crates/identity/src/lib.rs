@@ -7,6 +7,7 @@
 //! initial members, because a crash may occur between this file and Raft's first entry.
 
 pub mod bootstrap;
+pub mod canary;
 mod directory;
 pub mod discovery;
 mod errors;
@@ -30,6 +31,8 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
+/// The same fields in a canary's data dir. Releases without canaries reject this number.
+const CANARY_FORMAT: u32 = 101;
 
 /// This member's ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,6 +201,11 @@ impl StoredIdentity {
         cluster
     }
 
+    /// Whether this member is a learner of an etcd cluster.
+    pub fn is_canary(&self) -> bool {
+        self.format == CANARY_FORMAT
+    }
+
     /// Returns the ids.
     pub fn identity(&self) -> Identity {
         Identity {
@@ -235,8 +243,9 @@ pub fn load(member_dir: &Path) -> Result<Option<StoredIdentity>, IdentityError> 
     // The format is checked first, because a later one may have other fields.
     let value: serde_json::Value =
         serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-    if let Some(found) =
-        value["identity"]["format"].as_u64().filter(|found| *found != u64::from(FORMAT))
+    if let Some(found) = value["identity"]["format"]
+        .as_u64()
+        .filter(|found| ![FORMAT, CANARY_FORMAT].map(u64::from).contains(found))
     {
         return Err(IdentityError::UnknownFormat {
             path,

@@ -75,6 +75,12 @@ pub enum Error {
     /// A member on an older release could not decode the entry.
     #[error("not capable")]
     NotCapable,
+    /// A canary makes no proposals.
+    #[error("rpc not supported for learner")]
+    NotForLearner,
+    /// A canary has stopped serving, with its verdict.
+    #[error("{0}")]
+    CanaryStopped(String),
     /// A downgrade cannot start.
     #[error(transparent)]
     Downgrade(#[from] DowngradeError),

@@ -60,8 +60,11 @@ fn entry(error: &Error) -> Option<(Code, &'static str)> {
         ),
         Error::InvalidToken => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         Error::NotCapable => (Code::FailedPrecondition, "etcdserver: not capable"),
+        Error::NotForLearner => {
+            (Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
+        }
         Error::Downgrade(why) => downgrade_error(*why),
-        Error::Login(_) | Error::Storage(_) => return None,
+        Error::Login(_) | Error::Storage(_) | Error::CanaryStopped(_) => return None,
     })
 }
 
@@ -195,6 +198,9 @@ impl From<Error> for Status {
                 status
             }
             None if matches!(error, Error::Login(_)) => Status::unknown(error.to_string()),
+            None if matches!(error, Error::CanaryStopped(_)) => {
+                Status::data_loss(error.to_string())
+            }
             None => {
                 tracing::error!(%error, "storage error");
                 Status::unknown(error.to_string())
@@ -205,7 +211,7 @@ impl From<Error> for Status {
 
 /// Rejects an RPC because this member is a learner.
 pub fn not_for_learner() -> Status {
-    Status::failed_precondition("etcdserver: rpc not supported for learner")
+    Error::NotForLearner.into()
 }
 
 /// Reports a response that does not match its command, which is a bug.

@@ -258,6 +258,20 @@ fn conflicting_flags_exit_with_1_and_one_log_line() {
 }
 
 #[test]
+fn a_canary_refuses_the_flags_of_a_full_member() {
+    for arguments in [
+        &["--rusd-canary", "--force-new-cluster"],
+        &["--rusd-canary", "--rusd-take-over"],
+        &["--rusd-canary", "--rusd-backup-dir=backups"],
+    ] {
+        let ended = Sandbox::new().run(&rusd_testkit::rusd(), &row(arguments, 1, ""));
+        let flag = arguments[1].trim_end_matches("=backups");
+        assert_eq!(ended.code, Some(1));
+        assert_eq!(error_message(&ended), format!("--rusd-canary cannot be combined with {flag}"));
+    }
+}
+
+#[test]
 fn a_failed_start_exits_with_1_and_a_fatal_line() {
     check(FAILED_STARTS, Some("discovery failed"));
 }

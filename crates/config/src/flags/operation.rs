@@ -368,6 +368,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          unreachable. Beyond that the continuous backup gets a gap.",
     ),
     flag(
+        "rusd-canary",
+        Bool,
+        "false",
+        Implemented,
+        "Try rusd beside etcd 3.5 to 3.7: join as a learner, serve reads and watches, and compare \
+         hashes. Run `etcdctl member add --learner` first.",
+    ),
+    flag(
         "rusd-take-over",
         Bool,
         "false",

@@ -287,7 +287,7 @@ impl Api {
     }
 
     /// Waits until the local state is fresh enough for a read at `revision`. Fails if it is known
-    /// to be corrupt, or for a linearizable read on a learner.
+    /// to be corrupt, or for a linearizable read on a learner that is no canary.
     pub(super) async fn read_barrier(
         &self,
         serializable: bool,
@@ -299,7 +299,7 @@ impl Api {
         if serializable {
             return Ok(self.catch_up_to(revision).await?);
         }
-        if self.server.consensus.is_learner() {
+        if self.server.consensus.is_learner() && !self.server.config.canary {
             return Err(status::not_for_learner());
         }
         Ok(self.server.read.linearizable().await?)

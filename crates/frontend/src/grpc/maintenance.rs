@@ -67,6 +67,9 @@ impl Maintenance for Api {
         errors.extend(alarms.iter().map(|alarm| {
             format!("memberID:{} alarm:{}", alarm.member_id, alarm_name(alarm.r#type))
         }));
+        errors.extend(rusd_server::verdict::stopped(server));
+        // A canary's indexes are compared with those of etcd members.
+        let offset = if server.config.canary { rusd_storage::cluster::IMPORTS_BEGIN } else { 0 };
         let sizes = server.state.sizes();
         Ok(Response::new(pb::StatusResponse {
             // The leader may change meanwhile, but header and body must agree.
@@ -77,9 +80,9 @@ impl Maintenance for Api {
             version: rusd_config::names::ETCD_VERSION.into(),
             db_size: size(sizes.held),
             leader: raft.leader,
-            raft_index: raft.committed,
+            raft_index: raft.committed.saturating_sub(offset),
             raft_term: raft.term,
-            raft_applied_index: raft.applied,
+            raft_applied_index: raft.applied.saturating_sub(offset),
             errors,
             db_size_in_use: size(sizes.live),
             is_learner: raft.is_learner,

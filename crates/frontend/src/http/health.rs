@@ -40,6 +40,9 @@ impl HealthTarget for Server {
     }
     /// Reads a key. It counts as a range, as in etcd.
     async fn read(&self, linearizable: bool) -> Result<(), Error> {
+        if let Some(verdict) = rusd_server::verdict::stopped(self) {
+            return Err(Error::CanaryStopped(verdict));
+        }
         let whole = self.requests.range();
         let caught_up = if linearizable { self.read.linearizable().await } else { Ok(()) };
         let read = || {

@@ -88,6 +88,7 @@ pub struct Consensus {
     /// When this member last won an election.
     elected: LastSeen,
     pre_vote: bool,
+    pub(crate) is_canary: bool,
     stop: CancellationToken,
 }
 
@@ -99,7 +100,7 @@ impl Consensus {
 
     /// Runs `at` on the state in openraft's core; `None` once that has stopped. openraft's own
     /// `with_raft_state` logs an error whenever the caller was cancelled.
-    pub(crate) async fn read_state<T: Send + 'static>(
+    pub async fn read_state<T: Send + 'static>(
         &self,
         at: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
     ) -> Option<T> {
@@ -155,9 +156,9 @@ impl Consensus {
     }
 
     /// Sets whether the member record marks this member as a learner; `None` if there is no record.
-    /// Clients see a pending voter as a voter.
+    /// Clients see a pending voter as a voter, and a promoted canary as a learner.
     pub fn set_learner(&self, is_learner: Option<bool>) {
-        self.learner_status.by_record(is_learner);
+        self.learner_status.by_record(if self.is_canary { Some(true) } else { is_learner });
     }
 
     /// Returns the term of the last applied entry if this is a single-member cluster. No client can

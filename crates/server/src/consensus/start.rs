@@ -111,6 +111,7 @@ impl Consensus {
             released_term: AtomicU64::new(0),
             elected: LastSeen::default(),
             pre_vote: config.pre_vote,
+            is_canary: config.canary,
             stop: CancellationToken::new(),
         });
         consensus.leader_cache.update(&first);

@@ -376,6 +376,9 @@ impl ProposerInner {
         command: proposal::Command,
         principal: &Principal,
     ) -> Result<(Waiter, Proposal, usize), Error> {
+        if self.consensus.is_canary {
+            return Err(Error::NotForLearner);
+        }
         let backlog_max = if matches!(
             command,
             proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)

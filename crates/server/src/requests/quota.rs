@@ -79,6 +79,11 @@ impl Quota {
         self.is_disk_exhausted.store(is_exhausted, Relaxed);
     }
 
+    /// Whether the disk is low, and reclaiming will not help.
+    pub fn is_disk_exhausted(&self) -> bool {
+        self.is_disk_exhausted.load(Relaxed)
+    }
+
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
     /// larger quota may admit writes that exceed this one's.
     pub async fn is_exceeded(&self, server: &Server) -> bool {
@@ -221,7 +226,7 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
 /// Raises the alarm for this member, unless it is already active.
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
-    if server.state.is_alarmed(member_id, AlarmType::Nospace) {
+    if server.config.canary || server.state.is_alarmed(member_id, AlarmType::Nospace) {
         return;
     }
     let size = server.state.held_bytes();

@@ -19,6 +19,7 @@ use crate::consensus::Consensus;
 use crate::consensus::waiters::Waiters;
 use crate::requests::batcher::Batcher;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
@@ -28,8 +29,8 @@ use rusd_storage::apply::State;
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::Voters;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -58,7 +59,11 @@ struct ReadIndexInner {
     last_confirmers: Mutex<BTreeSet<u64>>,
     request_timeout: Duration,
     failures: ReadIndexFailures,
+    source: OnceLock<IndexSource>,
 }
+
+/// Requests a confirmed, 1-based read index from the leader with this id.
+pub type IndexSource = Box<dyn Fn(u64) -> BoxFuture<'static, Option<u64>> + Send + Sync>;
 
 /// Consensus has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +159,13 @@ impl ReadIndex {
             last_confirmers: Mutex::default(),
             request_timeout,
             failures: ReadIndexFailures::default(),
+            source: OnceLock::new(),
         }))
+    }
+
+    /// Replaces the ReadIndex RPC, for a leader that runs etcd. Only the first call has an effect.
+    pub fn set_source(&self, source: IndexSource) {
+        let _ = self.0.source.set(source);
     }
 
     /// Returns once a quorum has confirmed the leader, without waiting for the local apply.
@@ -436,6 +447,9 @@ impl ReadIndexInner {
     }
 
     async fn index_from_leader(&self, leader: u64) -> Result<u64, AttemptError> {
+        if let Some(source) = self.source.get() {
+            return source(leader).await.ok_or(AttemptError::Unconfirmed);
+        }
         let links = self.consensus.links();
         let (believed, term) = self.consensus.believed_leadership();
         let granted_term = if believed == leader && self.consensus.vote().confirms(term, leader) {

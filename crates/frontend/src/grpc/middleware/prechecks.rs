@@ -1,11 +1,10 @@
 //! Pre-checks before an RPC reaches its service: a learner serves only a few methods, and a client
 //! that requires a leader (`hasleader`) is rejected while there is none.
 
-use crate::grpc::status;
 use crate::metrics::{CallKind, Method, Metrics};
 use http::Request;
 use parking_lot::Mutex;
-use rusd_server::{Error, Server};
+use rusd_server::{Error, Server, verdict};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +16,8 @@ pub struct Prechecks {
     metrics: Arc<Metrics>,
     /// Cancels the streams that require a leader, and is then replaced.
     leaderless: Mutex<CancellationToken>,
+    /// Cancels a canary's other streams when it stops serving.
+    canary_stopped: Option<CancellationToken>,
 }
 
 impl Prechecks {
@@ -24,8 +25,19 @@ impl Prechecks {
     /// which exits when this value is dropped.
     pub fn new(server: Arc<Server>, metrics: Arc<Metrics>) -> Arc<Self> {
         let election_timeout = server.config.election_timeout;
-        let prechecks = Arc::new(Self { server, metrics, leaderless: Mutex::default() });
+        let canary_stopped = server.config.canary.then(CancellationToken::new);
+        let prechecks =
+            Arc::new(Self { server, metrics, leaderless: Mutex::default(), canary_stopped });
         tokio::spawn(watch_leader(Arc::downgrade(&prechecks), election_timeout));
+        if let Some(stopped) = prechecks.canary_stopped.clone() {
+            let this = prechecks.clone();
+            let stopping = this.server.consensus.stopping().clone();
+            tokio::spawn(stopping.run_until_cancelled_owned(async move {
+                verdict::until_stopped(&this.server).await;
+                stopped.cancel();
+                this.leaderless.lock().cancel();
+            }));
+        }
         prechecks
     }
 
@@ -38,8 +50,10 @@ impl Prechecks {
         version: &[u8],
     ) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
-        if consensus.is_learner() && !serves_as_learner(request.uri().path()) {
-            return Err(status::not_for_learner());
+        let mut cancel = None;
+        if consensus.is_learner() {
+            self.admit_as_learner(request.uri().path())?;
+            cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
         }
         let Ok(version) = std::str::from_utf8(version) else {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
@@ -48,13 +62,57 @@ impl Prechecks {
         let requires_leader =
             request.headers().get("hasleader").is_some_and(|value| value == "true");
         if !requires_leader {
-            return Ok(None);
+            return Ok(cancel);
         }
         if consensus.status().leader == 0 {
             return Err(Error::NoLeader.into());
         }
         Ok((method.kind != CallKind::Unary).then(|| self.leaderless.lock().clone()))
     }
+
+    fn admit_as_learner(&self, path: &str) -> Result<(), Error> {
+        let is_canary = self.server.config.canary;
+        if is_canary && is_diagnostic(path) {
+            return Ok(());
+        }
+        if !(serves_as_learner(path) || (is_canary && serves_as_canary(path))) {
+            return Err(Error::NotForLearner);
+        }
+        verdict::stopped(&self.server).map_or(Ok(()), |verdict| Err(Error::CanaryStopped(verdict)))
+    }
+}
+
+/// The methods that show a canary's verdict, even after it has stopped serving.
+fn is_diagnostic(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.Maintenance/Status"
+            | "/etcdserverpb.Maintenance/Alarm"
+            | "/etcdserverpb.Maintenance/HashKV"
+            | "/etcdserverpb.Cluster/MemberList"
+            | "/etcdserverpb.Auth/Authenticate"
+            | "/etcdserverpb.Auth/AuthStatus"
+            | "/rusd.inspect.Inspect/Overview"
+            | "/rusd.inspect.Inspect/Recent"
+    )
+}
+
+/// What else a canary serves, unlike other learners. A txn that writes fails when it is proposed.
+fn serves_as_canary(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.KV/RangeStream"
+            | "/etcdserverpb.KV/Txn"
+            | "/etcdserverpb.Watch/Watch"
+            | "/etcdserverpb.Lease/LeaseLeases"
+            | "/etcdserverpb.Lease/LeaseTimeToLive"
+            | "/etcdserverpb.Maintenance/Hash"
+            | "/etcdserverpb.Maintenance/Defragment"
+            | "/etcdserverpb.Auth/UserGet"
+            | "/etcdserverpb.Auth/UserList"
+            | "/etcdserverpb.Auth/RoleGet"
+            | "/etcdserverpb.Auth/RoleList"
+    )
 }
 
 /// Whether a learner serves this method. Ranges must also be serializable, which the read path
