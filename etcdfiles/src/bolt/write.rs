@@ -17,7 +17,7 @@
 //! # Ok::<_, rusd_etcdfiles::bolt::write::WriteError>(())
 //! ```
 
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 
 use super::page::{
     FREELIST, HEADER_BYTES, Header, IS_BUCKET, KEY_BYTES_MAX, LEAF, META, META_BYTES, Meta,
@@ -63,6 +63,29 @@ impl Layout {
     pub fn bytes(&self) -> u64 {
         self.pages * PAGE_BYTES
     }
+
+    /// Writes the meta pages and the freelist.
+    fn write_head(&self, out: &mut impl Write) -> io::Result<()> {
+        for id in 0..2 {
+            let header = Header { id, flags: META, count: 0, overflow: 0 };
+            let meta = Meta {
+                page_bytes: PAGE_BYTES as u32,
+                root: self.root,
+                freelist: 2,
+                high_water: self.pages,
+                transaction: 2 - id,
+            };
+            let mut page = [0; PAGE_BYTES as usize];
+            page[..HEADER_BYTES].copy_from_slice(&header.encode());
+            page[HEADER_BYTES..HEADER_BYTES + META_BYTES].copy_from_slice(&meta.encode());
+            out.write_all(&page)?;
+        }
+        // An empty freelist saves the first reader a full scan to rebuild it.
+        let mut page = [0; PAGE_BYTES as usize];
+        page[..HEADER_BYTES]
+            .copy_from_slice(&Header { id: 2, flags: FREELIST, count: 0, overflow: 0 }.encode());
+        out.write_all(&page)
+    }
 }
 
 /// The first pass: measures the database.
@@ -107,25 +130,7 @@ pub struct Writer<W: Write> {
 impl<W: Write> Writer<W> {
     /// Writes the meta pages and the freelist.
     pub fn new(layout: Layout, mut out: W) -> Result<Self, WriteError> {
-        for id in 0..2 {
-            let header = Header { id, flags: META, count: 0, overflow: 0 };
-            let meta = Meta {
-                page_bytes: PAGE_BYTES as u32,
-                root: layout.root,
-                freelist: 2,
-                high_water: layout.pages,
-                transaction: 2 - id,
-            };
-            let mut page = [0; PAGE_BYTES as usize];
-            page[..HEADER_BYTES].copy_from_slice(&header.encode());
-            page[HEADER_BYTES..HEADER_BYTES + META_BYTES].copy_from_slice(&meta.encode());
-            out.write_all(&page)?;
-        }
-        // An empty freelist saves the first reader a full scan to rebuild it.
-        let mut page = [0; PAGE_BYTES as usize];
-        page[..HEADER_BYTES]
-            .copy_from_slice(&Header { id: 2, flags: FREELIST, count: 0, overflow: 0 }.encode());
-        out.write_all(&page)?;
+        layout.write_head(&mut out)?;
         Ok(Self { layout, buckets: Buckets::new(Some(out)) })
     }
 
@@ -152,6 +157,21 @@ impl<W: Write> Writer<W> {
     fn still_fits(&self) -> Result<(), WriteError> {
         if self.buckets.pages.next > self.layout.pages { Err(WriteError::Changed) } else { Ok(()) }
     }
+}
+
+/// Writes a database in one pass, by returning to the meta pages once `fill` has added everything.
+/// Returns its size in bytes.
+pub fn write_unplanned<W: Write + Seek, E: From<WriteError>>(
+    out: W,
+    fill: impl FnOnce(&mut Writer<W>) -> Result<(), E>,
+) -> Result<u64, E> {
+    let mut writer = Writer::new(Layout { pages: u64::MAX, root: 0, elements: 0 }, out)?;
+    fill(&mut writer)?;
+    let (layout, out) = writer.buckets.finish()?;
+    let mut out = out.expect("a writer has an output");
+    let written = out.rewind().and_then(|()| layout.write_head(&mut out));
+    written.and_then(|()| out.flush()).map_err(WriteError::Io)?;
+    Ok(layout.bytes())
 }
 
 /// Bucket builder shared by both passes.

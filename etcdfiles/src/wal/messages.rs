@@ -130,3 +130,28 @@ pub enum ConfChangeKind {
     /// Adds a learner.
     AddLearner = 3,
 }
+
+/// `raftpb.Snapshot`: what a `.snap` file holds, and what precedes a database sent by the leader.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RaftSnapshot {
+    /// The v2 store, as JSON.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: Bytes,
+    /// Its position in the log.
+    #[prost(message, optional, tag = "2")]
+    pub metadata: Option<SnapshotMetadata>,
+}
+
+/// The fields of a [`Snapshot`], with raft's numbers.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SnapshotMetadata {
+    /// The members at the last entry.
+    #[prost(message, optional, tag = "1")]
+    pub members: Option<ConfState>,
+    /// The last entry that it contains.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The term of that entry.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}

@@ -13,6 +13,7 @@
 
 mod messages;
 mod segments;
+pub mod write;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 
 pub use messages::{
-    ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Owner, Snapshot,
+    ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Owner, RaftSnapshot,
+    Snapshot, SnapshotMetadata,
 };
 use segments::{Frame, Frames, Segments};
 
